@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import HsmResource
 from drengine.model.ids import RunId

@@ -1,5 +1,6 @@
 """Do in Azure what the steps of a runbook ask for.
 
-A new action is a class in one of these modules (`actions/action` defines what it must have), and is
-listed in `actions/registry`. Azure is reached only through the interfaces in `azure/ports`.
+A new action is a class in the package of what it changes, such as `hsm` or `sql`, and is listed in
+`actions/registry`. `actions/action` defines what it must have, and `common` holds what several
+packages read. Azure is reached only through the interfaces in `azure/ports`.
 """

@@ -13,9 +13,15 @@ from typing import Any, Final
 
 from drengine.actions.action import Discoverer, StepContext
 from drengine.actions.cached_reads import later
-from drengine.actions.inventory import missing_members, read_inventory
-from drengine.actions.sql import PRIMARY, SECONDARY, is_among, keys_if_there, short_name
-from drengine.actions.storage import (
+from drengine.actions.common.instances import (
+    PRIMARY,
+    SECONDARY,
+    is_among,
+    keys_if_there,
+    short_name,
+)
+from drengine.actions.common.inventory import missing_members, read_inventory
+from drengine.actions.common.storage import (
     LIST_RIGHT,
     RIGHTS,
     contents_digest,
@@ -26,7 +32,7 @@ from drengine.actions.storage import (
     sas_problems,
     storage_of,
 )
-from drengine.actions.undelete import discover_deleted
+from drengine.actions.hsm.undelete import discover_deleted
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.errors import AzureError, InputError, InputFileError
 from drengine.model.addresses import NamedHsm

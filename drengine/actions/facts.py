@@ -12,28 +12,28 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import Observer, StepContext
-from drengine.actions.hsm import READY_STATES, new_hsm
-from drengine.actions.inventory import given_inventory, inventory_if_any, source_region
-from drengine.actions.network import needs_endpoint
-from drengine.actions.permissions import observe_rights
-from drengine.actions.security_domain import unstable_key
-from drengine.actions.sql import roles_for_writes, roles_now
-from drengine.actions.storage import folder_facts
-from drengine.actions.storage_facts import (
+from drengine.actions.common.instances import roles_for_writes, roles_now
+from drengine.actions.common.inventory import given_inventory, inventory_if_any, source_region
+from drengine.actions.common.storage import folder_facts
+from drengine.actions.common.storage_facts import (
     observe_container,
     observe_storage_access,
     observe_storage_role,
     try_read,
 )
-from drengine.actions.switching import observe_key_losses, observe_stopped, observe_switch
-from drengine.actions.target import (
+from drengine.actions.common.target import (
     RUN_TAG,
     is_elsewhere,
     is_successor,
     refuse_unless_ours,
     target_hsm,
 )
-from drengine.actions.undelete import hsms_named
+from drengine.actions.hsm.create import READY_STATES, new_hsm
+from drengine.actions.hsm.network import needs_endpoint
+from drengine.actions.hsm.security_domain import unstable_key
+from drengine.actions.hsm.undelete import hsms_named
+from drengine.actions.permissions import observe_rights
+from drengine.actions.sql.switching import observe_key_losses, observe_stopped, observe_switch
 from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import HsmResource, find_named

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.inventory import inventory_if_any
-from drengine.actions.target import target_hsm
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.target import target_hsm
 from drengine.commands import command
 from drengine.errors import AzureError, Waiting
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Parameter, Repeat

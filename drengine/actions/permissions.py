@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.switching import switched_groups
-from drengine.actions.target import subscription_of_identity
+from drengine.actions.common.target import subscription_of_identity
+from drengine.actions.sql.switching import switched_groups
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Permission
 from drengine.model.gather import gather

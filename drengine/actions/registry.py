@@ -4,70 +4,65 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.actions import (
-    adopt,
-    backup,
-    consumers,
-    databases,
-    fail_over,
-    failback,
-    hsm,
-    key_access,
-    link_keys,
-    living,
-    lost_settings,
-    network,
-    old_name,
-    practice,
-    proof,
-    prove_databases,
-    prove_roles,
-    purge_protection,
-    readiness,
-    refresh,
-    refresh_facts,
-    region_lost,
-    regions,
-    rehearsal,
-    remove_copy,
-    replace_key,
-    repoint_consumer,
-    restore_access,
-    retire_key,
-    retiring,
-    run_command,
-    security_domain,
-    sql,
-    sqlserver,
-    standby,
-    undelete,
-    vault_keys,
-    vault_links,
-)
+from drengine.actions import run_command
 from drengine.actions.action import Action, Registry
+from drengine.actions.backups import backup, living
+from drengine.actions.consumers import find, repoint_consumer
 from drengine.actions.deliveries import NOTE, check_file, check_note
 from drengine.actions.discovery import DISCOVERERS, PARAMETERS
+from drengine.actions.drills import practice, readiness, rehearsal, remove_copy
 from drengine.actions.facts import OBSERVERS
+from drengine.actions.hsm import (
+    adopt,
+    create,
+    failback,
+    network,
+    old_name,
+    prove_keys,
+    prove_roles,
+    purge_protection,
+    security_domain,
+    undelete,
+)
+from drengine.actions.hsm.security_domain import (
+    check_attestation,
+    check_restore_blob,
+    check_transcript,
+)
+from drengine.actions.keys import replace_key, retire_key, retiring
 from drengine.actions.needs import NEEDS
 from drengine.actions.other_packages import load_others
 from drengine.actions.people_work import CHECKS, PEOPLE_WORK
 from drengine.actions.permissions import observe_failover_rights, observe_removal_rights
-from drengine.actions.security_domain import check_attestation, check_restore_blob, check_transcript
-from drengine.actions.sqlserver_estate import discover_instances
-from drengine.actions.sqlserver_output import check_output
-from drengine.actions.vault_pair import discover_pair, observe_pair
+from drengine.actions.regions import add_region, region_lost
+from drengine.actions.sql import (
+    databases,
+    fail_over,
+    key_access,
+    link_keys,
+    lost_settings,
+    protectors,
+    prove_databases,
+    restore_access,
+)
+from drengine.actions.sqlserver import repoint
+from drengine.actions.sqlserver.estate import discover_instances
+from drengine.actions.sqlserver.output import check_output
+from drengine.actions.standby import mark, refresh, refresh_facts
+from drengine.actions.vaults import vault_keys, vault_links
+from drengine.actions.vaults.vault_pair import discover_pair, observe_pair
 from drengine.model.catalogue import Catalogue
 from drengine.rules.catalogue import RULES
 
 _ALL: Final[tuple[Action, ...]] = (
-    hsm.CREATE,
+    create.CREATE,
     adopt.ADOPT,
     failback.CLAIM,
     undelete.RECOVER_DELETED,
     network.NETWORK,
     purge_protection.PROTECT,
-    hsm.GRANT,
-    hsm.GRANT_SELF,
+    create.GRANT,
+    create.GRANT_SELF,
     security_domain.EXCHANGE_KEY,
     security_domain.UPLOAD,
     security_domain.DOWNLOAD,
@@ -77,16 +72,16 @@ _ALL: Final[tuple[Action, ...]] = (
     living.BACK_UP_LIVING,
     living.CHECK_LIVING,
     living.RESTORE_LIVING,
-    regions.ADD_REGION,
-    regions.PROVE_REGION,
-    proof.KEYS,
+    add_region.ADD_REGION,
+    add_region.PROVE_REGION,
+    prove_keys.KEYS,
     prove_roles.ROLES,
     prove_databases.DATABASES,
-    sql.ROLES,
+    protectors.ROLES,
     link_keys.LINK_KEYS,
     link_keys.NAME_UNLINKED,
-    sql.VALIDATE,
-    sql.SET_PROTECTOR,
+    protectors.VALIDATE,
+    protectors.SET_PROTECTOR,
     databases.REEVALUATE,
     key_access.KEY_ACCESS,
     restore_access.RESTORE_ACCESS,
@@ -109,9 +104,9 @@ _ALL: Final[tuple[Action, ...]] = (
     replace_key.REPLACE_PROTECTOR,
     *vault_keys.ACTIONS,
     *vault_links.ACTIONS,
-    sqlserver.REPOINT,
-    standby.MARK,
-    consumers.NAME_LEFT,
+    repoint.REPOINT,
+    mark.MARK,
+    find.NAME_LEFT,
     *repoint_consumer.ACTIONS,
     *refresh.ACTIONS,
 )
@@ -126,7 +121,7 @@ _FACTS: Final = {
     "abandoned-hsm": adopt.observe_abandoned,
     "deleted-hsm": undelete.observe_deleted,
     "earlier": living.observe_earlier,
-    "extension": regions.observe_extension,
+    "extension": add_region.observe_extension,
     "original-hsm": failback.observe_original,
     "key-difference": failback.observe_key_difference,
     "key-access": key_access.observe_key_access,
@@ -143,13 +138,13 @@ _FACTS: Final = {
     "refresh": refresh_facts.observe_refresh,
     "refresh-changes": refresh_facts.observe_refresh_changes,
     "removal-rights": observe_removal_rights,
-    "standby": standby.observe_standby,
-    "standby-answer": standby.observe_standby_answer,
-    "planned-consumers": consumers.observe_planned_consumers,
-    "consumer-keys": consumers.observe_consumer_keys,
-    "standby-place": standby.observe_place,
+    "standby": mark.observe_standby,
+    "standby-answer": mark.observe_standby_answer,
+    "planned-consumers": find.observe_planned_consumers,
+    "consumer-keys": find.observe_consumer_keys,
+    "standby-place": mark.observe_place,
     "vault-pair": observe_pair,
-    "sqlservers": sqlserver.observe_sqlservers,
+    "sqlservers": repoint.observe_sqlservers,
     "new-custodians": security_domain.observe_custodians,
     **retiring.OBSERVERS,
 }
@@ -163,14 +158,14 @@ REGISTRY: Final = Registry(
     observers={**_FACTS, **OTHERS.facts},
     discoverers={
         **DISCOVERERS,
-        "consumers.of": consumers.discover_consumers,
+        "consumers.of": find.discover_consumers,
         "custodians.inspect": security_domain.discover_custodians,
         "backup.resolve": living.discover_own_or_other,
         "hsm.abandoned": adopt.discover_abandoned,
         "region.lost": region_lost.discover_lost_region,
         "key.retiring": retiring.discover_retiring,
         "hsm.original": failback.discover_original,
-        "hsm.standby": standby.discover_standby,
+        "hsm.standby": mark.discover_standby,
         "keyvault.pair": discover_pair,
         "sqlserver.instances": discover_instances,
     },
@@ -179,7 +174,7 @@ REGISTRY: Final = Registry(
         "ceremony_attestation": check_attestation,
         "ceremony_transcript": check_transcript,
     },
-    evidence={sqlserver.REPOINT.spec.name: check_output},
+    evidence={repoint.REPOINT.spec.name: check_output},
 )
 
 CATALOGUE: Final = Catalogue(

@@ -23,7 +23,7 @@ from drengine.actions.action import (
     Undecidable,
 )
 from drengine.actions.cached_reads import CachedReads, later
-from drengine.actions.target import (
+from drengine.actions.common.target import (
     HOLDER_TAG,
     RUN_TAG,
     has_moved,

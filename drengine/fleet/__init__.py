@@ -1,1 +1,4 @@
-"""Decide which drills of a campaign begin, without reading or sending anything."""
+"""Keep the tables that the workers of a fleet share, and schedule the drills of campaigns.
+
+The commands and the worker are in `cli/fleet`.
+"""

@@ -59,7 +59,7 @@ def is_kept(name, graph):
         ("rules.hsm", "urllib", PURE),
         ("rules.hsm", "asyncio", PURE),
         ("rules.hsm", "shutil", PURE),
-        ("actions.sql", "drengine.azure.pace", CLIENTS),
+        ("actions.sql.protectors", "drengine.azure.pace", CLIENTS),
         ("lab.hsm.state", "drengine.lab.arm.hsm", CYCLE),
         ("cli.output", "drengine.cli.runs.screen", CYCLE),
     ],

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from drengine.cli.fleet.campaign_report import report_of
-from drengine.cli.fleet.campaign_tables import Held, Started
-from drengine.fleet.campaign import Drill, read_campaign
+from drengine.fleet.campaign_tables import Held, Started
+from drengine.fleet.schedule import Drill, read_campaign
 from drengine.model.times import typed_ms
 
 DAILY = """\

@@ -10,7 +10,7 @@ import yaml
 
 from drengine.cli.fleet.check_campaign import check_campaign
 from drengine.errors import InputError
-from drengine.fleet.campaign import read_campaign
+from drengine.fleet.schedule import read_campaign
 from drengine.model.times import typed_ms
 from fleet.brokers import Redis
 

@@ -7,8 +7,8 @@ import secrets
 import pytest
 
 from drengine.azure.pace import BUCKET, PER_SECOND
-from drengine.cli.fleet.budgets import SharedBudget
-from drengine.cli.fleet.database import FleetDatabase
+from drengine.fleet.budgets import SharedBudget
+from drengine.fleet.database import FleetDatabase
 from drengine.journal.postgres import PostgresStore
 from drengine.model.ids import RunId
 from drengine.model.records import Draft, RecordType, Signal

@@ -20,8 +20,8 @@ import yaml
 from ceremonyfire.mutations import NOW, Scene
 from hypothesis import strategies as st
 
+from drengine.actions.common.storage import sas_facts, sas_problems
 from drengine.actions.registry import CATALOGUE
-from drengine.actions.storage import sas_facts, sas_problems
 from drengine.azure.answers import MAX_RETRY_AFTER_SECONDS, retry_after_seconds, service_error
 from drengine.ceremony.crypto.checks import check_contribution
 from drengine.ceremony.crypto.jwe import SoftwareKey

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
 from drengine.model.cloud import NewHsm, RoleAssignment
 from drengine.model.run import RunStatus
 from sim.fate import Fate

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from drengine.actions.target import host_of
+from drengine.actions.common.target import host_of
 from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.cloud import (
     BlobItem,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import (
     BlobItem,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from drengine.actions.target import instance_key_name
+from drengine.actions.common.target import instance_key_name
 from drengine.errors import AzureError
 from drengine.model.cloud import KeyVersion, Operation, OperationKind, Vault
 from drengine.model.ids import RunId

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from drengine.actions.target import instance_key_name
+from drengine.actions.common.target import instance_key_name
 from drengine.model.run import RunStatus
 from sim.fate import Fate
 from sim.pair import NEW, VAULTS, PairedSql, SimVaults

@@ -8,8 +8,8 @@ import functools
 import json
 from typing import Any
 
+from drengine.actions.common.target import instance_key_name
 from drengine.actions.registry import CATALOGUE
-from drengine.actions.target import instance_key_name
 from drengine.model.canonical import digest, sha256_hex
 from drengine.model.cloud import Consumer, DeletedHsm, KeyVersion, RoleAssignment
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from drengine.actions.target import host_of, instance_key_name, kid_on
+from drengine.actions.common.target import host_of, instance_key_name, kid_on
 from drengine.errors import AzureError
 from drengine.model.cloud import (
     Database,

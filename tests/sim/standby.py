@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
 from drengine.model.cloud import NewHsm
 from drengine.model.ids import RunId, child_id
 from drengine.model.run import RunStatus

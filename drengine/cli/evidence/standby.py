@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.actions.target import used_keys
+from drengine.actions.common.target import used_keys
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.azure.ports import AuthKind, Cloud
 from drengine.cli import output

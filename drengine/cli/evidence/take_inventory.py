@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.inventory import inventory_bytes, take_inventory
+from drengine.actions.common.inventory import inventory_bytes, take_inventory
 from drengine.azure.auth import AuthKind
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES, parse_security_domain

@@ -6,7 +6,6 @@ import os
 from pathlib import Path
 from typing import Any
 
-from drengine.cli.fleet.database import FleetDatabase
 from drengine.cli.fleet.submit_plans import submit_plan
 from drengine.cli.home import open_clock
 from drengine.cli.options import USUAL_AUTH
@@ -15,7 +14,8 @@ from drengine.cli.runs.drive import DriveOptions
 from drengine.cli.runs.make_plan import PlanOptions, plan_of
 from drengine.cli.runs.store import open_store
 from drengine.errors import DrError, InputError, StoreFailed
-from drengine.fleet.campaign import Campaign, Drill
+from drengine.fleet.database import FleetDatabase
+from drengine.fleet.schedule import Campaign, Drill
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from drengine.cli.fleet.campaign_report import state_of
-from drengine.cli.fleet.campaign_tables import current
 from drengine.cli.runs.overview import Summary
+from drengine.fleet.campaign_tables import current
 from drengine.model.ids import RunId
 
 if TYPE_CHECKING:
-    from drengine.cli.fleet.database import FleetDatabase, FleetRun, Worker
+    from drengine.fleet.database import FleetDatabase, FleetRun, Worker
 
 
 @dataclass(frozen=True, slots=True)

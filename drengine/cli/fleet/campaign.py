@@ -11,7 +11,6 @@ import click
 from drengine.cli import output
 from drengine.cli.fleet.board import open_campaigns
 from drengine.cli.fleet.campaign_report import report_of
-from drengine.cli.fleet.campaign_tables import Started
 from drengine.cli.fleet.open import open_fleet
 from drengine.cli.home import lab_folder, open_clock
 from drengine.cli.output import output_option
@@ -21,7 +20,8 @@ from drengine.commands import command
 from drengine.errors import InputError
 from drengine.evidence.text import utc
 from drengine.files import read_text, replace_file
-from drengine.fleet.campaign import Campaign, read_campaign
+from drengine.fleet.campaign_tables import Started
+from drengine.fleet.schedule import Campaign, read_campaign
 from drengine.model.times import utc_text
 
 _MAX_BYTES: Final = 1024 * 1024

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.cli.fleet.campaign_tables import Held, Started, current
 from drengine.cli.runs.overview import copy_text, hsm_names, needed_in
 from drengine.cli.runs.screen import stuck
 from drengine.cli.runs.view import Ended, RunView, exit_of_evidence, read_family
 from drengine.errors import DrError, StoreFailed
 from drengine.evidence.report.readiness import is_check, read_check
 from drengine.evidence.text import utc
-from drengine.fleet.campaign import Drill
+from drengine.fleet.campaign_tables import Held, Started, current
+from drengine.fleet.schedule import Drill
 from drengine.journal.store import JournalStore
 from drengine.model.facts import Verdict
 from drengine.model.ids import RunId
@@ -21,7 +21,7 @@ from drengine.model.run import RunStatus
 from drengine.model.times import typed_ms, utc_text
 
 if TYPE_CHECKING:
-    from drengine.cli.fleet.database import FleetDatabase
+    from drengine.fleet.database import FleetDatabase
 
 _TESTED: Final = (
     *(Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED),

@@ -23,12 +23,12 @@ from drengine import __version__
 from drengine.cli.fleet.broker import make_app, offer
 from drengine.cli.fleet.campaign_report import note_results
 from drengine.cli.fleet.continue_run import continue_run
-from drengine.cli.fleet.database import ALIVE_SECONDS, FleetDatabase
 from drengine.cli.fleet.open import open_fleet
 from drengine.cli.home import lab_folder, open_clock
 from drengine.cli.output import talk
 from drengine.cli.runs.store import WORKER, open_store, schema_of
 from drengine.errors import DrError, InputError
+from drengine.fleet.database import ALIVE_SECONDS, FleetDatabase
 from drengine.journal.store import JournalStore
 
 CHECK_SECONDS: Final = 2.0

@@ -10,7 +10,7 @@ from drengine.cli.runbooks.library import Library, catalogue, find_document, shi
 from drengine.cli.runs.notify.addresses import read_addresses
 from drengine.errors import InputError
 from drengine.files import read_file
-from drengine.fleet.campaign import Campaign
+from drengine.fleet.schedule import Campaign
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.runbook import Runbook, RunClass
 from drengine.model.times import utc_text

@@ -12,10 +12,8 @@ from typing import Any, Final
 
 from drengine.azure.pace import sharing
 from drengine.cli.fleet.begin_drill import begin_drill, own_auth
-from drengine.cli.fleet.budgets import SharedBudget
-from drengine.cli.fleet.database import FleetDatabase
 from drengine.cli.fleet.open import open_fleet
-from drengine.cli.home import open_clock
+from drengine.cli.home import lab_folder, open_clock
 from drengine.cli.options import USUAL_AUTH
 from drengine.cli.output import talk
 from drengine.cli.runs.drive import DriveOptions, Stop, drive_plan, signing_in_as_before
@@ -24,6 +22,8 @@ from drengine.engine.chain import ENGINE, cancel
 from drengine.engine.core.commands import StopReason
 from drengine.engine.turn import Turn
 from drengine.errors import DrError, Locked, StoreFailed
+from drengine.fleet.budgets import SharedBudget
+from drengine.fleet.database import FleetDatabase
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId
@@ -40,7 +40,11 @@ TURN_SECONDS: Final = 240.0
 def continue_run(name: str) -> None:
     """Drive a run that is due, or plan a drill; a message for another one does nothing."""
     try:
-        with open_fleet() as fleet, sharing(partial(SharedBudget, fleet.database)):
+        lab_clock = open_clock() if lab_folder() else None
+        with (
+            open_fleet() as fleet,
+            sharing(partial(SharedBudget, fleet.database, lab_clock=lab_clock)),
+        ):
             (begin_drill if "/" in name else _continue)(fleet, RunId(name))
     except DrError as error:
         talk(f"{name} is tried again when the database answers: {error.message}")

@@ -12,7 +12,7 @@ from drengine.cli.runs.store import DATABASE, open_store, schema_of
 from drengine.errors import InputError
 
 if TYPE_CHECKING:
-    from drengine.cli.fleet.database import FleetDatabase
+    from drengine.fleet.database import FleetDatabase
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def open_fleet() -> Iterator[FleetDatabase]:
         )
     with open_store():  # its tables come first; it says what is missing
         pass
-    from drengine.cli.fleet.database import FleetDatabase  # noqa: PLC0415 - psycopg is an extra
+    from drengine.fleet.database import FleetDatabase  # noqa: PLC0415 - psycopg is an extra
 
     with FleetDatabase(url, schema_of(lab_folder())) as database:
         yield database

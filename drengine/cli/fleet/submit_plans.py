@@ -32,7 +32,7 @@ from drengine.model.runbook import RunClass
 from drengine.runbook.plan_file import read_plan
 
 if TYPE_CHECKING:
-    from drengine.cli.fleet.database import FleetDatabase
+    from drengine.fleet.database import FleetDatabase
 
 _NO_CLOUD: Final = cast("AzureCloud", None)
 """To create a run, nothing is asked in Azure."""

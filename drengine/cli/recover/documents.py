@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.consumers import as_consumer
-from drengine.actions.inventory import INVENTORY_SCHEMA, missing_members, parse_inventory
+from drengine.actions.common.inventory import INVENTORY_SCHEMA, missing_members, parse_inventory
+from drengine.actions.consumers.find import as_consumer
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES, parse_security_domain
 from drengine.cli.recover.ways import REBUILD, TAKE_OVER, UNDELETE
 from drengine.cli.runs.connect import MAX_INPUT_BYTES

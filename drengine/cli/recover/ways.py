@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
 from drengine.model.cloud import Consumer, DeletedHsm, HsmDeletion, HsmResource, find_named
 from drengine.model.consumers import Switch, is_left_behind, kind_of
 from drengine.model.findings import counted, named

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine.actions.canaries import make_canary, unb64, use_canary, used_versions
+from drengine.actions.common.canaries import make_canary, unb64, use_canary, used_versions
 from drengine.azure.hsm_keys import key_version, to_base64url
 from drengine.errors import AzureError
 from drengine.lab.hsm import keyops, keystore

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from looked import context, target
 
-from drengine.actions.consumers import (
+from drengine.actions.consumers.find import (
     discover_consumers,
     observe_consumer_keys,
     observe_planned_consumers,

@@ -9,7 +9,7 @@ import pytest
 from looked import context
 
 from drengine.actions.action import InProgress
-from drengine.actions.fail_over import FAIL_OVER, observe_failover
+from drengine.actions.sql.fail_over import FAIL_OVER, observe_failover
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import (
     Database,

@@ -11,8 +11,12 @@ from unittest.mock import AsyncMock
 import pytest
 from looked import context, target
 
-from drengine.actions.failback import discover_original, observe_key_difference, observe_original
-from drengine.actions.target import RUN_TAG
+from drengine.actions.common.target import RUN_TAG
+from drengine.actions.hsm.failback import (
+    discover_original,
+    observe_key_difference,
+    observe_original,
+)
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import Instance, KeyVersion, Protector, RoleAssignment
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from looked import context
 
+from drengine.actions.common.inventory import parse_inventory
 from drengine.actions.discovery import DISCOVERERS
 from drengine.actions.facts import OBSERVERS
-from drengine.actions.hsm import CREATE
-from drengine.actions.inventory import parse_inventory
+from drengine.actions.hsm.create import CREATE
 from drengine.errors import InputFileError
 
 KEY = {"name": "tde", "version": "1", "kty": "RSA-HSM"}

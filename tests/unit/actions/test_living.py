@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from looked import context, target
 
-from drengine.actions import living
 from drengine.actions.action import Absent, PastRun, Present, Undecidable
+from drengine.actions.backups import living
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.canonical import digest
 from drengine.model.cloud import (

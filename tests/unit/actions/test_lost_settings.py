@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 import pytest
 from looked import context
 
-from drengine.actions import key_access
-from drengine.actions.key_access import READ_ACCESS
-from drengine.actions.lost_settings import LOST_SETTINGS
+from drengine.actions.sql import key_access
+from drengine.actions.sql.key_access import READ_ACCESS
+from drengine.actions.sql.lost_settings import LOST_SETTINGS
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.cloud import Database, FailoverGroup, Instance, KeptBackup
 from drengine.model.run import WORK_LEFT, StepState

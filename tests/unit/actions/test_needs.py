@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from drengine.actions.action import Action, StepContext
+from drengine.actions.drills.practice import OnSource
 from drengine.actions.needs import NEEDS
-from drengine.actions.practice import OnSource
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.model.catalogue import Needs
 from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS

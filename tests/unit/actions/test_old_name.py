@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from looked import context, ours
 
+from drengine.actions.common.target import HOLDER_TAG, our_target
 from drengine.actions.registry import REGISTRY
-from drengine.actions.target import HOLDER_TAG, our_target
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind
 from drengine.model.findings import Severity, all_hold

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from looked import context, ours
 
-from drengine.actions.hsm import CREATE, new_hsm
+from drengine.actions.hsm.create import CREATE, new_hsm
 from drengine.actions.registry import REGISTRY
 from drengine.azure.hsms import hsm_body
 from drengine.engine.core.retry import error_body

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from looked import context
 
-from drengine.actions import readiness
+from drengine.actions.drills import readiness
 
 NOW_MS = 1_795_000_000_000
 SOON = {"exp": NOW_MS // 1000 + 3600, "enabled": True, "created": 1}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from looked import context
 
-from drengine.actions.readiness import _ending, _undated
+from drengine.actions.drills.readiness import _ending, _undated
 
 DAY = 86_400_000
 NOW = 1_795_000_000_000  # 2026-11-18

@@ -26,9 +26,9 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
 )
-from drengine.actions.hsm import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
+from drengine.actions.common.target import RUN_TAG, instance_key_name
+from drengine.actions.hsm.create import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.actions.registry import REGISTRY
-from drengine.actions.target import RUN_TAG, instance_key_name
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.canonical import digest
 from drengine.model.cloud import (

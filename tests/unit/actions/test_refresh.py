@@ -11,7 +11,7 @@ import pytest
 from looked import context, target
 
 from drengine.actions.action import Absent, Busy, Present, Stale, Undecidable
-from drengine.actions.readiness import standby_findings
+from drengine.actions.drills.readiness import standby_findings
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import digest

@@ -10,7 +10,7 @@ import pytest
 from looked import context, target
 
 from drengine.actions.permissions import observe_failover_rights
-from drengine.actions.region_lost import (
+from drengine.actions.regions.region_lost import (
     discover_lost_region,
     observe_answer,
     observe_failovers,

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from looked import context, target
 
-from drengine.actions import regions
 from drengine.actions.action import Absent, Busy, Present, Undecidable
+from drengine.actions.regions import add_region
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmOffer, Operation, OperationKind
 from drengine.model.findings import Severity
@@ -48,7 +48,7 @@ class Azure:
 
 
 def look(azure: Azure) -> Any:
-    return asyncio.run(regions.ADD_REGION.probe(context(azure, values=VALUES)))
+    return asyncio.run(add_region.ADD_REGION.probe(context(azure, values=VALUES)))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_region_that_is_not_there_is_absent_but_not_while_the_hsm_is_changed()
 
 def test_the_request_names_the_region_and_nothing_else():
     azure = Azure()
-    asyncio.run(regions.ADD_REGION.start(context(azure, values=VALUES)))
+    asyncio.run(add_region.ADD_REGION.start(context(azure, values=VALUES)))
     patch = {"properties": {"regions": [{"name": "swedencentral"}]}}
     assert azure.sent == [("rg", "target", patch)]
 
@@ -75,7 +75,7 @@ def test_the_request_names_the_region_and_nothing_else():
 def judged(region: str, hsm: Any = ACTIVE, **inputs: Any) -> dict[Severity, str]:
     given = {"second_region": region, "excluded_regions": ["westeurope"], **inputs}
     ctx = context(Azure(hsm), inputs=given)
-    facts = asyncio.run(regions.observe_extension(ctx))
+    facts = asyncio.run(add_region.observe_extension(ctx))
     return {one.severity: one.message for one in extendable({"extension": facts}, ctx)}
 
 
@@ -123,7 +123,7 @@ def proved(now_ms: int) -> Any:
     }
     azure.hsm = at.__getitem__  # type: ignore[attr-defined]
     ctx = context(azure, values=VALUES, now_ms=now_ms)
-    return asyncio.run(regions.PROVE_REGION.verify(ctx))
+    return asyncio.run(add_region.PROVE_REGION.verify(ctx))
 
 
 def test_a_region_that_cannot_be_asked_gets_the_time_that_replication_takes():

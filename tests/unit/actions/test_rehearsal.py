@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 from looked import context
 
-from drengine.actions import rehearsal
+from drengine.actions.drills import rehearsal
 from drengine.actions.registry import REGISTRY
 from drengine.azure.hsm_keys import to_base64url
 from drengine.errors import AzureError

@@ -11,8 +11,8 @@ import pytest
 from looked import context, ours
 
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
+from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.registry import REGISTRY
-from drengine.actions.target import HOLDER_TAG, RUN_TAG
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized
 from drengine.model.cloud import (
     BlobItem,

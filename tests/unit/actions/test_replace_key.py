@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from looked import context, target
 
-from drengine.actions.replace_key import NEW_VERSION, REPLACE_PROTECTOR
+from drengine.actions.keys.replace_key import NEW_VERSION, REPLACE_PROTECTOR
 from drengine.model.cloud import KeyVersion, Protector
 
 MADE_SECONDS = 1_800_000_000

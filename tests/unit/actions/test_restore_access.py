@@ -11,8 +11,8 @@ import pytest
 from looked import context, target
 
 from drengine.actions.action import Absent, Present, StepContext
-from drengine.actions.key_access import read_access
-from drengine.actions.restore_access import RESTORE_ACCESS
+from drengine.actions.sql.key_access import read_access
+from drengine.actions.sql.restore_access import RESTORE_ACCESS
 from drengine.errors import GuardError, NotAuthorized, Waiting
 from drengine.model.cloud import Database, Instance, InstanceKey, KeyVersion, Protector
 

@@ -10,8 +10,13 @@ from typing import Any
 import pytest
 from looked import context
 
-from drengine.actions.retire_key import LINK_AGAIN, UNLINK
-from drengine.actions.retiring import discover_retiring, observe_backups, observe_logs, observe_use
+from drengine.actions.keys.retire_key import LINK_AGAIN, UNLINK
+from drengine.actions.keys.retiring import (
+    discover_retiring,
+    observe_backups,
+    observe_logs,
+    observe_use,
+)
 from drengine.errors import AzureError, InputError, UnknownOutcome
 from drengine.model.cloud import (
     FailoverGroup,

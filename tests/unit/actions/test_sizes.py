@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from looked import context, target
 
+from drengine.actions.common.inventory import inventory_bytes, take_inventory
 from drengine.actions.discovery import DISCOVERERS
-from drengine.actions.inventory import inventory_bytes, take_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.canonical import canonical, sha256_hex

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from drengine.actions.sqlserver_estate import _rows, instances_of
+from drengine.actions.sqlserver.estate import _rows, instances_of
 from drengine.errors import InputFileError
 
 ROWS = [

@@ -11,7 +11,7 @@ from looked import context, target
 
 from drengine.actions.action import Undecidable
 from drengine.actions.registry import REGISTRY
-from drengine.actions.standby import _without_standby, observe_standby
+from drengine.actions.standby.mark import _without_standby, observe_standby
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import Severity, all_hold

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from looked import context, ours
 
+from drengine.actions.common.storage import az_options, sas_facts
 from drengine.actions.discovery import discover_backup
 from drengine.actions.facts import OBSERVERS
 from drengine.actions.registry import REGISTRY
-from drengine.actions.storage import az_options, sas_facts
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import BlobItem, Operation, OperationKind, StorageAccount

@@ -13,10 +13,10 @@ import pytest
 from looked import RUN, context, ours, target
 
 from drengine.actions.action import Absent, Busy, Present, Undecidable
+from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.facts import OBSERVERS
-from drengine.actions.hsm import CREATE, CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
+from drengine.actions.hsm.create import CREATE, CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.actions.target import HOLDER_TAG, RUN_TAG
 from drengine.errors import GuardError, HandedOver
 from drengine.model.cloud import RoleAssignment
 from drengine.model.findings import all_hold

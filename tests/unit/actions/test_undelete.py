@@ -10,7 +10,7 @@ import pytest
 from looked import context, target
 
 from drengine.actions.action import Absent, Busy, InProgress, Kept, Present, Undecidable
-from drengine.actions.undelete import RECOVER_DELETED, discover_deleted, observe_deleted
+from drengine.actions.hsm.undelete import RECOVER_DELETED, discover_deleted, observe_deleted
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.cloud import DeletedHsm, Operation, OperationKind, OperationState
 from drengine.model.cloud import OperationStatus as Status

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
+from drengine.actions.common.target import instance_key_name
 from drengine.actions.registry import REGISTRY
-from drengine.actions.target import instance_key_name
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.cloud import (
     Database,

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.actions import backup, sql
+from drengine.actions.backups import backup
+from drengine.actions.common import instances
+from drengine.actions.sql import protectors
 from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql
 from drengine.azure.answers import code_text, service_error
@@ -14,7 +16,7 @@ DECIDING = {
     *PASSING_FAILURES,
     *(*hsms._ABSENT, *arm_sql._ABSENT, *arm_sql._UNREGISTERED, *subscription._ABSENT),
     *(*hsm_data._NEVER, hsm_data._BUSY, *operations._NOT_GONE, *storage._BAD_SIGNATURE),
-    *(*backup._NO_ANSWER_TO_IT, *sql._NOT_TOLD, sql._NOT_ALLOWED_WHILE_INACCESSIBLE),
+    *(*backup._NO_ANSWER_TO_IT, *instances._NOT_TOLD, protectors._NOT_ALLOWED_WHILE_INACCESSIBLE),
     "RoleAssignmentExists",
 }
 

@@ -16,7 +16,7 @@ from drengine.model.findings import block, ok
 from drengine.model.ids import RunId
 
 ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "engine")]
-FILES = [path for room in ROOMS for path in sorted(room.glob("*.py"))]
+FILES = [path for room in ROOMS for path in sorted(room.rglob("*.py"))]
 ERRORS = {name for name, each in vars(errors).items() if isinstance(each, type)}
 CHILD = RunId("r-0123456789ab/one")
 

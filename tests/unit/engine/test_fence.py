@@ -13,7 +13,7 @@ from looked import target
 from msgspec.structs import replace
 
 from drengine.actions.action import StepContext
-from drengine.actions.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
+from drengine.actions.common.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
 from drengine.engine.core.fold import apply, fold
 from drengine.engine.send import PendingSend, may_send
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, UnknownOutcome

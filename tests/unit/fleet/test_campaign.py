@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.errors import RunbookError
-from drengine.fleet.campaign import Drill, read_campaign
+from drengine.fleet.schedule import Drill, read_campaign
 from drengine.model.times import typed_ms
 
 FILE = """\

@@ -85,9 +85,9 @@ def test_its_own_tests_play_crashes_against_it(python):
     [
         (("x.y", "no_such_module:X", ACTIONS), "loading no_such_module:X failed: ModuleNotFound"),
         (("x.y", "json:dumps", ACTIONS), "json:dumps is not an Action"),
-        (("x.y", "drengine.actions.hsm:CREATE", ACTIONS), "calls itself 'hsm.create'"),
+        (("x.y", "drengine.actions.hsm.create:CREATE", ACTIONS), "calls itself 'hsm.create'"),
         (("x-y", "json:dumps", RULES), "json:dumps is not a Rule"),
-        (("hsm.create", "drengine.actions.hsm:CREATE", ACTIONS), "name is taken"),
+        (("hsm.create", "drengine.actions.hsm.create:CREATE", ACTIONS), "name is taken"),
     ],
 )
 def test_what_cannot_be_used_is_left_out_and_says_why(monkeypatch, point, why):

@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from drengine.actions.security_domain import check_attestation, check_transcript
+from drengine.actions.hsm.security_domain import check_attestation, check_transcript
 from drengine.ceremony.documents.contribution import (
     Attestation,
     HolderFacts,

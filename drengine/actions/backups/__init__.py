@@ -1,0 +1,1 @@
+"""Back up a Managed HSM, and restore a backup into it."""

@@ -1,0 +1,447 @@
+"""Back up the target HSM, and restore the source's backup into it.
+
+A second backup only makes another folder. A restore replaces every key and role assignment, so
+after a lost answer it is never sent again without a person.
+
+Azure's documents disagree on how old the target's own backup must be, or may be: they ask for 30
+minutes before the restore, and asked for at most 30 minutes until 2022. Recorded restores were
+accepted seconds after one. So the restore is sent behind a backup that is younger than 25 minutes,
+and where it is refused, once more when that one is 30 minutes old.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from contextlib import suppress
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Kept,
+    Present,
+    ProbeResult,
+    Stale,
+    StepContext,
+    Undecidable,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.storage import (
+    BACKUP_RIGHTS,
+    RESTORE_RIGHTS,
+    RIGHTS,
+    az_options,
+    storage_of,
+)
+from drengine.actions.common.target import our_target
+from drengine.actions.hsm.create import ROLE_SETTLE_MS
+from drengine.commands import command
+from drengine.errors import AzureError, DrError, GuardError, NotAuthorized
+from drengine.model.backup_folders import folder_form, folder_prefix, folder_time_ms, is_folder_of
+from drengine.model.canonical import JsonObject, digest
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import HsmResource, Operation, OperationStatus
+from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.run import NOT_NEEDED
+from drengine.model.times import utc_seconds
+
+_BAD_REQUEST: Final = 400
+_MINUTE_MS: Final = 60_000
+_BACKUP_AGE_MS: Final = 30 * _MINUTE_MS
+_FRESH_MS: Final = 25 * _MINUTE_MS
+_COUNTED_FROM_END_MS: Final = 10 * _MINUTE_MS
+"""A folder is named by when its backup began; so much later its age may be counted from the end."""
+
+_WAITED_FOR_MS: Final = 60 * _MINUTE_MS
+"""So old a backup may become where the restore waits for its age; later a new one is taken."""
+
+_NO_ANSWER_TO_IT: Final = ("", "Conflict", "TooManyRequests")
+"""Codes of a last failure that was no refusal of the restore itself."""
+
+_CLOCK_SKEW_MS = 120_000
+"""A folder's name carries the service's clock, the intent the engine's."""
+
+
+class OfOneHsm(Action):
+    """An action on one HSM."""
+
+    @abstractmethod
+    async def hsm(self, ctx: StepContext) -> HsmResource:
+        """Return the HSM after making sure that the run may change it."""
+
+
+class OfOwnTarget(OfOneHsm):
+    """An action on the HSM that the run has created."""
+
+    async def hsm(self, ctx: StepContext) -> HsmResource:
+        """Return the target, which has to carry the run's tag."""
+        return await our_target(ctx)
+
+
+class BackUpHsm(OfOneHsm):
+    """Take a full backup of the target: the restore point, and a must before any restore.
+
+    With `only_if_old` one that this run has taken will do while it is young.
+    Source: POST /backup; "A backup is required before any restore":
+    https://learn.microsoft.com/azure/key-vault/managed-hsm/disaster-recovery-guide
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Ask the recorded job, then look for a folder younger than the intent."""
+        if known := await known_operation(ctx, self):
+            return known
+        if ctx.intent_at_ms is None:
+            if ctx.values.get("only_if_old") and (young := _young_backup(ctx)):
+                why = f"{young['folder']} is younger than 25 minutes"
+                return Present({**young, NOT_NEEDED: why}, why)
+            return Absent("this run has not sent a backup yet")
+        newest = ctx.before.get("newest_folder")
+        began_ms = ctx.intent_at_ms - _CLOCK_SKEW_MS if newest is None else _after_ms(newest)
+        folders = await folders_since(ctx, began_ms)
+        if not folders:
+            return Absent("no folder of the target is younger than the intent")
+        return Present({"folder": folders[-1]}, f"{len(folders)} folder(s) since the intent")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await self.hsm(ctx)
+        return await ctx.cloud.hsm(hsm.uri).start_backup(await storage_of(ctx, BACKUP_RIGHTS))
+
+    def outputs_of(self, status: OperationStatus) -> JsonObject:
+        return {"folder": status.result.rstrip("/").rsplit("/", 1)[-1]} if status.result else {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        folder = str(ctx.outputs[ctx.step].get("folder", ""))
+        target = await storage_of(ctx)
+        blobs = await ctx.cloud.storage.list_blobs(target, f"{folder}/") if folder else ()
+        if not blobs:
+            why = f"folder {folder!r} holds no blob"
+            return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
+        size = sum(blob.size for blob in blobs)
+        found = ok("target-backup", f"{folder}: {len(blobs)} blobs, {size} bytes")
+        # Evidence has had this count from the beginning, and its readers may rely on it.
+        counted = {"backups_of_target": len(await folders_since(ctx, 0))}
+        taken_ms = _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms
+        return Verified((found,), {"folder": folder, "taken_ms": taken_ms}, counted)
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep the folder: nothing of ours deletes from the container of backups."""
+        folder = (ctx.outputs.get(ctx.step) or {}).get("folder") or "of the target"
+        return Kept(f"the backup {folder} is in the container, and does no harm")
+
+    def manual(self, ctx: StepContext) -> str:
+        options = az_options(ctx, BACKUP_RIGHTS)
+        return f"az keyvault backup start --hsm-name {ctx.target.name} {options}"
+
+
+class BackupTarget(OfOwnTarget, BackUpHsm):
+    """Back up the HSM that the run has created."""
+
+
+def _after_ms(folder: str) -> int:
+    return (folder_time_ms(folder) or 0) + 1
+
+
+async def folders_since(ctx: StepContext, since_ms: int) -> list[str]:
+    """Return the backups of the target that began since then, by their names, ordered."""
+    name = ctx.target.name
+    folders = await ctx.cloud.storage.list_folders(await storage_of(ctx), folder_prefix(name))
+    ours = [folder for folder in folders if is_folder_of(name, folder)]
+    return [folder for folder in ours if (folder_time_ms(folder) or 0) >= since_ms]
+
+
+def _source_folder(ctx: StepContext) -> str:
+    """Return the folder to restore from.
+
+    Raises:
+        GuardError: it is not a backup of the source.
+    """
+    folder, source = str(ctx.values["folder"]), ctx.source.name
+    if is_folder_of(source, folder):
+        return folder
+    if not folder:
+        raise GuardError(
+            f"{source} could not be backed up: there is nothing to restore, and nothing was sent",
+            hint="The step that backs it up says why.",
+        )
+    raise GuardError(
+        f"restoring {folder!r}: it is not a backup of {source}, whose folders are named"
+        f" {folder_form(source)}; nothing was sent",
+        hint="Plan again with a folder of that HSM.",
+    )
+
+
+def _young_backup(ctx: StepContext) -> JsonObject:
+    """Return the newest backup of the target that this run has taken, nothing where it is old."""
+    taken = [one for one in ctx.outputs.values() if "folder" in one and "taken_ms" in one]
+    newest = max(taken, key=_taken_ms, default={})
+    return newest if ctx.now_ms - _taken_ms(newest) < _FRESH_MS else {}
+
+
+def _taken_ms(backup: JsonObject) -> int:
+    """Return when a backup was read back, by the engine's clock; folders are named by another."""
+    found = backup.get("taken_ms")
+    return found if isinstance(found, int) else 0
+
+
+def _renewed_ms(ctx: StepContext) -> int:
+    """Return when the step that `renewed_by` names had a backup, 0 where there is none."""
+    return _taken_ms(ctx.outputs.get(str(ctx.values.get("renewed_by"))) or {})
+
+
+def grown_old(ctx: StepContext) -> Stale | None:
+    """Say that the target's own backup has become too old, where nothing of ours is at work."""
+    taken_ms = _renewed_ms(ctx)
+    if not taken_ms or ctx.refused < ctx.sends:
+        return None
+    waits = ctx.intent_at_ms is not None and ctx.last_code not in _NO_ANSWER_TO_IT
+    if ctx.now_ms - taken_ms < (_WAITED_FOR_MS if waits else _FRESH_MS):
+        return None
+    return Stale(f"the target was last backed up at {utc_seconds(taken_ms)}: it is backed up again")
+
+
+async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
+    """Say of a refused restore whether its reason may be that the target's backup is too young.
+
+    Where this run sees to the backup, the restore is tried again when that one is old enough.
+    """
+    times = [folder_time_ms(folder) or 0 for folder in await folders_since(ctx, 0)]
+    renewed_ms = _renewed_ms(ctx)
+    old_enough_ms = (renewed_ms or max(times, default=0)) + _BACKUP_AGE_MS
+    again = renewed_ms and error.service_code not in _NO_ANSWER_TO_IT
+    if old_enough_ms > ctx.now_ms:
+        then = (
+            "the restore is tried again by itself"
+            if again
+            else command("drengine resume {}", ctx.root)
+        )
+        error.hint = (
+            "The documents ask for a backup of the target 30 minutes before a restore, and its"
+            " newest is younger. If the refusal is about that: after"
+            f" {utc_seconds(old_enough_ms)}, {then}"
+        )
+    if again and ctx.now_ms < old_enough_ms + _COUNTED_FROM_END_MS:
+        error.transient = True
+        error.retry_after_seconds = max(old_enough_ms - ctx.now_ms, _MINUTE_MS) / 1000
+        error.patience_seconds = (_BACKUP_AGE_MS + _COUNTED_FROM_END_MS) / 1000
+
+
+class RestoreHsm(OfOneHsm):
+    """Restore the source's full backup into the target.
+
+    Source: PUT /restore; the job id exists only in the answer, and there is no list of jobs.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Ask the recorded job; without one, compare the target's keys with the inventory."""
+        if known := await known_operation(ctx, self):
+            return known
+        if (old := grown_old(ctx)) is not None:
+            return old
+        if ctx.intent_at_ms is None:
+            return Absent("this run has not sent a restore")
+        hsm = await self.hsm(ctx)
+        try:
+            names = sorted(await ctx.cloud.hsm(hsm.uri).key_names())
+        except NotAuthorized:
+            # Role assignments are replaced with the keys: losing ours is a sign, not a proof.
+            return Undecidable(
+                "this principal may no longer list keys: the restore may have replaced the roles"
+            )
+        except AzureError as error:
+            if error.transient:
+                return Busy(f"the HSM does not answer: {error.message}", 15_000)
+            raise
+        inventory = inventory_if_any(ctx)
+        expected = sorted({str(key["name"]) for key in inventory.get("keys") or ()})
+        recorded = f"the inventory has {len(expected)}" if inventory else "there is no inventory"
+        held = ctx.before.get("keys", "an unknown number of")
+        if not names:
+            return Absent("the target holds no key")
+        if names == expected and held == 0:
+            return Present({}, f"the target was empty before and now holds all {len(names)} keys")
+        if names == expected and ctx.before.get("names", digest(names)) != digest(names):
+            return Present({}, "its keys were others before, and are those of the inventory now")
+        return Undecidable(
+            f"the target holds {len(names)} keys, it held {held} before the request, and"
+            f" {recorded}: whether this run's restore made them is not known"
+        )
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Note the target's keys: where there were none or others, later ones are the restore's."""
+        hsm = await self.hsm(ctx)
+        try:
+            names = sorted(await ctx.cloud.hsm(hsm.uri).key_names())
+            return {"keys": len(names), **({"names": digest(names)} if names else {})}
+        except NotAuthorized:
+            return {}  # nothing to compare with: after a lost answer a person must look
+
+    def folder(self, ctx: StepContext) -> str:
+        """Return the folder to restore from.
+
+        Raises:
+            GuardError: it is not a backup of the source.
+        """
+        return _source_folder(ctx)
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await self.hsm(ctx)
+        folder = self.folder(ctx)
+        try:
+            place = await storage_of(ctx, RESTORE_RIGHTS)
+            return await ctx.cloud.hsm(hsm.uri).start_restore(place, folder)
+        except AzureError as error:
+            if error.status == _BAD_REQUEST:
+                with suppress(DrError):  # the refusal is what counts, whatever else is known
+                    await _explain_refusal(ctx, error)
+            raise
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List the keys: every name of the inventory must be there, and some key without one."""
+        hsm = await self.hsm(ctx)
+        try:
+            names = set(await ctx.cloud.hsm(hsm.uri).key_names())
+        except NotAuthorized as error:
+            # Local roles need a moment after they were replaced.
+            return Verified((block("restored-keys", f"keys cannot be listed: {error.message}"),))
+        if not (inventory := inventory_if_any(ctx)):
+            return Verified((_without_inventory(len(names)),), evidence={"found": len(names)})
+        expected = {str(key["name"]) for key in inventory["keys"]}
+        evidence: dict[str, Any] = {"found": len(names), "expected": len(expected)}
+        if missing := sorted(expected - names):
+            text = f"{len(missing)} of {len(expected)} keys of the inventory are not in the backup"
+            text += f": {named(missing)}"
+            gone = "They were deleted before it or made after it. Each database that needs one"
+            gone += " stops at its own switch."
+            found = (
+                warn("restored-keys", text, gone)
+                if names & expected
+                else block("restored-keys", text)
+            )
+            return Verified((found,), evidence=evidence)
+        return Verified(
+            (ok("restored-keys", f"all {len(expected)} keys of the inventory are listed"),),
+            evidence=evidence,
+        )
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault restore start --hsm-name {ctx.target.name}"
+            f" {az_options(ctx, RESTORE_RIGHTS)} --backup-folder {ctx.values['folder']}"
+        )
+
+
+class RestoreTarget(OfOwnTarget, RestoreHsm):
+    """Restore into the HSM that the run has created."""
+
+
+def _without_inventory(keys: int) -> Finding:
+    """Say what a restore has brought where nothing tells what it should have."""
+    if keys:
+        text = f"{keys} keys are listed; no inventory tells whether these are all"
+        return ok("restored-keys", text)
+    text = "the HSM holds no key after the restore: the backup seems to be of an empty HSM"
+    return block("restored-keys", text, "Plan again with an older backup.")
+
+
+class CheckRestore(OfOneHsm):
+    """Let the service check the backup against this HSM; changes nothing that lasts.
+
+    Source: PUT /prerestore (7.6-preview.2 and later). Finds an incomplete folder or a
+    backup of another security domain before anything is replaced. An HSM with an older API has no
+    such check, and the restore itself finds it.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        known = await known_operation(ctx, self)
+        return known or Absent("not checked yet")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PUT the check, where the HSM has one."""
+        hsm = await self.hsm(ctx)
+        if not ctx.cloud.hsm(hsm.uri).checks_restores():
+            return {}
+        folder = _source_folder(ctx)
+        # What the check needs is not documented: it gets what covers every use.
+        place = await storage_of(ctx, RIGHTS)
+        return await ctx.cloud.hsm(hsm.uri).start_restore_check(place, folder) or {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        folder = ctx.values["folder"]
+        if ctx.operation is None:
+            text = "the API of this HSM has no check before a restore; the restore itself will tell"
+            return Verified((ok("restore-check", text),))
+        return Verified((ok("restore-check", f"the service would restore {folder}"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        del ctx
+        return "az has no command for it; the step may be skipped"
+
+
+class CheckTarget(OfOwnTarget, CheckRestore):
+    """Check a backup against the HSM that the run has created."""
+
+
+BACKUP = BackupTarget(
+    ActionSpec(
+        name="hsm.backup",
+        title="Back the target up before the restore",
+        parameters=(
+            Parameter(
+                "only_if_old", "whether one that is younger than 25 minutes will do", required=False
+            ),
+        ),
+        outputs=("folder", "taken_ms"),
+        repeat=Repeat.HARMLESS,
+        rest="POST /backup",
+        quiet_ms=60_000,
+        look_gap_ms=15_000,
+        poll_ms=5_000,
+        settle_ms=60_000,
+        expected_ms=60_000,
+        expected_source="recorded: 8 to 11 s with few keys",
+    )
+)
+
+CHECK_RESTORE = CheckTarget(
+    ActionSpec(
+        name="hsm.restore_check",
+        title="Let the service check the backup",
+        parameters=(Parameter("folder", "the backup folder of the source"),),
+        repeat=Repeat.HARMLESS,
+        alters=(),
+        rest="PUT /prerestore",
+        quiet_ms=60_000,
+        look_gap_ms=5_000,
+        poll_ms=5_000,
+        expected_ms=60_000,
+    )
+)
+
+RESTORE = RestoreTarget(
+    ActionSpec(
+        name="hsm.restore",
+        title="Restore the source's full backup",
+        parameters=(
+            Parameter("folder", "the backup folder of the source"),
+            Parameter(
+                "renewed_by",
+                "the step of its group that backs the target up again where people took long",
+                required=False,
+            ),
+        ),
+        changes_roles=True,
+        repeat=Repeat.NEVER,
+        rest="PUT /restore",
+        quiet_ms=120_000,
+        look_gap_ms=60_000,
+        poll_ms=5_000,
+        settle_ms=ROLE_SETTLE_MS,
+        timeout_ms=10_800_000,
+        brings_key_back=True,
+        expected_ms=300_000,
+        expected_source="recorded: 7 to 47 s with few keys; grows with the number of keys",
+    )
+)

@@ -1,0 +1,1 @@
+"""Read targets, instances, storage and inventories for the actions of several packages."""

@@ -1,0 +1,130 @@
+"""Make canaries with the keys of an HSM, and use them to prove the same keys on another.
+
+A canary is random bytes that a key has wrapped, or the wish that it signs. Used are the newest
+enabled version of each key and the versions that databases need. Of the others, and there may be
+half a million, only the public parts are compared.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from drengine.actions.common.target import key_parts
+from drengine.azure.ports import HsmData
+from drengine.commands import command
+from drengine.errors import AzureError, DrError
+from drengine.model.cloud import KeyVersion
+
+Place = tuple[str, str]
+"""Name and version of a key."""
+
+_BYTES: Final = 32
+_BAD_REQUEST: Final = 400
+_SIGNS: Final = {"P-256": "ES256", "P-384": "ES384", "P-521": "ES512", "P-256K": "ES256K"}
+_HASHES: Final = {"ES384": "sha384", "ES512": "sha512"}
+_AES_WRAPS: Final = ("A256KW", "A192KW", "A128KW")
+
+
+def used_versions(
+    keys: Iterable[Mapping[str, Any]], instances: Iterable[Mapping[str, Any]]
+) -> set[Place]:
+    """Return which key versions of an inventory are proved by use."""
+    newest: dict[str, Mapping[str, Any]] = {}
+    for key in keys:
+        known = newest.get(str(key["name"]))
+        if key.get("enabled") is not False and (
+            known is None or (key.get("created") or 0) >= (known.get("created") or 0)
+        ):
+            newest[str(key["name"])] = key
+    used = {(name, str(key["version"])) for name, key in newest.items()}
+    for instance in instances:
+        linked = [instance.get("protector") or {}, *(instance.get("keys") or ())]
+        used |= {place for one in linked if (place := _place_of(str(one.get("uri") or "")))[1]}
+    return used
+
+
+def _place_of(kid: str) -> Place:
+    try:
+        return key_parts(kid)
+    except DrError:  # a key of the service has no identifier
+        return "", ""
+
+
+async def make_canary(
+    data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes]
+) -> dict[str, Any] | None:
+    """Make a canary by kind and allowed operations; None where no use would prove anything."""
+    base: dict[str, Any] = {"name": key.name, "version": key.version}
+    if not key.enabled:
+        return None
+    if {"wrapKey", "unwrapKey"} <= set(key.key_ops):
+        secret = entropy(_BYTES)
+        algorithm, wrapped = await _wrap(data, key, secret)
+        return {
+            **base,
+            "kind": "unwrap",
+            "algorithm": algorithm,
+            "ciphertext": base64.urlsafe_b64encode(wrapped).rstrip(b"=").decode(),
+            "plaintext_sha256": hashlib.sha256(secret).hexdigest(),
+        }
+    algorithm = "RS256" if key.kty.startswith("RSA") else _SIGNS.get(key.crv, "")
+    if "sign" in key.key_ops and algorithm:
+        return {**base, "kind": "sign", "algorithm": algorithm}
+    return None
+
+
+async def _wrap(data: HsmData, key: KeyVersion, secret: bytes) -> tuple[str, bytes]:
+    """Wrap a secret; no answer says how long an AES key is, but each length has an algorithm."""
+    if key.kty.startswith("RSA"):
+        return "RSA-OAEP-256", await data.wrap(key.kid, "RSA-OAEP-256", secret)
+    *others, last = _AES_WRAPS
+    for algorithm in others:
+        try:
+            return algorithm, await data.wrap(key.kid, algorithm, secret)
+        except AzureError as error:
+            if error.status != _BAD_REQUEST:
+                raise
+    return last, await data.wrap(key.kid, last, secret)
+
+
+async def use_canary(
+    data: HsmData, found: KeyVersion, expected: Mapping[str, Any], canary: Mapping[str, Any] | None
+) -> tuple[str, str]:
+    """Use a key of the target; return what came of it, and why.
+
+    Raises:
+        AzureError: the HSM did not use it.
+    """
+    if canary is None:
+        return "unprovable", "no canary was made: disabled, or no operation that proves it"
+    use = "unwrapKey" if canary["kind"] == "unwrap" else "sign"
+    if found.key_ops and use not in found.key_ops:
+        return "unprovable", f"{use} is no longer among its allowed operations"
+    if use == "sign":
+        return await _sign_canary(data, found, expected, canary)
+    plain = await data.unwrap(found.kid, canary["algorithm"], unb64(canary["ciphertext"]))
+    if hashlib.sha256(plain).hexdigest() == canary["plaintext_sha256"]:
+        return "unwrapped", ""
+    return "failed", "it opens to something else"
+
+
+async def _sign_canary(
+    data: HsmData, found: KeyVersion, expected: Mapping[str, Any], canary: Mapping[str, Any]
+) -> tuple[str, str]:
+    algorithm = str(canary["algorithm"])
+    message = command("drengine canary {}/{}", found.name, found.version).encode()
+    digest = hashlib.new(_HASHES.get(algorithm, "sha256"), message).digest()
+    signature = await data.sign(found.kid, algorithm, digest)
+    from drengine.trust.jwk import is_signed_by  # noqa: PLC0415 - loads cryptography
+
+    if is_signed_by(expected, algorithm, digest, signature):
+        return "signature verified", "signed now, checked with the recorded public key"
+    return "failed", "the signature does not fit the recorded public key"
+
+
+def unb64(text: str) -> bytes:
+    """Return the bytes of unpadded base64url."""
+    return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))

@@ -1,0 +1,46 @@
+"""Find the instance and the key of a step, and name them in its az commands.
+
+What a plan does not know is a word in capitals, for a person to fill in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from drengine.actions.action import StepContext
+from drengine.actions.common.target import kid_on
+from drengine.commands import command
+from drengine.errors import InputError
+
+
+def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:
+    """Yield the instances of a step, those of its role first."""
+    groups = [ctx.values["group"]] if "group" in ctx.values else ctx.values.get("groups") or ()
+    members = [member for group in groups for member in group.get("members") or ()]
+    role = str(ctx.values.get("role", ""))
+    read = (ctx.outputs.get("roles") or {}).get(role.lower())  # after a failover the plan is old
+    yield from sorted(members, key=lambda one: (one.get("id") != read, one.get("role") != role))
+
+
+def member_of(ctx: StepContext) -> Mapping[str, Any]:
+    """Return the instance of a step; an empty one where the plan has none."""
+    return next(members_of(ctx), {})
+
+
+def az_instance(ctx: StepContext) -> str:
+    """Return the options of az that name the step's instance."""
+    member = member_of(ctx)
+    group, name = member.get("resource_group") or "RG", member.get("name") or "INSTANCE"
+    return command("-g {} --mi {}", group, name)
+
+
+def key_on_target(ctx: StepContext) -> str:
+    """Return the URI that the protector's key has on the target."""
+    protector = member_of(ctx).get("protector") or {}
+    try:
+        if protector.get("moves", True):  # else its key was never on the lost HSM
+            return kid_on(str(protector.get("uri")), ctx.target.host)
+    except InputError:
+        pass  # a service-managed protector has no key of ours
+    return f"https://{ctx.target.host}/keys/K/V"

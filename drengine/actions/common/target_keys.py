@@ -1,0 +1,137 @@
+"""Find out which versions of a key on the target HSM a SQL Managed Instance can use.
+
+SQL accepts only the newest version as protector, but older ones must stay linked for databases,
+log backups and older backups. A version that cannot be used is left out, unless databases need
+it now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from drengine.actions.action import StepContext
+from drengine.actions.common.target import key_parts, kid_on
+from drengine.errors import GuardError, NotAuthorized
+from drengine.model.addresses import NamedHsm
+from drengine.model.cloud import SQL_KEY_BITS, KeyVersion
+from drengine.model.gather import each
+
+NOT_THERE: Final = "is not on the target"
+
+
+def why_unusable(key: KeyVersion, now_ms: int) -> str:
+    """Return why SQL refuses a key version, empty where it does not."""
+    now = now_ms // 1000
+    if not key.enabled:
+        return "is disabled"
+    if key.exp is not None and key.exp <= now:
+        return "has expired"
+    return "is not valid yet" if key.nbf is not None and key.nbf > now else ""
+
+
+@dataclass(frozen=True, slots=True)
+class TargetKeys:
+    """The versions of some keys on the target HSM.
+
+    Attributes:
+        versions: by the key's name in lower case; None where this principal may not list them,
+            and every version is then taken to be usable.
+    """
+
+    host: str
+    now_ms: int
+    versions: Mapping[str, Sequence[KeyVersion]] | None
+
+    def problem(self, kid: str) -> str:
+        """Return why a key version cannot be linked, empty where it can."""
+        name, version = key_parts(kid)
+        if self.versions is None or not version:
+            return ""
+        for key in self.versions.get(name.lower(), ()):
+            if key.version.lower() == version.lower():
+                return why_unusable(key, self.now_ms)
+        return NOT_THERE
+
+    def newest(self, kid: str) -> str:
+        """Return the newest usable version of the same key on the target."""
+        name, version = key_parts(kid)
+        found = self.versions.get(name.lower(), ()) if self.versions and version else ()
+        usable = [key for key in found if not why_unusable(key, self.now_ms)]
+        if not usable:
+            return kid_on(kid, self.host)
+        newest = max(reversed(usable), key=lambda key: key.created or 0)
+        return f"https://{self.host}/keys/{name}/{newest.version}"
+
+    def newer_unusable(self, kid: str) -> str:
+        """Return the newest version of the same key where it is one that cannot be used."""
+        found = self.versions.get(key_parts(kid)[0].lower(), ()) if self.versions else ()
+        newest = max(reversed(found), key=lambda key: key.created or 0, default=None)
+        if newest is None or not (why := why_unusable(newest, self.now_ms)):
+            return ""
+        return f"{newest.version}, which {why}"
+
+    def unfit_bits(self, kid: str) -> int:
+        """Return the length of the newest version of the same key where SQL takes no such key."""
+        found = self.versions.get(key_parts(kid)[0].lower(), ()) if self.versions else ()
+        newest = max(reversed(found), key=lambda key: key.created or 0, default=None)
+        return newest.bits if newest and newest.bits not in (0, *SQL_KEY_BITS) else 0
+
+    def remedy(self, kid: str) -> str:
+        """Return what makes a key version usable that is not."""
+        name, version = key_parts(kid)
+        hsm = self.host.partition(".")[0]
+        change = f"az keyvault key set-attributes --hsm-name {hsm} -n {name} --version {version}"
+        remedies = {
+            "is disabled": f"Enable it: {change} --enabled true",
+            "has expired": f"Give it a later date: {change} --expires UTC",
+            "is not valid yet": f"Let it begin earlier: {change} --not-before UTC",
+        }
+        return remedies.get(
+            self.problem(kid),
+            "Restore a backup that was taken after that version was made. Where there is none,"
+            " these databases are lost: plan again with written_off_instances.",
+        )
+
+    def require(self, instance: str, kid: str) -> None:
+        """Check that the key version under which databases are encrypted can be used.
+
+        Raises:
+            GuardError: it cannot, and no other version opens these databases.
+        """
+        if not (problem := self.problem(kid)):
+            return
+        raise GuardError(
+            f"linking the key of {instance}: its databases are encrypted under"
+            f" {'/'.join(key_parts(kid))}, which {problem} ({self.host.partition('.')[0]}); no"
+            " other version opens them, and nothing was sent",
+            hint=self.remedy(kid),
+        )
+
+
+async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
+    """Return the versions with the length of each key's newest one, which no list shows."""
+    names = sorted(keys.versions or ())
+    newest = await each(ctx.cloud.hsm(f"https://{keys.host}/").newest, names)
+    whole = {one.version: one for one in newest if one}
+    versions = {
+        name: [whole.get(one.version, one) for one in found]
+        for name, found in (keys.versions or {}).items()
+    }
+    return replace(keys, versions=versions) if names else keys
+
+
+async def read_target_keys(
+    ctx: StepContext, kids: Iterable[str], hsm: NamedHsm | None = None
+) -> TargetKeys:
+    """Read the versions of the keys that some identifiers name, by default those of the target."""
+    hsm = hsm or ctx.target
+    names = sorted({key_parts(kid)[0].lower() for kid in kids})
+    data = ctx.cloud.hsm(hsm.uri)
+    versions: dict[str, Sequence[KeyVersion]] | None
+    try:
+        versions = dict(zip(names, await each(data.versions, names), strict=True))
+    except NotAuthorized:
+        versions = None
+    return TargetKeys(hsm.host, ctx.now_ms, versions)

@@ -1,0 +1,1 @@
+"""Switch disks, storage accounts and servers of SQL Database to another HSM."""

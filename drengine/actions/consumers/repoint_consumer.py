@@ -1,0 +1,356 @@
+"""Have a disk encryption set, a storage account or a server of SQL Database use the target's key.
+
+The same key is on the target, so what it has wrapped can be unwrapped there.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Present,
+    ProbeResult,
+    ReadAction,
+    StepContext,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.target import instance_key_name, is_elsewhere, key_parts, kid_on
+from drengine.actions.common.target_keys import TargetKeys, read_target_keys
+from drengine.actions.consumers.find import as_consumer, key_on
+from drengine.actions.sql.protectors import no_longer_rotating
+from drengine.commands import command
+from drengine.errors import AzureError, GuardError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import Consumer, Operation
+from drengine.model.consumers import SQL_SERVER, change_command, kind_of
+from drengine.model.findings import block, ok, warn
+from drengine.model.gather import gather
+from drengine.model.run import WORK_LEFT
+
+_UNDER_WAY: Final = ("creating", "updating")
+_NEW_ROLE_MS: Final = 12 * 60_000
+"""So long a new role may be without effect."""
+
+_NO_RIGHT: Final = frozenset({"KeyVaultAccessForbidden", "KeyVaultAuthenticationFailure"})
+"""Answers of a service that may not use the new key, or the old one."""
+
+GRANT: Final = "hsm.grant_identities"
+
+
+def _consumer(ctx: StepContext) -> Consumer:
+    return as_consumer(ctx.values["consumer"])
+
+
+async def _now(ctx: StepContext) -> Consumer | None:
+    return await ctx.cloud.consumers.read(_consumer(ctx))
+
+
+class LinkServerKeys(Action):
+    """Add the keys that a server of SQL Database has from the lost HSM, from their new place.
+
+    One key row a send; changes no protector. Old versions are needed for older backups.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """List the key rows and find the first that is not linked yet."""
+        if known := await known_operation(ctx, self):
+            return known
+        missing = await _unlinked(ctx)
+        return Absent(f"{len(missing)} keys are not linked") if missing else Present({}, "linked")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the key that is to be linked: it is what must be listed afterwards."""
+        missing = await _unlinked(ctx)
+        return {"kid": missing[0]} if missing else {}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PUT the key row that was named before."""
+        if not (kid := str(ctx.before.get("kid") or "")):
+            return {}
+        server = _consumer(ctx).id
+        return await ctx.cloud.consumers.put_key(server, instance_key_name(kid), kid)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read the rows back and compare thumbprints."""
+        server = _consumer(ctx)
+        rows = {row.uri.lower(): row for row in await ctx.cloud.consumers.keys(server.id)}
+        for old in rows.values():
+            new = rows.get(key_on(old.uri, ctx.target.host).lower())
+            moved = new is not None and ctx.source.holds(old.uri)
+            if moved and new and new.thumbprint.upper() != old.thumbprint.upper():
+                text = f"{new.name} has thumbprint {new.thumbprint}, {old.name} {old.thumbprint}"
+                return Verified((block("K06", text, "The key on the target is another one."),))
+        sent = str(ctx.before.get("kid") or "")
+        if sent and sent.lower() not in rows:
+            return Verified((block("K07", f"{server.name} does not list {sent} yet"),))
+        missing = await _unlinked(ctx)
+        text = f"{server.name}: {len(missing)} keys are still to be linked"
+        return Verified((ok("K07", text),), more=bool(missing))
+
+    def manual(self, ctx: StepContext) -> str:
+        return _manual_command(ctx)
+
+
+def _require(ctx: StepContext, consumer: Consumer, keys: TargetKeys, uri: str) -> None:
+    """Check that the target has the key version that a consumer's data needs.
+
+    Raises:
+        GuardError: it lacks it. Azure would only say that the key may not be used.
+    """
+    if problem := keys.problem(kid_on(uri, ctx.target.host)):
+        raise GuardError(
+            f"{consumer.name} needs the key {'/'.join(key_parts(uri))}, which {problem}"
+            f" ({ctx.target.name}): restore a backup that has it, or make it usable",
+            hint="Nothing was sent for it.",
+        )
+
+
+async def _unlinked(ctx: StepContext) -> list[str]:
+    """Return the keys of the target that a server lacks, those that databases need first.
+
+    Raises:
+        GuardError: the target does not have the key that databases are encrypted under.
+    """
+    server = _consumer(ctx)
+    now, rows = await gather(_now(ctx), ctx.cloud.consumers.keys(server.id))
+    old = [row.uri for row in rows if ctx.source.holds(row.uri)]
+    if now is None or not old:
+        return []
+    needed = [now.key_uri] if ctx.source.holds(now.key_uri) else []
+    keys = await read_target_keys(ctx, (*needed, *old))
+    for uri in needed:
+        _require(ctx, server, keys, uri)
+    wanted = [kid_on(uri, ctx.target.host) for uri in (*needed, *old)]
+    wanted += [keys.newest(uri) for uri in needed]
+    linked = {row.uri.lower() for row in rows}
+    usable = (kid for kid in dict.fromkeys(wanted) if not keys.problem(kid))
+    return [kid for kid in usable if kid.lower() not in linked]
+
+
+class RepointConsumer(Action):
+    """Give a consumer the target's key in place of the lost one.
+
+    Disks and storage accounts keep the version that has wrapped their data; SQL accepts only the
+    newest one as protector.
+    """
+
+    stays = "with the key of the lost HSM its data could not be read"
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        now = await _now(ctx)
+        if now is None:
+            return Present({}, "it no longer exists")
+        if ctx.target.holds(now.key_uri):
+            return Present({}, "it uses the target's key already")
+        if is_elsewhere(ctx, now.key_uri):
+            used = now.key_uri or "no key of its own"
+            return Present({}, f"it uses {used}, and is left as it is")
+        if now.state.lower() in _UNDER_WAY:
+            return Busy(f"{now.name} is being changed", 15_000)
+        return Absent(f"it uses {now.key_uri}")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Keep whether a server's protector rotates by itself: the switch ends that."""
+        consumer = _consumer(ctx)
+        if consumer.type != SQL_SERVER:
+            return {}
+        protector = await ctx.cloud.consumers.protector(consumer.id)
+        return {"auto_rotation": True} if protector.auto_rotation else {}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the consumer, or PUT the protector of a server.
+
+        Raises:
+            GuardError: it is gone, or the target lacks its key.
+        """
+        now = await _now(ctx)
+        if now is None:
+            raise GuardError(
+                f"{_consumer(ctx).name} no longer exists; nothing was sent",
+                hint=command("drengine resume {}   # reads it again", ctx.root),
+            )
+        try:
+            used = now.used_uri or now.key_uri
+            keys = await read_target_keys(ctx, [used])
+            _require(ctx, now, keys, used)
+            if now.type != SQL_SERVER:
+                kid = kid_on(now.key_uri, ctx.target.host)
+                return await ctx.cloud.consumers.start_repoint(now, kid)
+            newest = instance_key_name(keys.newest(now.key_uri))
+            return await ctx.cloud.consumers.put_protector(now.id, newest)
+        except AzureError as error:
+            granted = ctx.by_action.get(GRANT)
+            since_ms = granted.intent_at_ms if granted else None
+            if error.service_code in _NO_RIGHT and since_ms is not None:
+                error.patience_seconds = max(since_ms + _NEW_ROLE_MS - ctx.now_ms, 0) / 1000
+            raise
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        now = await _now(ctx)
+        if now is None:
+            return Verified((warn("consumer", f"{_consumer(ctx).name} no longer exists"),))
+        text = f"{now.name} uses {now.key_uri or 'no key of its own'}"
+        if not ctx.target.holds(now.key_uri) and not is_elsewhere(ctx, now.key_uri):
+            return Verified((block("consumer", text),))
+        if now.state.lower() in _UNDER_WAY:
+            return Verified((block("consumer", f"{text}, and is still being changed"),))
+        rotated = bool(ctx.before.get("auto_rotation"))
+        return Verified((ok("consumer", text), *(no_longer_rotating(now.id, "server"),) * rotated))
+
+    def manual(self, ctx: StepContext) -> str:
+        return _manual_command(ctx)
+
+
+def _manual_command(ctx: StepContext) -> str:
+    consumer = _consumer(ctx)
+    kid = key_on(consumer.key_uri, ctx.target.host)
+    return change_command(consumer, kid, ctx.where.subscription)
+
+
+class Revalidate(Action):
+    """Ask a server of SQL Database to check its key again, where databases are inaccessible."""
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        down = await _inaccessible(ctx)
+        return Absent(f"{len(down)} are inaccessible") if down else Present({}, "none is down")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        return await ctx.cloud.consumers.start_revalidate(_consumer(ctx).id) or {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Wait until every database is back: the more data, the longer it takes."""
+        server = _consumer(ctx).name
+        if down := await _inaccessible(ctx):
+            text = f"{server}: {len(down)} databases are inaccessible"
+            return Verified((block("databases", text),), again_ms=30_000)
+        return Verified((ok("databases", f"{server}: no database is inaccessible"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return f"az sql server tde-key revalidate --ids {_consumer(ctx).id}"
+
+
+async def _inaccessible(ctx: StepContext) -> list[str]:
+    """Return the databases that lack their key; one that is paused, say, lacks nothing."""
+    found = await ctx.cloud.consumers.databases(_consumer(ctx).id)
+    return sorted(one.name for one in found if one.status == "Inaccessible")
+
+
+class ProveConsumer(ReadAction):
+    """Read what a consumer uses now; one that was not switched becomes work for people."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Compare its key with the target's, and read the databases of a server."""
+        planned = _consumer(ctx)
+        try:
+            now = await _now(ctx)
+            problem = _problem(ctx, now)
+        except AzureError as error:  # the others go on
+            if error.transient:
+                raise
+            now, problem = None, error.message.rstrip(".")
+        if now and not problem and now.type == SQL_SERVER and (down := await _inaccessible(ctx)):
+            problem = f"its databases are inaccessible: {', '.join(down[:_NAMED])}"
+        row = {
+            "name": planned.name,
+            "kind": kind_of(planned.type).title,
+            "key": now.key_uri if now else "",
+            "problem": problem,
+        }
+        evidence: dict[str, Any] = {"consumers": [row]}
+        if not problem:
+            text = f"{planned.name} uses {row['key'] or 'no key'}"
+            return Verified((ok("consumer", text),), evidence=evidence)
+        work = (
+            f"owner of {planned.name}: it is not switched: {problem}. {_THEN}{_manual_command(ctx)}"
+        )
+        found = warn("consumer", f"{planned.name}: {problem}", _manual_command(ctx))
+        return Verified((found,), {WORK_LEFT: [work]}, evidence)
+
+    def manual(self, ctx: StepContext) -> str:
+        return f"az resource show --ids {_consumer(ctx).id}"
+
+
+_NAMED: Final = 5
+_THEN: Final = (
+    "Remove the cause; if it asks for the key of a purged HSM, turn to Microsoft's support. After"
+    " that: "
+)
+
+
+def _problem(ctx: StepContext, now: Consumer | None) -> str:
+    """Return why a consumer does not work with the target's key, empty if it does."""
+    if now is None:
+        return "it no longer exists"
+    if ctx.target.holds(now.key_uri) or is_elsewhere(ctx, now.key_uri):
+        return ""
+    tried = ctx.by_action.get(REPOINT.spec.name)
+    refusal = str((tried.error or {}).get("message") or "") if tried else ""
+    return refusal.rstrip(".") or f"it still uses {now.key_uri}"
+
+
+_CONSUMER: Final = (Parameter("consumer", "the consumer, as `consumers.of` found it"),)
+
+LINK: Final = LinkServerKeys(
+    ActionSpec(
+        name="consumer.link_keys",
+        title="Link the target's keys to a server of SQL Database",
+        parameters=_CONSUMER,
+        repeat=Repeat.BY_NAME,
+        alters=(),
+        rest="PUT Microsoft.Sql/servers/{name}/keys/{key}",
+        quiet_ms=60_000,
+        poll_ms=5_000,
+        settle_ms=600_000,
+        expected_ms=30_000,
+    )
+)
+
+REPOINT: Final = RepointConsumer(
+    ActionSpec(
+        name="consumer.repoint",
+        title="Have a consumer use the target's key",
+        parameters=_CONSUMER,
+        repeat=Repeat.BY_NAME,
+        alters=(),
+        rest="PATCH diskEncryptionSets, storageAccounts; PUT servers/{name}/encryptionProtector",
+        quiet_ms=60_000,
+        poll_ms=5_000,
+        settle_ms=1_800_000,
+        expected_ms=60_000,
+    )
+)
+
+REVALIDATE: Final = Revalidate(
+    ActionSpec(
+        name="consumer.revalidate",
+        title="Let a server of SQL Database check its databases again",
+        parameters=_CONSUMER,
+        repeat=Repeat.HARMLESS,
+        alters=(),
+        rest="POST Microsoft.Sql/servers/{name}/encryptionProtector/current/revalidate",
+        quiet_ms=60_000,
+        settle_ms=7_200_000,
+        expected_ms=300_000,
+    )
+)
+
+PROVE: Final = ProveConsumer(
+    ActionSpec(
+        name="proof.consumer",
+        title="Prove that a consumer uses the target's key",
+        parameters=_CONSUMER,
+        repeat=Repeat.READ,
+        expected_ms=5_000,
+    )
+)
+
+ACTIONS: Final = (LINK, REPOINT, REVALIDATE, PROVE)

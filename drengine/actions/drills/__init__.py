@@ -1,0 +1,1 @@
+"""Check readiness, rehearse on a copy, practise on a small HSM, and clean up afterwards."""

@@ -1,0 +1,165 @@
+"""Make a small HSM to practise with, and lose it: the source of a run that then recovers it.
+
+The run has two HSMs of its own. What other actions do with the one that it recovers into, its
+target, these do with the other one. The same proofs hold before anything is deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Kept,
+    Present,
+    ProbeResult,
+    StepContext,
+    Verified,
+)
+from drengine.actions.backups.backup import BACKUP
+from drengine.actions.common.target import CREATE_ACTION, our_target, quick_spec
+from drengine.actions.drills.remove_copy import (
+    DELETE_ACTION,
+    DELETE_BACKUPS,
+    DELETE_COPY,
+    PURGE_COPY,
+    observe_copy,
+)
+from drengine.actions.hsm import create, security_domain
+from drengine.commands import command
+from drengine.model.canonical import JsonObject
+from drengine.model.cloud import HsmResource, Operation, OperationStatus
+from drengine.model.findings import Findings, ok
+
+_KEYS: Final = {"practice-rsa": "RSA-HSM", "practice-ec": "EC-HSM", "practice-aes": "oct-HSM"}
+"""What an HSM to practise with holds: a key of each kind."""
+
+_OURS: Final = {
+    CREATE_ACTION: "practice.create",
+    DELETE_ACTION: "practice.delete",
+    "practice.activate": "practice.activate",
+}
+"""The action that the proofs before a delete look for -> the one that does it here."""
+
+
+def _as_target(ctx: StepContext) -> StepContext:
+    """Return the context in which the HSM to practise with is the one that the run works on."""
+    names = {"target_hsm": ctx.source.name, "source_hsm": ctx.target.name}
+    made = {action: ctx.by_action[ours] for action, ours in _OURS.items() if ours in ctx.by_action}
+    return replace(ctx, inputs={**ctx.inputs, **names}, by_action=made)
+
+
+async def observe_practice(ctx: StepContext) -> dict[str, Any]:
+    """What is left of the HSM to practise with."""
+    return await observe_copy(_as_target(ctx))
+
+
+@dataclass(frozen=True)
+class OnSource(Action):
+    """Do with the run's source what another action does with its target."""
+
+    action: Action
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        return await self.action.probe(_as_target(ctx))
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        return await self.action.before(_as_target(ctx))
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        return await self.action.start(_as_target(ctx))
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        return await self.action.poll(_as_target(ctx), operation)
+
+    def outputs_of(self, status: OperationStatus) -> JsonObject:
+        return self.action.outputs_of(status)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        return await self.action.verify(_as_target(ctx))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Say whether the other action's effect could be taken away."""
+        return await self.action.may_undo(_as_target(ctx))
+
+    async def undo(self, ctx: StepContext) -> Operation | JsonObject:
+        return await self.action.undo(_as_target(ctx))
+
+    async def verify_undone(self, ctx: StepContext) -> Findings:
+        return await self.action.verify_undone(_as_target(ctx))
+
+    def manual(self, ctx: StepContext) -> str:
+        return self.action.manual(_as_target(ctx))
+
+
+class Activate(security_domain.DownloadDomain):
+    """Activate a new HSM of this run: the first download of its security domain does it."""
+
+    async def _hsm(self, ctx: StepContext) -> HsmResource:
+        return await our_target(ctx)
+
+
+class MakeKeys(Action):
+    """Create a key of each kind, one a request."""
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if missing := await _missing(ctx):
+            return Absent(f"{missing[0]} does not exist")
+        return Present({}, "all keys exist")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        target, missing = await our_target(ctx), await _missing(ctx)
+        if missing:
+            await ctx.cloud.hsm(target.uri).create_key(missing[0], _KEYS[missing[0]])
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        missing = await _missing(ctx)
+        text = f"{len(_KEYS) - len(missing)} of {len(_KEYS)} keys exist"
+        return Verified((ok("practice-keys", text),), more=bool(missing))
+
+    def manual(self, ctx: StepContext) -> str:
+        create = "az keyvault key create --hsm-name {} -n {} --kty {}"
+        return "\n".join(command(create, ctx.target.name, *key) for key in _KEYS.items())
+
+
+async def _missing(ctx: StepContext) -> Sequence[str]:
+    names = await ctx.cloud.hsm(ctx.target.uri).key_names()
+    return [key for key in _KEYS if key not in names]
+
+
+def _on_source(action: Action, name: str, title: str) -> OnSource:
+    parameters = tuple(
+        replace(each, is_input="source_hsm") if each.is_input == "target_hsm" else each
+        for each in action.spec.parameters
+    )
+    return OnSource(replace(action.spec, name=name, title=title, parameters=parameters), action)
+
+
+_MAKE_KEYS: Final = MakeKeys(
+    quick_spec(
+        name="practice.make_keys",
+        title="Create keys in the HSM to practise with",
+        rest="POST /keys/{name}/create",
+    )
+)
+
+ACTIONS: Final = (
+    _on_source(create.CREATE, "practice.create", "Create the HSM to practise with"),
+    _on_source(
+        Activate(security_domain.DOWNLOAD.spec), "practice.activate", "Activate it for custodians"
+    ),
+    _on_source(
+        create.GrantSelf(create.GRANT_SELF.spec, (create.CRYPTO_USER,)),
+        "practice.grant_self",
+        "Let this principal make and use its keys",
+    ),
+    _on_source(_MAKE_KEYS, _MAKE_KEYS.spec.name, _MAKE_KEYS.spec.title),
+    _on_source(BACKUP, "practice.backup", "Back the HSM to practise with up"),
+    _on_source(DELETE_COPY, "practice.delete", "Delete the HSM to practise with"),
+    _on_source(PURGE_COPY, "practice.purge", "Purge the HSM to practise with"),
+    _on_source(DELETE_BACKUPS, "practice.delete_backups", "Delete its backups"),
+)

@@ -1,0 +1,466 @@
+"""Back up a living HSM, take its inventory, and find what a recovery would lack today.
+
+A check that finds something has succeeded: each finding is a warning, and the run continues to its
+end. What would stop a recovery, or stops databases now, carries the fact `STOPS`.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    ProbeResult,
+    ReadAction,
+    StepContext,
+    Verified,
+    known_operation,
+)
+from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
+from drengine.actions.common.inventory import inventory_bytes, inventory_of, take_inventory
+from drengine.actions.common.storage import BACKUP_RIGHTS, RIGHTS, sas_facts
+from drengine.actions.common.storage import storage_of as place_of
+from drengine.actions.common.target import used_keys
+from drengine.actions.discovery import discover_groups
+from drengine.actions.facts import OBSERVERS
+from drengine.actions.hsm.create import grant_command, missing_grants
+from drengine.commands import command
+from drengine.errors import AzureError, DrError, JournalError, Waiting
+from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import HsmResource, Operation, OperationState, OperationStatus, find_named
+from drengine.model.consumers import kind_of
+from drengine.model.findings import STOPS, Finding, Findings, Severity, counted, named, ok, warn
+from drengine.model.standby import StandbyState, standby_of, standbys_for
+from drengine.model.times import instant_ms, typed_ms, utc_seconds, utc_text
+from drengine.rules.catalogue import RULES
+from drengine.rules.consumers import after_loss
+from drengine.rules.contract import Rule
+
+_DAY_MS: Final = 86_400_000
+_STILL_DECRYPTS: Final = "then it still decrypts and verifies, but no longer encrypts or signs"
+_OF_STORAGE: Final = ("H05", "storage-identity")
+_OF_INSTANCES: Final = ("K09", "switch", "T02")
+_SEVERE: Final = {"K09": False, "T02": True}
+"""Where a finding weighs otherwise than in a recovery: without purge protection one succeeds all
+the same, and a database that has lost its key has lost it now."""
+
+
+def _stops(rule: str, message: str, advice: str) -> Finding:
+    return warn(rule, message, advice, **{STOPS: True})
+
+
+def _as_target(ctx: StepContext, resource_group: str = "") -> StepContext:
+    """Return the context in which code for a run's target HSM looks at the living one."""
+    given = {**ctx.inputs, "target_hsm": ctx.source.name, "resource_group": resource_group}
+    return replace(ctx, inputs=given)
+
+
+def _is_finding(ctx: StepContext, error: DrError) -> bool:
+    """Whether an error says something of the HSM or its storage, and does not pass by itself."""
+    if ctx.values.get("required"):
+        return False
+    return isinstance(error, Waiting) or (isinstance(error, AzureError) and not error.transient)
+
+
+def _ended(ctx: StepContext, status: OperationStatus) -> OperationStatus:
+    """Let a failed job count as ended: that it failed is what the check is for."""
+    if status.state is not OperationState.FAILED or ctx.values.get("required"):
+        return status
+    code = status.error_code or "Failed"
+    return replace(status, state=OperationState.SUCCEEDED, error_code=code, result="")
+
+
+def _problem(status: OperationStatus) -> JsonObject:
+    return {"problem": ": ".join(filter(None, (status.error_code, status.detail.rstrip("."))))}
+
+
+class BackUpSource(BackupTarget):
+    """Take a full backup of the living HSM; one that fails is a finding where it isn't required."""
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Ask the recorded job, then look for a folder younger than the intent."""
+        return await super().probe(_as_target(ctx))
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        try:
+            place = await place_of(ctx, BACKUP_RIGHTS)
+            return await ctx.cloud.hsm(ctx.source.uri).start_backup(place)
+        except DrError as error:
+            if not _is_finding(ctx, error):
+                raise
+            return {"problem": error.message}
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        return _ended(ctx, await super().poll(ctx, operation))
+
+    def outputs_of(self, status: OperationStatus) -> JsonObject:
+        """Return the folder's name from the job's answer, or why there is none."""
+        return _problem(status) if status.error_code else super().outputs_of(status)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        problem = ctx.outputs[ctx.step].get("problem")
+        try:
+            if not problem:
+                return await super().verify(_as_target(ctx))
+            last = await _last_backup(ctx)
+        except DrError as error:
+            if not _is_finding(ctx, error):
+                raise
+            problem, last = problem or error.message, f"whether there is another: {error.message}"
+        text = f"{ctx.source.name} could not be backed up: {problem}; {last}"
+        advice = (
+            "Correct what the other findings say of the storage. Where its container is full, make"
+            f" room or plan with another; then: {self.manual(ctx)}"
+        )
+        return Verified((_stops("backup", text, advice),), {"folder": "", "taken_ms": 0})
+
+    def manual(self, ctx: StepContext) -> str:
+        return super().manual(_as_target(ctx))
+
+
+async def _last_backup(ctx: StepContext) -> str:
+    name = ctx.source.name
+    folders = await ctx.cloud.storage.list_folders(await place_of(ctx), folder_prefix(name))
+    times = [folder_time_ms(folder) or 0 for folder in folders if is_folder_of(name, folder)]
+    return f"the last backup is of {utc_seconds(max(times))}" if times else "there is no backup"
+
+
+class CheckBackup(Action):
+    """Let the service check whether the living HSM's backup could be restored.
+
+    It is asked of the living HSM itself, and changes nothing there. Source: PUT /prerestore.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        return await known_operation(ctx, self) or Absent("not checked yet")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PUT the check, where there is a backup and the HSM has the check."""
+        data, folder = ctx.cloud.hsm(ctx.source.uri), str(ctx.values["folder"])
+        if not folder or not data.checks_restores():
+            return {}
+        try:
+            return await data.start_restore_check(await place_of(ctx, RIGHTS), folder) or {}
+        except DrError as error:
+            if not _is_finding(ctx, error):
+                raise
+            return {"problem": error.message}
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        return _ended(ctx, await super().poll(ctx, operation))
+
+    def outputs_of(self, status: OperationStatus) -> JsonObject:
+        """Return why the backup could not be restored, if so."""
+        return _problem(status) if status.error_code else {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        folder = str(ctx.values["folder"])
+        if problem := ctx.outputs[ctx.step].get("problem"):
+            text = f"the service would not restore {folder}: {problem}"
+            advice = "Find out what changed in the container, then back up again."
+            return Verified((_stops("restore-check", text, advice),))
+        text = f"the service would restore {folder}"
+        if ctx.operation is None:
+            text = "there is no new backup, or the API of this HSM has no check before a restore"
+        return Verified((ok("restore-check", text),))
+
+    def manual(self, ctx: StepContext) -> str:
+        del ctx
+        return "az has no command for it; the step may be skipped"
+
+
+class TakeInventory(Action):
+    """Take the inventory that a recovery is proved against; it is kept in drengine's home."""
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        notes: list[str] = []
+        inventory = await take_inventory(
+            ctx.cloud,
+            ctx.where,
+            hsm_name=ctx.source.name,
+            security_domain=ctx.plan.get("domain"),
+            taken_at=utc_text(ctx.now_ms),
+            entropy=secrets.token_bytes,
+            container_url=str(ctx.inputs["container_url"]),
+            report=notes.append,
+        )
+        kept = ctx.objects.put_object(inventory_bytes(inventory))
+        unread = {"count": len(notes), "first": min(notes)} if notes else {}
+        return {"sha256": kept, "keys": len(inventory["keys"]), "unread": unread}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        taken = ctx.outputs[ctx.step]
+        found = ok("inventory", f"{taken['keys']} key versions are recorded")
+        if not (unread := taken["unread"]):
+            return Verified((found,))
+        text = f"{unread['count']} keys or databases could not be used for the inventory; the first"
+        advice = "See to them: after a recovery they would be compared with nothing."
+        return Verified((found, warn("inventory", f"{text}: {unread['first']}", advice)))
+
+    def manual(self, ctx: StepContext) -> str:
+        return command("drengine inventory --hsm {} --out inventory.json", ctx.source.name)
+
+
+class CheckReadiness(ReadAction):
+    """Find what a recovery of the living HSM would lack, and what ends soon."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Check rules on the storage and the instances, dates, and the custodians."""
+        hsms = await ctx.cloud.hsms.all()
+        hsm = find_named(hsms, ctx.source.name)
+        kept = {"sha256": ctx.values["inventory"], "path": "the inventory of this run"}
+        ctx = _as_target(ctx, hsm.resource_group if hsm else "")
+        ctx = replace(ctx, inputs={**ctx.inputs, "inventory": kept})
+        groups = await discover_groups(replace(ctx, values={"hsm": ctx.source.name}))
+        ctx = replace(ctx, plan={**ctx.plan, "groups": groups})
+        found: list[Finding] = []
+        for rule in (*_OF_STORAGE, *(_OF_INSTANCES if groups else ()), "LOCKOUT"):
+            found += await _checked(ctx, RULES[rule])
+        found += [
+            *_without_role(ctx, groups),
+            *_external(ctx),
+            *_undated(ctx),
+            *_ending(ctx),
+            *_custodians(ctx),
+            *_after_loss(ctx),
+            *standby_findings(ctx, standbys_for(ctx.source.name, hsms)),
+        ]
+        return Verified(tuple(found) or (ok("readiness", "nothing is known that is missing"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "drengine ready --sd-file {} --register FOLDER", ctx.inputs["sd_file"]["path"]
+        )
+
+
+async def _checked(ctx: StepContext, rule: Rule) -> Findings:
+    """Return what a rule of a recovery has against this HSM; nothing where it holds."""
+    try:
+        facts = {need: await OBSERVERS[need](ctx) for need in rule.needs}
+        found = rule.check(facts, ctx)
+    except JournalError:
+        raise
+    except DrError as error:
+        if isinstance(error, AzureError) and error.transient:
+            raise
+        return (_stops(rule.id, f"{rule.title}: {error.message}", error.hint),)
+    return tuple(
+        (_stops if _SEVERE.get(one.rule, not one.holds) else warn)(
+            one.rule, one.message, one.advice
+        )
+        for one in found
+        # Whether it is this principal that keeps access matters in a recovery, not here.
+        if one.severity is not Severity.OK and (rule.id != "LOCKOUT" or not one.holds)
+    )
+
+
+def _without_role(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    """Yield which instances miss their databases, and a role on their keys.
+
+    An identity may have its role by a group of Microsoft Entra, which isn't read: where the
+    databases are well, nothing is found.
+    """
+    for group in groups:
+        for member in group["members"]:
+            if all(one["status"] != "Inaccessible" for one in member["databases"]):
+                continue
+            for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}])):
+                text = f"{member['name']} may not use its key: its identity has no role at {scope}"
+                yield _stops("I03", text, grant_command(ctx.source.name, principal, scope))
+
+
+def _external(ctx: StepContext) -> Iterator[Finding]:
+    if names := sorted({str(k["name"]) for k in inventory_of(ctx)["keys"] if k.get("external")}):
+        text = f"the backup holds external keys: {named(names)}; it cannot be restored"
+        yield _stops("H04", text, "Move them to another HSM, or ask Microsoft's support first.")
+
+
+def _after_loss(ctx: StepContext) -> Iterable[Finding]:
+    """Return which other users of the keys may not take another HSM's, once this one is lost.
+
+    It is no work for today: where it were, the check would never again find nothing to do.
+    """
+    kinds: dict[str, list[str]] = {}
+    for one in inventory_of(ctx).get("consumers") or ():
+        kinds.setdefault(kind_of(str(one["type"])).title, []).append(str(one["name"]))
+    return [replace(one, severity=Severity.INFO) for one in after_loss("consumers", kinds)]
+
+
+def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> Iterator[Finding]:
+    """Yield which keys in use a standby lacks, and whether it is refreshed at all."""
+    inventory = inventory_of(ctx)
+    users = (*inventory["instances"], *(inventory.get("consumers") or ()))
+    uris = [str(one.get("key_uri") or (one.get("protector") or {}).get("uri")) for one in users]
+    used = used_keys(ctx.source, uris)
+    for hsm in hsms:
+        standby = standby_of(hsm)
+        refreshed_ms = instant_ms(standby.refreshed_at) if standby else None
+        if standby is None or standby.state != StandbyState.READY or refreshed_ms is None:
+            continue
+        young = [
+            f"{key['name']}/{key['version'][:8]}"
+            for key in inventory["keys"]
+            if 1000 * int(key.get("created") or 0) > refreshed_ms
+            and {(key["name"], key["version"]), (key["name"], "")} & used
+        ]
+        refresh = "Refresh it now: drengine explain mhsm-standby-refresh"
+        if young:
+            text = (
+                f"{hsm.name} lacks {counted(len(young), 'key')} in use, made after its last refresh"
+            )
+            yield _stops("standby", f"{text}: {named(sorted(young))}", refresh)
+        elif refreshed_ms < ctx.now_ms - 2 * _DAY_MS:
+            text = f"the keys of {hsm.name} are of {standby.refreshed_at}"
+            yield warn("standby", f"{text}: it is not refreshed every night", refresh)
+
+
+def _ending(ctx: StepContext) -> Iterator[Finding]:
+    """Yield what has a date that is near or over: keys, the SAS, and what the inputs name."""
+    soon_ms = ctx.now_ms + int(ctx.inputs["warn_before"])
+    due = [one for one in (*_sas(ctx), *_dated(ctx), *_keys(ctx)) if one[1] <= soon_ms]
+    for name, end_ms, advice in sorted(due[:_MOST_DATES], key=lambda one: one[1]):
+        word = "expired" if end_ms <= ctx.now_ms else "expires"
+        yield warn("expiry", f"{name} {word} on {utc_seconds(end_ms)[:10]}", advice)
+    if more := due[_MOST_DATES:]:
+        text = f"{len(more)} more have expired or expire soon: {named([one[0] for one in more])}"
+        yield warn("expiry", text, "The inventory of this check has the dates of all keys.")
+
+
+_MOST_DATES: Final = 50
+"""So many are listed one by one: if a policy dates all keys of an HSM, thousands end together."""
+
+_Dated = tuple[str, int, str]
+
+
+def _keys(ctx: StepContext) -> Iterator[_Dated]:
+    """Yield the versions that protect an instance, then the newest one of each other key."""
+    inventory = inventory_of(ctx)
+    uris = [str(one["protector"]["uri"]) for one in inventory["instances"]]
+    used = used_keys(ctx.source, uris)
+    newest: dict[str, Mapping[str, Any]] = {}
+    for key in sorted(inventory["keys"], key=lambda one: one.get("created") or 0):
+        newest[key["name"]] = key
+
+    def is_other(key: Mapping[str, Any]) -> bool:
+        return (key["name"], key["version"]) not in used
+
+    for key in sorted(inventory["keys"], key=is_other):
+        is_used = not is_other(key)
+        if not key.get("exp") or not (is_used or (key is newest[key["name"]] and key["enabled"])):
+            continue
+        kid = f"{ctx.source.uri}keys/{key['name']}/{key['version']}"
+        what = "databases go down when it does" if is_used else _STILL_DECRYPTS
+        renew = command("az keyvault key set-attributes --id {} --expires DATE", kid)
+        yield f"key {key['name']}", int(key["exp"]) * 1000, f"Rotate it ({what}), or: {renew}"
+
+
+def _sas(ctx: StepContext) -> Iterator[_Dated]:
+    reference = str(ctx.inputs.get("storage_sas") or "")
+    if reference.startswith(("env:", "file:")):
+        ends_ms = sas_facts(ctx.secret(reference))["expires_ms"]
+        if ends_ms is not None and ends_ms > ctx.now_ms + _DAY_MS:  # else the rule H05 says so
+            yield f"the SAS in {reference}", ends_ms, "Put a new one there, or use an identity."
+
+
+def _dated(ctx: StepContext) -> Iterator[_Dated]:
+    """Yield what the input `expires` names: dates that Azure does not show here."""
+    for entry in ctx.inputs["expires"]:
+        name, ends_ms = _entered(str(entry))
+        if ends_ms is not None:
+            yield name, ends_ms, "Renew it, then enter its new date in the input expires."
+
+
+def _undated(ctx: StepContext) -> Iterator[Finding]:
+    """Yield the entries of the input `expires` that cannot be read."""
+    for entry in ctx.inputs["expires"]:
+        if _entered(str(entry))[1] is None:
+            text = f"the input expires has {entry!r}, expected NAME=YYYY-MM-DD"
+            yield warn("expiry", f"{text}: it is not checked", "Correct it, then plan again.")
+
+
+def _entered(entry: str) -> tuple[str, int | None]:
+    name, _, date = entry.rpartition("=")
+    try:
+        return name.strip(), typed_ms(f"{date.strip()}T00:00:00Z") if name.strip() else None
+    except ValueError:
+        return name.strip(), None
+
+
+def _custodians(ctx: StepContext) -> Iterator[Finding]:
+    """Yield whose proof of possession is missing, and whether a quorum is left."""
+    from drengine.ceremony.register.readiness import judge  # noqa: PLC0415 - loads cryptography
+    from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - as above
+
+    rule, domain, folder = "custodians", ctx.plan["domain"], str(ctx.inputs.get("register") or "")
+    if not folder:
+        text = "whether a quorum can be reached is not known: no register of custodians is named"
+        advice = "Have them enroll (drengine explain ceremony), and name the folder: input register"
+        yield warn(rule, text, advice)
+        return
+    try:
+        register = read_register(Path(folder))
+    except DrError as error:
+        yield _stops(rule, f"whether a quorum can be reached: {error.message}", error.hint)
+        return
+    days = int(ctx.inputs["practise_every"]) // _DAY_MS
+    custodians = [str(one) for one in domain["custodians"]]
+    found = judge(domain["required"], custodians, register, now_ms=ctx.now_ms, max_days=days)
+    if not found.reached:
+        text = f"no quorum can be reached: {found.ready} custodians are ready"
+        advice = (
+            "Have the others practise; where some left, run custodian-rekey while the HSM lives."
+        )
+        yield _stops(rule, f"{text}, {found.required} are needed", advice)
+    for one in found.custodians:
+        if not one.is_ready:
+            text = f"{one.name or one.x5t_256}: {one.standing}"
+            advice = "drengine ceremony check; where this person left: runbook custodian-rekey"
+            yield warn(rule, text, advice)
+
+
+BACK_UP_SOURCE = BackUpSource(
+    replace(
+        BACKUP.spec,
+        name="readiness.backup",
+        title="Back up the living HSM",
+        parameters=(
+            Parameter("required", "whether the step fails if the backup does", required=False),
+        ),
+        outlasts="a backup of the living HSM is in its container, like its others",
+    )
+)
+
+CHECK_BACKUP = CheckBackup(
+    replace(
+        CHECK_RESTORE.spec,
+        name="readiness.check_backup",
+        title="Let the service check the living HSM's backup",
+        parameters=(Parameter("folder", "the backup folder; nothing is checked if it is empty"),),
+    )
+)
+
+TAKE_INVENTORY = TakeInventory(
+    ActionSpec(
+        name="readiness.inventory",
+        title="Take the inventory of the living HSM",
+        outputs=("sha256",),
+        repeat=Repeat.READ,
+        provides="inventory",
+    )
+)
+
+CHECK_READINESS = CheckReadiness(
+    ActionSpec(
+        name="readiness.check",
+        title="Find what a recovery would lack today",
+        parameters=(Parameter("inventory", "SHA-256 of the inventory that the run has taken"),),
+        repeat=Repeat.READ,
+    )
+)

@@ -1,0 +1,157 @@
+"""Prove a copy of a living HSM against it.
+
+The source is at work: it is read, and asked to wrap a few bytes with each key, at a limited rate.
+Nothing in it changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import ReadAction, StepContext, Verified
+from drengine.actions.common.canaries import make_canary, use_canary
+from drengine.actions.common.inventory import public_digest
+from drengine.actions.common.target import kid_on
+from drengine.actions.common.target_keys import why_unusable
+from drengine.azure.ports import HsmData
+from drengine.errors import AzureError
+from drengine.model.backup_folders import folder_time_ms
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.findings import Finding, block, counted, named, ok, warn
+from drengine.model.gather import each
+
+_PER_SECOND: Final = 5
+"""Keys of the source that are used in a second. An HSM unwraps 160 to 1,100 times in one."""
+
+_AT_ONCE: Final = 4
+"""A key takes four requests, one after the other: with fewer keys at once it would be slower."""
+
+_PAUSES_SECONDS: Final = (5.0, 20.0, 60.0, 120.0)
+"""How long a key waits for an HSM that does not answer. Thousands of keys take a quarter of an
+hour, and are not all proved again because the network was away for a moment."""
+
+_AGAIN_MS: Final = 60_000
+"""When a proof that failed is made again: a role may not count everywhere yet."""
+
+PROVED: Final = ("unwrapped", "signature verified")
+"""Outcomes of a key that has done its work."""
+
+
+class ProveCopy(ReadAction):
+    """Prove the newest version of each key of the living source on its copy.
+
+    The source wraps, and the copy unwraps. Of keys that only sign, the copy signs, and the
+    signature is checked with the source's public key.
+    """
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Use the keys, so many a second."""
+        source, copy = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
+        backup = str(ctx.values.get("backup") or "")
+        taken_ms = folder_time_ms(backup) or ctx.now_ms
+        use = partial(prove_key, source, copy, taken_ms=taken_ms, now_ms=ctx.now_ms)
+        turn = 0.0
+
+        async def prove(name: str) -> dict[str, Any] | None:
+            nonlocal turn
+            now = time.monotonic()
+            mine = max(turn, now)
+            turn = mine + 1 / _PER_SECOND
+            await asyncio.sleep(mine - now)
+            for pause in _PAUSES_SECONDS:
+                try:
+                    return await use(name=name)
+                except AzureError as error:
+                    if not error.transient:
+                        raise
+                await asyncio.sleep(pause)
+            return await use(name=name)
+
+        proved = await each(prove, await source.key_names(), at_once=_AT_ONCE)
+        rows = [row for row in proved if row is not None]
+        seen = {"live_keys": rows}
+        return Verified(_findings(rows), evidence=seen, again_ms=_AGAIN_MS, watches=True)
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault key encrypt --hsm-name {ctx.source.name} -n KEY --algorithm RSA-OAEP-256"
+            " --value TEXT --data-type plaintext\n"
+            f"az keyvault key decrypt --hsm-name {ctx.target.name} -n KEY --algorithm RSA-OAEP-256"
+            " --value CIPHERTEXT --data-type plaintext"
+        )
+
+
+async def prove_key(
+    source: HsmData, copy: HsmData, name: str, *, taken_ms: int, now_ms: int, host: str = ""
+) -> dict[str, Any] | None:
+    """Prove one key; None where it was deleted since it was listed.
+
+    Parameters:
+        host: the name under which `copy` is asked, where its keys are listed under another one.
+    """
+    key = await source.newest(name)
+    if key is None:
+        return None
+    row: dict[str, Any] = {"name": key.name, "version": key.version, "kty": key.kty}
+    found = await copy.newest(name)
+    if found is None or found.version != key.version:
+        if 1000 * (key.created or 0) > taken_ms:
+            return {**row, "outcome": "newer than the backup"}
+        return {**row, "outcome": "missing"}
+    if public_digest(found) != public_digest(key):
+        return {**row, "outcome": "different", "why": "it has another public key"}
+    if odd := why_unusable(key, now_ms):
+        return {**row, "outcome": "unprovable", "why": f"it {odd}"}
+    try:
+        canary = await make_canary(source, key, secrets.token_bytes)
+        found = replace(found, kid=kid_on(found.kid, host)) if host else found
+        outcome, why = await use_canary(copy, found, key.to_json(), canary)
+    except AzureError as error:
+        if error.transient:
+            raise
+        outcome, why = "failed", error.message
+    return {**row, "outcome": outcome, **({"why": why} if why else {})}
+
+
+def _findings(rows: Sequence[Mapping[str, Any]]) -> tuple[Finding, ...]:
+    """Return what the proofs of all keys come to."""
+    findings = []
+    rule = "live-keys"
+
+    def of(*outcomes: str) -> list[Mapping[str, Any]]:
+        return [row for row in rows if row["outcome"] in outcomes]
+
+    def names(some: Sequence[Mapping[str, Any]]) -> str:
+        return named([f"{row['name']}/{row['version'][:8]}" for row in some])
+
+    if bad := of("missing", "different", "failed"):
+        why = str(bad[0].get("why") or bad[0]["outcome"])
+        text = f"{len(bad)} keys of the source do not work on the copy: {names(bad)}: {why}"
+        findings.append(block(rule, text, "A recovery from this backup would lack them."))
+    if young := of("newer than the backup"):
+        some = counted(len(young), "key is", "keys are")
+        text = f"{some} newer than the backup, and not proved: {names(young)}"
+        findings.append(warn(rule, text, "The next rehearsal proves them."))
+    if unprovable := of("unprovable"):
+        text = f"{counted(len(unprovable), 'key')} cannot be proved by use: {names(unprovable)}"
+        findings.append(warn(rule, text, "Their public keys are equal, where they have one."))
+    text = f"{len(of(*PROVED))} of {len(rows)} keys were used on the source and on the copy"
+    return (*findings, ok(rule, text))
+
+
+PROVE_COPY = ProveCopy(
+    ActionSpec(
+        name="proof.copy",
+        title="Prove the copy against the living source",
+        parameters=(Parameter("backup", "the folder that was restored"),),
+        repeat=Repeat.READ,
+        settle_ms=300_000,
+        expected_ms=60_000,
+    )
+)

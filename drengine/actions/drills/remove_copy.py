@@ -1,0 +1,434 @@
+"""Delete and purge the HSM that a rehearsal has made, and its backups.
+
+No other action purges an HSM. A copy holds every key of a living HSM until it is purged, and a
+purge can't be undone. So each of the two requests needs a proof, read again directly before it,
+that this run created the HSM. A tag proves nothing by itself: anyone can copy it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    InProgress,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+)
+from drengine.actions.cached_reads import later
+from drengine.actions.common.instances import users_of_target
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.storage import RIGHTS, storage_of
+from drengine.actions.common.target import (
+    CREATE_ACTION,
+    RUN_TAG,
+    SAME_MS,
+    against_own,
+    is_same_time,
+    quick_spec,
+    refuse_if_superseded,
+    target_hsm,
+    was_sent,
+)
+from drengine.actions.hsm.create import CREATE, is_newer
+from drengine.commands import command
+from drengine.errors import GuardError, NotAuthorized
+from drengine.model.addresses import hsm_name
+from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Repeat
+from drengine.model.cloud import (
+    DeletedHsm,
+    HsmResource,
+    Operation,
+    OperationState,
+    OperationStatus,
+    find_named,
+)
+from drengine.model.findings import block, ok, warn
+from drengine.model.ids import is_same_id, part_of_id
+from drengine.model.run import WORK_LEFT, Effect, StepState
+from drengine.model.times import instant_ms
+
+DELETE_ACTION: Final = "hsm.delete_copy"
+
+_ACTIVATES: Final = ("securitydomain.upload", "practice.activate")
+"""The actions that give an HSM its security domain."""
+
+
+def against_name(ctx: StepContext) -> Iterator[str]:
+    """Yield why an HSM of this name is never deleted, no matter who created it."""
+    name = ctx.target.name.lower()
+    protected = [hsm_name(str(each)).lower() for each in ctx.inputs.get("protected_names") or ()]
+    inventory = (inventory_if_any(ctx).get("hsm") or {}).get("name")
+    if name in (ctx.source.name.lower(), str(inventory).lower()):
+        yield "it is the source"
+    if name in protected:
+        yield "its name is protected"
+
+
+def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
+    """Yield why it isn't proved that an HSM is this run's copy, and nothing but that."""
+    yield from against_name(ctx)
+    yield from against_own(ctx, hsm)
+    if not was_sent(ctx.by_action.get(CREATE_ACTION)):
+        return
+    if hsm.purge_protection:
+        yield "it has purge protection, which a copy never has"
+    if hsm.activation_status == "Active" and not any(
+        was_sent(ctx.by_action.get(action)) for action in _ACTIVATES
+    ):
+        yield "it has a security domain that this run has not given it"
+    if hsm.private_endpoints:
+        yield f"the private endpoint {hsm.private_endpoints[0]} uses it"
+
+
+def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
+    """Yield why it isn't proved that a soft-deleted HSM is the copy that this run deleted."""
+    yield from against_name(ctx)
+    step = ctx.by_action.get(DELETE_ACTION)
+    if step is None or not was_sent(step):
+        yield "the journal has no delete of this run that may have taken effect"
+        return
+    if not is_same_id(str(step.before.get("id")), deleted.hsm_id):
+        yield f"its id was {deleted.hsm_id}, this run deleted {step.before.get('id')}"
+    if not is_same_time(step.outputs.get("deleted_at"), deleted.deletion_date):
+        yield (
+            f"it was deleted at {deleted.deletion_date or 'an unknown time'}, this run's at"
+            f" {step.outputs.get('deleted_at') or 'an unknown time'}"
+        )
+    if deleted.tags.get(RUN_TAG) != ctx.root:
+        yield f"it carries the run tag {deleted.tags.get(RUN_TAG)!r}, not {ctx.root!r}"
+
+
+async def _uses(ctx: StepContext) -> list[str]:
+    return [f"{user} has a key of it linked" for user in await users_of_target(ctx)]
+
+
+def _refuse(ctx: StepContext, what: str, why: list[str], remedy: str) -> None:
+    """Stop a request that is not proved to be right.
+
+    Raises:
+        GuardError: there is a reason.
+    """
+    if why:
+        raise GuardError(
+            f"{what} {ctx.target.name}: it is not proved to be this run's copy: {'; '.join(why)}."
+            " Nothing was sent",
+            hint=f"Look at it in Azure. If it has to go: {remedy}"
+            + command("   # then drengine resume {}", ctx.root),
+        )
+
+
+async def _own_copy(ctx: StepContext) -> HsmResource:
+    """Read the copy again, with what uses it, and prove that it is this run's.
+
+    Raises:
+        GuardError: it isn't there, or not proved to be this run's.
+        HandedOver: another host took the run over.
+    """
+    ctx = replace(ctx, cloud=later(ctx.cloud))
+    used = await _uses(ctx)
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        raise GuardError(
+            f"deleting {ctx.target.name}: it is not there; nothing was sent",
+            hint=command("drengine resume {}   # reads it again", ctx.root),
+        )
+    _refuse(ctx, "deleting", [*against_delete(ctx, hsm), *used], _delete_command(ctx))
+    refuse_if_superseded(hsm, ctx.holder)
+    return hsm
+
+
+async def _own_deleted(ctx: StepContext) -> DeletedHsm:
+    """Read the soft-deleted copy again, and prove that this run deleted it.
+
+    Raises:
+        GuardError: it isn't there, or not proved to be this run's.
+    """
+    ctx = replace(ctx, cloud=later(ctx.cloud))
+    used = await _uses(ctx)
+    if await target_hsm(ctx) is not None:
+        used.append("an HSM of that name is alive")
+    deleted = find_named(await ctx.cloud.hsms.deleted(), ctx.target.name)
+    if deleted is None:
+        raise GuardError(
+            f"purging {ctx.target.name}: it is not there; nothing was sent",
+            hint=command("drengine resume {}   # reads it again", ctx.root),
+        )
+    if deleted.purge_protection:
+        raise GuardError(
+            f"purging {ctx.target.name}: it has purge protection, so that only Azure can purge it;"
+            " nothing was sent",
+            hint=f"Azure does it on {deleted.scheduled_purge_date}. After that: "
+            + command("drengine resume {}", ctx.root),
+        )
+    _refuse(ctx, "purging", [*against_purge(ctx, deleted), *used], _purge_command(ctx))
+    return deleted
+
+
+async def _copy_now(ctx: StepContext) -> HsmResource | None:
+    """Return the HSM that has the copy's name, None where there is none or it is another one."""
+    hsm, made = await target_hsm(ctx), ctx.by_action.get(CREATE_ACTION)
+    is_other = hsm is not None and made and is_newer(hsm, made.outputs.get("created_at"))
+    return None if is_other else hsm
+
+
+async def observe_copy(ctx: StepContext) -> dict[str, Any]:
+    """What is left of the HSM that this run has created; not another one of its name."""
+    hsm = await _copy_now(ctx)
+    deleted = find_named(await ctx.cloud.hsms.deleted(), ctx.target.name)
+    is_ours = hsm is not None and hsm.tags.get(RUN_TAG) == ctx.root
+    until = deleted.scheduled_purge_date if deleted else ""
+    return {"name": ctx.target.name, "alive": is_ours, "soft_deleted_until": until}
+
+
+def _delete_command(ctx: StepContext) -> str:
+    group = str(ctx.inputs["resource_group"])
+    return command("az keyvault delete --hsm-name {} -g {}", ctx.target.name, group)
+
+
+def _purge_command(ctx: StepContext) -> str:
+    location = str(ctx.inputs.get("location") or "REGION")
+    return command("az keyvault purge --hsm-name {} --location {}", ctx.target.name, location)
+
+
+async def _is_taken(ctx: StepContext, *, if_unknown: bool) -> bool:
+    """Whether the copy's name is taken; which right the question needs is not documented."""
+    try:
+        return not (await ctx.cloud.hsms.check_name(ctx.target.name)).available
+    except NotAuthorized:
+        return if_unknown
+
+
+async def _absent(ctx: StepContext, made: StepState) -> ProbeResult:
+    """Return what it means that there is no copy: one that was never seen may only be late."""
+    name = ctx.target.name
+    if made.effect is Effect.AT_WORK:
+        return Undecidable(
+            f"whether {name} was created is not known, and it is not to be seen",
+            command("drengine status {}   # has the command that settles it", ctx.root),
+        )
+    if made.effect is Effect.HAD and not made.outputs.get("id"):
+        late_ms = made.quiet_from_ms + CREATE.spec.quiet_ms - ctx.now_ms
+        if late_ms > 0:
+            return Busy(f"{name} was created, and is not to be seen yet", late_ms)
+        is_deleted = find_named(await ctx.cloud.hsms.deleted(), name) is not None
+        # one that was never seen was given no key: where Azure does not say, it counts as gone
+        if not is_deleted and await _is_taken(ctx, if_unknown=False):
+            return Undecidable(
+                f"{name} was created, and its name is taken, but it is not to be seen",
+                f"Look for it in Azure, then: {_delete_command(ctx)}",
+            )
+    return Present({}, f"{name} does not exist")
+
+
+class DeleteCopy(Action):
+    """Soft-delete the HSM that this run has created.
+
+    Source: DELETE Microsoft.KeyVault/managedHSMs.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        made = ctx.by_action.get(CREATE_ACTION)
+        if made is None or not was_sent(made):
+            return Present({}, "this run has created no HSM")
+        hsm = await _copy_now(ctx)
+        if hsm is None:
+            return await _absent(ctx, made)
+        if hsm.provisioning_state.lower() == "deleting":
+            return InProgress(ctx.operation) if ctx.operation else Busy("it is being deleted")
+        return Absent(f"{hsm.name} exists")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Keep in the intent which HSM is deleted, and when it was created."""
+        hsm = await _own_copy(ctx)
+        return {"id": hsm.id, "created_at": hsm.created_at}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """DELETE it, once it is proved again that it is this run's."""
+        hsm = await _own_copy(ctx)
+        return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read that it is gone, and when it was deleted: the purge needs it."""
+        name, rule = ctx.target.name, "copy-deleted"
+        if not was_sent(ctx.by_action.get(CREATE_ACTION)):
+            return Verified((ok(rule, "this run has created no HSM"),))
+        if (hsm := await _copy_now(ctx)) is not None:
+            return Verified((block(rule, f"{name} is still there: {hsm.provisioning_state}"),))
+        deleted = find_named(await ctx.cloud.hsms.deleted(), name)
+        if deleted is not None:
+            outputs = {"deleted_at": deleted.deletion_date}
+            return Verified((ok(rule, f"{name} is soft-deleted"),), outputs)
+        if ctx.sends and await _is_taken(ctx, if_unknown=True):
+            return Verified((block(rule, f"{name} is not listed among the deleted HSMs yet"),))
+        return Verified((ok(rule, f"{name} is gone altogether"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return _delete_command(ctx)
+
+
+class PurgeCopy(Action):
+    """Purge the HSM that this run has created and deleted: its keys are gone then.
+
+    Source: POST deletedManagedHSMs/{name}/purge.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if not was_sent(ctx.by_action.get(CREATE_ACTION)):
+            return Present({}, "this run has created no HSM")
+        if find_named(await ctx.cloud.hsms.deleted(), ctx.target.name) is None:
+            return Present({}, f"no soft-deleted HSM has the name {ctx.target.name}")
+        if ctx.operation is not None:
+            status = await self.poll(ctx, ctx.operation)
+            if status.state is OperationState.RUNNING:
+                return InProgress(ctx.operation, "the recorded operation still runs")
+        return Absent(f"{ctx.target.name} is soft-deleted")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Keep in the intent which HSM is purged, and when it was deleted."""
+        deleted = await _own_deleted(ctx)
+        return {"id": deleted.hsm_id, "deleted_at": deleted.deletion_date}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """POST the purge, once it is proved again that it is this run's."""
+        deleted = await _own_deleted(ctx)
+        subscription = part_of_id(deleted.hsm_id, "subscriptions")
+        return await ctx.cloud.hsms.start_purge(deleted.location, deleted.name, subscription)
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Ask for its state, and while it runs, whether the HSM is still listed.
+
+        The status of a purge can say for ever that it runs. Source: Terraform's provider for Azure,
+        which looks for the deleted HSM instead.
+        """
+        status = await super().poll(ctx, operation)
+        if status.state is not OperationState.RUNNING:
+            return status
+        is_listed = find_named(await ctx.cloud.hsms.deleted(), ctx.target.name) is not None
+        return status if is_listed else replace(status, state=OperationState.SUCCEEDED)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        name, rule = ctx.target.name, "copy-purged"
+        if not was_sent(ctx.by_action.get(CREATE_ACTION)):
+            return Verified((ok(rule, "this run has created no HSM"),))
+        if find_named(await ctx.cloud.hsms.deleted(), name) is not None:
+            return Verified((block(rule, f"{name} is still soft-deleted"),))
+        if await _copy_now(ctx) is not None:
+            text = f"{name} is alive: it was brought back after this run had deleted it"
+            remedy = f"{_delete_command(ctx)} && {_purge_command(ctx)}"
+            return Verified((block(rule, text, f"If it has to go: {remedy}"),))
+        return Verified((ok(rule, f"{name} is purged, and its keys with it"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return _purge_command(ctx)
+
+
+class DeleteCopyBackups(Action):
+    """Delete the backups of the HSM that this run has created; those of other HSMs stay.
+
+    Source: DELETE of each blob in its folders, which are named after it.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        folders = await _copy_folders(ctx)
+        return Absent(f"{folders[0]} is there") if folders else Present({}, "it has no backup")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the folders: the commands for people must name no others."""
+        return {"folders": await _copy_folders(ctx)}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Delete the blobs; where the operator may not, people have to."""
+        place, folders = await storage_of(ctx, RIGHTS), await _copy_folders(ctx)
+        try:
+            for folder in folders:
+                for blob in await ctx.cloud.storage.list_blobs(place, f"{folder}/"):
+                    await ctx.cloud.storage.delete_blob(place, blob.name)
+        except NotAuthorized as error:
+            return {WORK_LEFT: [f"Delete the copy's backups ({error.message}): {self.manual(ctx)}"]}
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        folders, rule = await _copy_folders(ctx), "copy-backups"
+        if not folders:
+            return Verified((ok(rule, f"no backup of {ctx.target.name} is left"),))
+        left = f"{', '.join(folders)} is still there"
+        if ctx.outputs.get(ctx.step, {}).get(WORK_LEFT):
+            return Verified((warn(rule, left, f"Delete it: {self.manual(ctx)}"),))
+        return Verified((block(rule, left),))
+
+    def manual(self, ctx: StepContext) -> str:
+        url = str(ctx.inputs["container_url"]).rstrip("/")
+        account, _, container = url.removeprefix("https://").partition("/")
+        text = "az storage blob delete-batch --auth-mode login --account-name {} -s {} --pattern {}"
+        return "\n".join(
+            command(text, account.partition(".")[0], container, f"{folder}/*")
+            for folder in ctx.before.get("folders") or ("FOLDER",)
+        )
+
+
+async def _copy_folders(ctx: StepContext) -> list[str]:
+    """Return the backups that were made of the copy, between its creation and its deletion.
+
+    A name is unique in all of Azure, but an HSM of another time may have had it.
+    """
+    made, name = ctx.by_action.get(CREATE_ACTION), ctx.target.name
+    if made is None or not was_sent(made) or [*against_name(ctx)]:
+        return []
+    created_ms: Any = instant_ms(made.outputs.get("created_at"))
+    since_ms = created_ms or made.began_ms or ctx.now_ms
+    gone = ctx.by_action.get(DELETE_ACTION)
+    deleted_ms: Any = instant_ms(gone.outputs.get("deleted_at")) if gone else None
+    until_ms = deleted_ms + SAME_MS if deleted_ms else math.inf
+    place = await storage_of(ctx)
+    folders = await ctx.cloud.storage.list_folders(place, folder_prefix(name))
+    ours = [folder for folder in folders if is_folder_of(name, folder)]
+    return [folder for folder in ours if since_ms <= (folder_time_ms(folder) or 0) <= until_ms]
+
+
+DELETE_COPY = DeleteCopy(
+    ActionSpec(
+        name=DELETE_ACTION,
+        title="Delete the copy",
+        outputs=("deleted_at",),
+        repeat=Repeat.BY_NAME,
+        rest="DELETE Microsoft.KeyVault/managedHSMs/{name}",
+        quiet_ms=60_000,
+        look_gap_ms=15_000,
+        poll_ms=20_000,
+        settle_ms=600_000,
+        expected_ms=300_000,
+        expected_source="recorded deletes took 1 to 9 minutes",
+    )
+)
+
+PURGE_COPY = PurgeCopy(
+    ActionSpec(
+        name="hsm.purge_copy",
+        title="Purge the copy",
+        repeat=Repeat.BY_NAME,
+        rest="POST Microsoft.KeyVault/locations/{location}/deletedManagedHSMs/{name}/purge",
+        quiet_ms=60_000,
+        look_gap_ms=15_000,
+        poll_ms=20_000,
+        settle_ms=300_000,
+        expected_ms=200_000,
+        expected_source="recorded purges took 2.5 to 5 minutes",
+    )
+)
+
+DELETE_BACKUPS = DeleteCopyBackups(
+    quick_spec(
+        name="backup.delete_copy", title="Delete the copy's backups", rest="DELETE of each blob"
+    )
+)

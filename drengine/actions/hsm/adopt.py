@@ -1,0 +1,253 @@
+"""Take over the HSM that an earlier run of this home created and left behind.
+
+That run's journal proves which HSM it is. Its security domain and its administrators must be known:
+anyone else who has them could read the keys that a restore brings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any, ClassVar, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Kept,
+    PastRun,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+)
+from drengine.actions.common.target import (
+    HOLDER_TAG,
+    RUN_TAG,
+    against_own,
+    has_old_name,
+    hsm_update_spec,
+    is_same_time,
+    refuse_if_superseded,
+    target_hsm,
+    was_sent,
+)
+from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
+from drengine.commands import command
+from drengine.errors import GuardError, HandedOver, InputError
+from drengine.model.canonical import JsonObject
+from drengine.model.cloud import HsmResource, Operation
+from drengine.model.findings import block, ok
+from drengine.model.ids import region_key
+from drengine.model.run import StepStatus
+from drengine.model.times import utc_seconds
+from drengine.rules.adopted import INSTEAD
+
+_INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")
+
+
+async def discover_abandoned(ctx: StepContext) -> dict[str, Any]:
+    """Return what the journal of an ended run proves of the HSM that it left behind.
+
+    Raises:
+        InputError: that run may still need it, or not all of it is known.
+    """
+    past = ctx.past_run(str(ctx.values["run"]))
+    ctx = replace(ctx, inputs={name: ctx.values.get(name) for name in _INPUTS})
+    for why, hint in _against_run(ctx, past):
+        raise _refusal(ctx, past, why, hint)
+    if (hsm := await target_hsm(ctx)) is None:
+        made = past.state.genesis["inputs"]
+        place = f"{made.get('target_hsm')} in {made.get('resource_group')}"
+        why = f"{ctx.inputs['resource_group']} has no HSM of that name"
+        raise _refusal(ctx, past, why, f"That run's target was {place}. If it is gone: {INSTEAD}")
+    left = _left(past, hsm)
+    if left["domain"] not in ("", ctx.values["sd_file"]["sha256"]):
+        why = f"it has the security domain of another file, SHA-256 {left['domain']}"
+        raise _refusal(
+            ctx, past, why, f"Give that file as sd_file. If it is another HSM's: {INSTEAD}"
+        )
+    if problems := [*_against_origin(ctx, past, hsm), *await _against_hsm(ctx, left, hsm)]:
+        raise _refusal(ctx, past, "; ".join(problems), INSTEAD)
+    return left
+
+
+def _refusal(ctx: StepContext, past: PastRun, why: str, hint: str) -> InputError:
+    what = f"adopting {ctx.target.name}, which run {past.state.run} left"
+    return InputError(f"{what}: {why}; nothing was sent", hint=hint)
+
+
+def _against_run(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
+    """Yield why an earlier run's HSM may not be taken over, by its journal, and what to do."""
+    state = past.state
+    if "/" in state.run:
+        yield "it is a child run, and these create no HSM", "Name the run above it."
+    if state.handed_to:
+        yield f"that run was handed over to {state.handed_to}", "Continue it there."
+    if not state.status.is_over:
+        end = command("drengine cancel {} --reason TEXT", state.run)
+        yield f"that run is {state.status}, and can still use it", f"Resume it, or end it: {end}"
+    if state.run_class is not ctx.run_class:
+        why = f"that run was a run of class {state.run_class}, this one is of class {ctx.run_class}"
+        yield why, INSTEAD
+    if has_old_name(ctx):
+        yield "only the run that created an HSM under the lost one's name may use it", INSTEAD
+    restore = past.by_action.get("hsm.restore")
+    if was_sent(restore) and restore.status is StepStatus.SUCCEEDED:
+        hint = "Point the instances at it: drengine explain sqlmi-repoint"
+        yield "that run has restored the backup, so that it holds the keys already", hint
+    elif was_sent(restore):
+        yield "that run sent a restore, and what came of it is not known", INSTEAD
+    upload = past.by_action.get("securitydomain.upload")
+    if was_sent(upload) and upload.status is not StepStatus.SUCCEEDED:
+        yield "that run sent a security domain, and what came of it is not known", INSTEAD
+
+
+def _left(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
+    """Return what is known of the HSM: by this journal, or by what that run had adopted itself."""
+    state, inputs = past.state, past.state.genesis["inputs"]
+    asked = [*(inputs.get("admins") or ()), state.genesis["cloud"]["principal"]]
+    upload = past.by_action.get("securitydomain.upload")
+    is_uploaded = was_sent(upload) and not upload.marked_by
+    created = {"id": hsm.id, "created_at": hsm.created_at, "domain": ""}
+    return {
+        **created,
+        "administrators": sorted({str(one).lower() for one in asked}),
+        **(past.plan.get("abandoned") or {}),
+        **({"domain": inputs["sd_file"]["sha256"]} if is_uploaded else {}),
+        "run": str(state.run),
+        "ended": f"{state.status} at {utc_seconds(state.finished_ms or 0)}",
+    }
+
+
+def _against_origin(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterator[str]:
+    """Yield why an HSM isn't proved to be the one that the run left, and no other host's."""
+    if not past.plan.get("abandoned"):
+        yield from against_own(replace(ctx, root=past.state.run, by_action=past.by_action), hsm)
+    elif hsm.tags.get(RUN_TAG) != past.state.run:  # the rest is compared with what was proved then
+        yield f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}"
+    try:
+        refuse_if_superseded(hsm, past.state.holder)
+    except HandedOver:
+        yield "another host has taken that run over, and may still drive it"
+
+
+async def _against_hsm(ctx: StepContext, left: Mapping[str, Any], hsm: HsmResource) -> list[str]:
+    """Return why an HSM is not as it was left, or is of no use for this run."""
+    found, is_active = [], hsm.activation_status == "Active"
+    if hsm.id.lower() != left["id"].lower() or not is_same_time(hsm.created_at, left["created_at"]):
+        found.append(f"it is another HSM of that name, created at {hsm.created_at}")
+    if hsm.provisioning_state.lower() in FAILED_STATES:
+        found.append(f"it is {hsm.provisioning_state}: {hsm.status_message}")
+    if is_active and not left["domain"]:
+        found.append("it has a security domain that run did not upload, so that it is not known")
+    if left["domain"] and not is_active:
+        found.append(f"it is {hsm.activation_status}, although that run gave it a security domain")
+    admins = {admin.lower() for admin in hsm.admins}
+    # Several roles let a person become an administrator, so that each one counts.
+    roles = await ctx.cloud.hsm(hsm.uri).role_assignments() if is_active else ()
+    people = admins | {role.principal.lower() for role in roles}
+    if unknown := sorted(people - set(left["administrators"])):
+        found.append(f"{', '.join(unknown)} may administer it, and that run did not ask for that")
+    if ctx.where.principal.lower() not in admins:
+        found.append("this principal is not among its administrators")
+    if region_key(hsm.location) != region_key(str(ctx.inputs["location"])):
+        found.append(f"it is in {hsm.location}, and the input location is {ctx.inputs['location']}")
+    identity = str(ctx.inputs.get("storage_identity") or "").lower()
+    if identity and identity not in map(str.lower, hsm.identities):
+        found.append(f"it does not have the identity {identity}")
+    return found
+
+
+async def observe_abandoned(ctx: StepContext) -> dict[str, Any]:
+    """The HSM that the run is to adopt, and what is wrong with it; nothing if there is none."""
+    if not (left := ctx.plan.get("abandoned")):
+        return {}
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        return {**left, "name": ctx.target.name, "problems": ["it does not exist any more"]}
+    problems = await _against_hsm(ctx, left, hsm)
+    if hsm.tags.get(RUN_TAG) not in (left["run"], ctx.root):
+        problems.append(f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}")
+    return {
+        **left,
+        "name": hsm.name,
+        "activation": hsm.activation_status,
+        "purge_protection": hsm.purge_protection,
+        "problems": problems,
+    }
+
+
+class AdoptHsm(Action):
+    """Give the HSM of an ended run this run's tag.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `tags`.
+
+    Attributes:
+        found_as: the discovery whose `run` is the tag that the HSM had when the plan was made.
+        instead: what to do where another run uses it.
+    """
+
+    found_as: ClassVar[str] = "abandoned"
+    instead: ClassVar[str] = INSTEAD
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await target_hsm(ctx)
+        if hsm is None:
+            return Undecidable(f"{ctx.target.name} no longer exists", self.instead)
+        tag = hsm.tags.get(RUN_TAG)
+        if tag == ctx.root:
+            refuse_if_superseded(hsm, ctx.holder)
+            return Present({}, "it has this run's tag")
+        if tag != ctx.plan[self.found_as]["run"]:
+            why = f"{hsm.name} has the run tag {tag!r}: another run uses it"
+            return Undecidable(why, self.instead)
+        if hsm.provisioning_state.lower() not in READY_STATES:
+            return Busy(f"it is {hsm.provisioning_state}")
+        return Absent(f"{hsm.name} has the tag of run {tag}" if tag else "it has no run's tag")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the tags.
+
+        Raises:
+            GuardError: another run has taken it since.
+        """
+        hsm = await target_hsm(ctx)
+        if hsm is None or hsm.tags.get(RUN_TAG) != ctx.plan[self.found_as]["run"]:
+            why = "it is gone, or has another run's tag since; nothing was sent"
+            raise GuardError(f"adopting {ctx.target.name}: {why}", hint=self.instead)
+        patch = {"tags": {**hsm.tags, RUN_TAG: str(ctx.root), HOLDER_TAG: ctx.holder}}
+        return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm = await target_hsm(ctx)
+        tag = hsm.tags.get(RUN_TAG) if hsm else None
+        if tag == ctx.root:
+            return Verified((ok("hsm-adopted", f"{ctx.target.name} has this run's tag"),))
+        return Verified((block("hsm-adopted", f"{ctx.target.name} has the run tag {tag!r}"),))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep an HSM that another run created."""
+        remedy = command(
+            "az keyvault delete --hsm-name {} -g {}", ctx.target.name, ctx.inputs["resource_group"]
+        )
+        return Kept(f"{ADOPT.spec.outlasts}. If it has to go: {remedy}")
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "az keyvault update-hsm --hsm-name {} -g {} --set {}",
+            ctx.target.name,
+            ctx.inputs["resource_group"],
+            [f"tags.{RUN_TAG}={ctx.root}", f"tags.{HOLDER_TAG}={ctx.holder}"],
+        )
+
+
+ADOPT = AdoptHsm(
+    hsm_update_spec(
+        name="hsm.adopt",
+        title="Adopt the HSM that an earlier run left",
+        does_for="hsm.create",
+        outlasts="the HSM stays, because another run created it",
+    )
+)

@@ -1,0 +1,557 @@
+"""Create the target HSM, and grant roles on it."""
+
+from __future__ import annotations
+
+import uuid
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Kept,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.instances import users_of_target
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.target import (
+    CREATE_ACTION,
+    HOLDER_TAG,
+    RUN_TAG,
+    SAME_MS,
+    has_old_name,
+    keys_of,
+    named_target,
+    our_target,
+    quick_spec,
+    refuse_if_superseded,
+    target_hsm,
+)
+from drengine.commands import command
+from drengine.errors import GuardError, NotAuthorized
+from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import HsmResource, NewHsm, Operation, RoleAssignment, find_named
+from drengine.model.findings import Findings, block, counted, ok
+from drengine.model.ids import is_same_id, region_key
+from drengine.model.times import instant_ms
+
+CRYPTO_SERVICE_USER: Final = "33413926-3206-4cdd-b39a-83574fe37a17"
+"""Managed HSM Crypto Service Encryption User: what an instance's identity needs."""
+
+CRYPTO_AUDITOR: Final = "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"
+"""Managed HSM Crypto Auditor: reads keys and their attributes, uses none."""
+
+CRYPTO_USER: Final = "21dbd100-6940-42c2-9190-5d6cb909625b"
+"""Managed HSM Crypto User: uses and manages keys."""
+
+MOST_ROLES: Final = 50
+MOST_ROLES_OF_A_KEY: Final = 10
+"""Role assignments that an HSM takes for itself and for a key. Source: its service limits."""
+
+ROLE_SETTLE_MS: Final = 12 * 60_000
+"""A new role counts after up to ten minutes; the last look must come later than that."""
+
+_READERS: Final = (CRYPTO_AUDITOR, CRYPTO_USER)
+_USERS: Final = (CRYPTO_SERVICE_USER, CRYPTO_USER)
+_ALL_KEYS: Final = "/keys"
+_PARTS: Final = ("name", "scope", "role", "principal")
+FAILED_STATES: Final = ("failed", "deleting", "canceled", "cancelled")
+"""An HSM in one of these states will not be ready, however the service spells them."""
+
+READY_STATES: Final = ("succeeded", "activated", "securitydomainrestore", "restoring")
+"""What an HSM may be once it is created. Recordings show the first one only.
+
+Source: ProvisioningState of Microsoft.KeyVault/managedHSMs.
+"""
+
+
+def new_hsm(ctx: StepContext) -> NewHsm:
+    """Return what the step is to create, as its `with` has it."""
+    values = ctx.values
+    admins = [str(admin) for admin in values.get("admins") or ()]
+    if not any(is_same_id(admin, ctx.where.principal) for admin in admins):
+        admins.append(ctx.where.principal)
+    identity = values.get("identity")
+    public_access = values.get("public_access") is not False
+    return NewHsm(
+        resource_group=str(values["resource_group"]),
+        name=str(values["name"]),
+        location=str(values["location"]),
+        tenant=ctx.where.tenant,
+        admins=tuple(admins),
+        purge_protection=bool(values.get("purge_protection")),
+        soft_delete_days=int(values.get("soft_delete_days") or 90),
+        sku=str(values.get("sku") or sku_of_source(ctx) or "Standard_B1"),
+        identities=(str(identity),) if identity else (),
+        tags={RUN_TAG: ctx.root, HOLDER_TAG: ctx.holder, "drengine-class": str(ctx.run_class)},
+        network=_network(values.get("only_from"), public_access=public_access),
+        public_access=public_access,
+    )
+
+
+def _network(only_from: Any, *, public_access: bool) -> dict[str, Any]:
+    """Return the firewall rules of a new HSM.
+
+    Without public access they change nothing. But it is by `defaultAction` that the built-in policy
+    "Azure Key Vault Managed HSM should disable public network access" judges.
+
+    Raises:
+        GuardError: the firewall takes no such address.
+    """
+    if only_from is None:
+        action = "Allow" if public_access else "Deny"
+        return {"bypass": "AzureServices", "defaultAction": action}
+    try:
+        rules = [{"value": firewall_range(str(address))} for address in only_from]
+    except ValueError as error:
+        raise GuardError(f"{error}; nothing was sent", hint=PUBLIC_ADDRESSES) from None
+    return {"bypass": "None", "defaultAction": "Deny", "ipRules": rules}
+
+
+def sku_of_source(ctx: StepContext) -> str:
+    """Return what the inventory says, empty where the run has none or it does not say."""
+    return str((inventory_if_any(ctx).get("hsm") or {}).get("sku") or "")
+
+
+class CreateHsm(Action):
+    """Create the target HSM, tagged with the run.
+
+    Source: PUT Microsoft.KeyVault/managedHSMs.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await target_hsm(ctx)
+        if hsm is None:
+            return Absent("no HSM of that name in the resource group")
+        if hsm.tags.get(RUN_TAG) != ctx.root:
+            return Undecidable(
+                f"HSM {hsm.name} has the run tag {hsm.tags.get(RUN_TAG)!r}, not {ctx.root!r}",
+                "It is not this run's. Plan again with another target name.",
+            )
+        refuse_if_superseded(hsm, ctx.holder)
+        state = hsm.provisioning_state.lower()
+        if state in FAILED_STATES:
+            return Undecidable(
+                f"HSM {hsm.name} is ours but {hsm.provisioning_state}: {hsm.status_message}",
+                "Its name stays taken while it is soft-deleted: roll back, and plan with another"
+                " target name.",
+            )
+        if state not in READY_STATES:
+            return await known_operation(ctx, self) or Busy(f"it is {hsm.provisioning_state}")
+        return Present(hsm_outputs(hsm), "it exists with this run's tag")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PUT the resource.
+
+        Raises:
+            GuardError: it is not the HSM that every other step looks at.
+        """
+        new, inputs = new_hsm(ctx), ctx.inputs
+        asked, target = (
+            (new.resource_group, new.name),
+            (inputs["resource_group"], inputs["target_hsm"]),
+        )
+        if [part.lower() for part in asked] != [str(part).lower() for part in target]:
+            raise GuardError(
+                f"creating {'/'.join(asked)}: the run's target is {'/'.join(map(str, target))};"
+                " nothing was sent",
+                hint="Plan again, with the same name and resource group in both places.",
+            )
+        return await ctx.cloud.hsms.create_hsm(new)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read the resource: provisioned, as asked, ours."""
+        new, hsm = new_hsm(ctx), await target_hsm(ctx)
+        if hsm is None:
+            return Verified((block("hsm-created", f"{new.name} cannot be read"),))
+        # One that an earlier step created gets it by a step of its own.
+        asked_here = ("purge protection", hsm.purge_protection, new.purge_protection)
+        protection = [asked_here] if ctx.sends else []
+        wrong = [
+            f"{what} is {found!r}, asked for {asked!r}"
+            for what, found, asked in (
+                ("location", region_key(hsm.location), new.location.lower()),
+                *protection,
+                ("run tag", hsm.tags.get(RUN_TAG), str(ctx.root)),
+                ("tenant", hsm.tenant.lower(), new.tenant.lower()),
+            )
+            if found != asked
+        ]
+        if not any(is_same_id(admin, ctx.where.principal) for admin in hsm.admins):
+            wrong.append("this principal is not among its initial administrators")
+        if hsm.provisioning_state.lower() not in READY_STATES:
+            wrong.append(f"provisioning state is {hsm.provisioning_state}")
+        finding = (
+            block("hsm-created", "; ".join(wrong))
+            if wrong
+            else ok("hsm-created", f"{hsm.name} is provisioned in {hsm.location} as asked")
+        )
+        return Verified((finding,), hsm_outputs(hsm), {"resource": hsm.to_json()})
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Allow the delete of our own HSM that nothing uses.
+
+        Raises:
+            GuardError: an instance has one of its keys linked.
+        """
+        hsm = await target_hsm(ctx)
+        if hsm is None:
+            return Kept("it does not exist")
+        if hsm.tags.get(RUN_TAG) != ctx.root:
+            return Kept(f"{hsm.name} is not this run's")
+        if is_newer(hsm, (ctx.outputs.get(ctx.step) or {}).get("created_at")):
+            return Kept(f"{hsm.name} was created at {hsm.created_at}: this run's is gone")
+        if has_old_name(ctx):
+            text = f"{hsm.name} has the address at which instances and others look for their keys"
+            return Kept(f"{text}; if it has to go: {_delete_command(hsm)}")
+        if users := await users_of_target(ctx):
+            raise GuardError(
+                f"deleting {hsm.name}: {users[0]} has a key of it linked; its data would become"
+                " inaccessible. Nothing was deleted",
+                hint="Point it elsewhere first, then roll back again.",
+            )
+        return None
+
+    async def verify_undone(self, ctx: StepContext) -> Findings:
+        """Read that it is gone, or only soft-deleted."""
+        hsm = await target_hsm(ctx)
+        if hsm is not None:
+            state = hsm.provisioning_state
+            return (block("hsm-deleted", f"{hsm.name} is still there: {state}"),)
+        name = ctx.target.name
+        deleted = find_named(await ctx.cloud.hsms.deleted(), name)
+        until = f", soft-deleted until {deleted.scheduled_purge_date}" if deleted else ""
+        return (ok("hsm-deleted", f"{name} is deleted{until}; drengine never purges by itself"),)
+
+    async def undo(self, ctx: StepContext) -> Operation | JsonObject:
+        """Soft-delete the HSM that this run created."""
+        hsm = await our_target(ctx)
+        return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
+
+    def manual(self, ctx: StepContext) -> str:
+        new = new_hsm(ctx)
+        options = ["--enable-purge-protection", "true"] if new.purge_protection else []
+        if not new.public_access:
+            options += ["--public-network-access", "Disabled"]
+        if new.network["defaultAction"] == "Deny":
+            options += ["--default-action", "Deny", "--bypass", new.network["bypass"]]
+        if rules := new.network.get("ipRules"):
+            options += ["--network-acls-ips", *(rule["value"] for rule in rules)]
+        if new.identities:
+            options += ["--mi-user-assigned", new.identities[0]]
+        return command(
+            "az keyvault create --hsm-name {} -g {} -l {} --administrators {} --retention-days {}"
+            " {} --tags {}",
+            new.name,
+            new.resource_group,
+            new.location,
+            new.admins,
+            new.soft_delete_days,
+            [*options, "--sku", new.sku],
+            # without its tags the run would take the HSM for another one's
+            [f"{name}={value}" for name, value in new.tags.items()],
+        )
+
+
+def _delete_command(hsm: HsmResource) -> str:
+    return command("az keyvault delete --hsm-name {} -g {}", hsm.name, hsm.resource_group)
+
+
+def is_newer(hsm: HsmResource, created_at: object) -> bool:
+    """Whether an HSM was created after the run's own one of its name, which is gone then.
+
+    Names are unique. Where one of the times isn't known, it counts as the same HSM.
+    """
+    made_ms, found_ms = instant_ms(created_at), instant_ms(hsm.created_at)
+    return made_ms is not None and found_ms is not None and found_ms > made_ms + SAME_MS
+
+
+def hsm_outputs(hsm: HsmResource) -> dict[str, Any]:
+    """Return what later steps may use of an HSM."""
+    found = {"id": hsm.id, "uri": hsm.uri, "name": hsm.name, "location": hsm.location}
+    return {**found, "created_at": hsm.created_at}
+
+
+class GrantIdentities(Action):
+    """Give every instance's identity the right to wrap and unwrap with its keys on the target HSM.
+
+    A full restore brings role assignments back; this closes what changed since. No one gets more
+    than it had: one that had no right on all keys gets one on each key that its group uses.
+    Sends one assignment at a time, under a name derived from what it grants.
+    Source: PUT {scope}/providers/Microsoft.Authorization/roleAssignments/{name}; rule I03.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        missing = await self._missing(ctx)
+        if not missing:
+            return Present({}, "all granted")
+        return Absent(f"no assignment for {missing[0][0]} at {missing[0][1]}")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the assignment that is made: it is what must be listed afterwards."""
+        missing = await self._missing(ctx)
+        return {"grant": list(missing[0])} if missing else {}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        await named_target(ctx)
+        chosen = ctx.before.get("grant") or next(iter(await self._missing(ctx)), None)
+        if not chosen:
+            return {}
+        principal, scope = map(str, chosen)
+        seed = f"{ctx.target.uri}#{principal}" + (f"#{scope}" if scope != _ALL_KEYS else "")
+        name = uuid.uuid5(uuid.NAMESPACE_URL, seed)
+        grant = RoleAssignment(str(name), scope, CRYPTO_SERVICE_USER, principal)
+        await ctx.cloud.hsm(ctx.target.uri).put_role_assignment(grant)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List assignments again; one that was made is waited for, and not made again."""
+        missing, wanted = await self._missing(ctx), _grants(ctx)
+        if not missing:
+            who = counted(len(_principals(ctx)), "identity", "identities")
+            return Verified((ok("I03", f"{who} may wrap and unwrap"),))
+        # A list may show one that is new and still lack one that was in the last list.
+        made = [tuple(grant) for grant in ctx.outputs.get(ctx.step, {}).get("made") or ()]
+        if sent := ctx.before.get("grant"):
+            made.append(tuple(sent))
+        if unseen := [grant for grant in made if grant in missing]:
+            text = f"the role of {unseen[0][0]} at {unseen[0][1]} is not listed yet"
+            return Verified((block("I03", text),), again_ms=5_000)
+        found = ok("I03", f"{len(wanted) - len(missing)} of {len(wanted)} granted")
+        return Verified((found,), {"made": [list(grant) for grant in made]}, more=True)
+
+    async def _missing(self, ctx: StepContext) -> list[tuple[str, str]]:
+        grants = _grants(ctx)
+        keys = {scope.removeprefix("/keys/") for _, scope in grants if scope != _ALL_KEYS}
+        assignments = await ctx.cloud.hsm(ctx.target.uri).role_assignments(*sorted(keys))
+        return [grant for grant in grants if not _may_use_keys(*grant, assignments)]
+
+    def manual(self, ctx: StepContext) -> str:
+        name = ctx.target.name
+        return "\n".join(grant_command(name, *grant) for grant in _grants(ctx))
+
+
+def grant_command(hsm: str, principal: str, scope: str) -> str:
+    """Return the az command that lets an identity use the keys of a scope."""
+    return (
+        f"az keyvault role assignment create --hsm-name {hsm} --scope {scope}"
+        f" --role {CRYPTO_SERVICE_USER} --assignee-object-id {principal}"
+    )
+
+
+def _principals(ctx: StepContext) -> list[str]:
+    members = ctx.values.get("members") or []
+    found = [str(p) for member in members for p in member.get("principals", [])[:1]]
+    if len(found) < len(members):
+        raise GuardError(
+            "an instance has no identity that could use a key",
+            hint="Give it a managed identity first (rule I02), then plan again.",
+        )
+    return sorted(set(found))
+
+
+def _grants(ctx: StepContext) -> list[tuple[str, str]]:
+    """Return each identity with the scope of a right that it needs."""
+    return _needed(_principals(ctx), ctx.values.get("members") or (), _roles_before(ctx))
+
+
+def _needed(
+    principals: Iterable[str],
+    members: Iterable[Mapping[str, Any]],
+    before: Sequence[RoleAssignment],
+) -> list[tuple[str, str]]:
+    """Return each identity with the scope of a right that it needs.
+
+    Both members of a group use the same keys.
+    """
+    keys = [f"{_ALL_KEYS}/{key}" for key in keys_of(members)]
+    return [
+        (principal, scope)
+        for principal in principals
+        for scope in (
+            keys if keys and not _may_use_keys(principal, _ALL_KEYS, before) else [_ALL_KEYS]
+        )
+    ]
+
+
+def missing_grants(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> set[tuple[str, str]]:
+    """Return what the groups' identities lack by the inventory: each with the scope of the role."""
+    before = _roles_before(ctx)
+    return {
+        grant
+        for group in groups
+        for grant in _needed(
+            [str(one) for member in group["members"] for one in member.get("principals", ())[:1]],
+            group["members"],
+            before,
+        )
+        if not _may_use_keys(*grant, before)
+    }
+
+
+def lacking_roles(
+    ctx: StepContext,
+    principal: str,
+    key: str,
+    members: Iterable[Mapping[str, Any]],
+    assignments: Sequence[RoleAssignment],
+) -> list[str]:
+    """Return the scopes at which an identity lacks a role, so that it cannot use a key.
+
+    Parameters:
+        members: of its group, whose keys it needs, too.
+    """
+    if _may_use_keys(principal, f"{_ALL_KEYS}/{key}", assignments):
+        return []
+    needed = _needed([principal], members, _roles_before(ctx))
+    return [scope for one, scope in needed if not _may_use_keys(one, scope, assignments)]
+
+
+def crowded_scopes(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dict[str, int]:
+    """Return each scope that would have more role assignments than an HSM takes, with their number.
+
+    Those of the inventory come back with the restore; what the groups' identities lack is added.
+    """
+    added = missing_grants(ctx, groups)
+    scopes = [role.scope for role in _roles_before(ctx)] + [scope for _, scope in added]
+    counted = Counter("/" if scope.lower() in ("/", _ALL_KEYS) else scope for scope in scopes)
+    return {
+        scope: count
+        for scope, count in sorted(counted.items())
+        if count > (MOST_ROLES if scope == "/" else MOST_ROLES_OF_A_KEY)
+    }
+
+
+def _roles_before(ctx: StepContext) -> list[RoleAssignment]:
+    return [_assignment(role) for role in inventory_if_any(ctx).get("roles") or ()]
+
+
+def _assignment(role: Mapping[str, Any]) -> RoleAssignment:
+    return RoleAssignment(*(str(role.get(part, "")) for part in _PARTS))
+
+
+def _may_use_keys(principal: str, scope: str, assignments: Sequence[RoleAssignment]) -> bool:
+    return any(
+        is_same_id(a.principal, principal)
+        and a.role.lower() in _USERS
+        and a.scope.lower() in ("/", _ALL_KEYS, scope.lower())
+        for a in assignments
+    )
+
+
+@dataclass(frozen=True)
+class GrantSelf(Action):
+    """Let this principal list the target's keys: an administrator may not.
+
+    Only reading is granted, and the restore replaces it with what the backup holds.
+
+    Attributes:
+        roles: any of them will do; the first one is granted.
+    """
+
+    roles: tuple[str, ...] = _READERS
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await our_target(ctx)
+        assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
+        me = ctx.where.principal
+        if any(is_same_id(a.principal, me) and a.role.lower() in self.roles for a in assignments):
+            return Present({}, "this principal has a role that reads keys")
+        return Absent("this principal has no role that reads keys")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await our_target(ctx)
+        me = ctx.where.principal
+        name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{me}#read")
+        grant = RoleAssignment(str(name), "/keys", self.roles[0], me)
+        await ctx.cloud.hsm(hsm.uri).put_role_assignment(grant)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List the keys: roles need a moment to take effect."""
+        hsm = await our_target(ctx)
+        try:
+            names = await ctx.cloud.hsm(hsm.uri).key_names()
+        except NotAuthorized as error:
+            return Verified((block("may-list-keys", error.message),), again_ms=5_000)
+        return Verified((ok("may-list-keys", f"the target's {len(names)} keys can be listed"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault role assignment create --hsm-name {ctx.target.name}"
+            f" --scope /keys --role {CRYPTO_AUDITOR} --assignee-object-id {ctx.where.principal}"
+        )
+
+
+CREATE = CreateHsm(
+    ActionSpec(
+        name=CREATE_ACTION,
+        title="Create the target HSM",
+        parameters=(
+            Parameter("name", "name of the new HSM", is_input="target_hsm"),
+            Parameter("resource_group", "where it is placed", is_input="resource_group"),
+            Parameter("location", "Azure region"),
+            Parameter("purge_protection", "cannot be undone; SQL MI demands it"),
+            Parameter("soft_delete_days", "retention after a delete", required=False),
+            Parameter("sku", "as the inventory has it where absent", required=False),
+            Parameter("admins", "further initial administrators (object ids)", required=False),
+            Parameter(
+                "public_access", "false where it is to be closed to the public", required=False
+            ),
+            Parameter(
+                "only_from",
+                "IPv4 addresses or ranges for which alone the firewall is open",
+                required=False,
+            ),
+            Parameter(
+                "identity", "user-assigned identity that reaches the storage", required=False
+            ),
+        ),
+        outputs=("id", "uri", "name", "location", "created_at"),
+        repeat=Repeat.BY_NAME,
+        rest="PUT Microsoft.KeyVault/managedHSMs/{name}",
+        quiet_ms=120_000,
+        look_gap_ms=30_000,
+        poll_ms=20_000,
+        settle_ms=300_000,
+        timeout_ms=5_400_000,
+        expected_ms=900_000,
+        expected_source="recorded creates took 6 to 21 minutes",
+    )
+)
+
+GRANT = GrantIdentities(
+    quick_spec(
+        name="hsm.grant_identities",
+        title="Let the instances' identities use the keys",
+        parameters=(Parameter("members", "instances with their principals"),),
+        changes_roles=True,
+        alters=("role_assignments",),
+        rest="PUT /keys/providers/Microsoft.Authorization/roleAssignments/{guid}",
+        settle_ms=ROLE_SETTLE_MS,
+        expected_ms=60_000,
+    )
+)
+
+GRANT_SELF = GrantSelf(
+    quick_spec(
+        name="hsm.grant_self",
+        title="Let this principal list the target's keys",
+        changes_roles=True,
+        alters=("role_assignments", "key_names"),
+        rest="PUT /keys/providers/Microsoft.Authorization/roleAssignments/{guid}",
+        settle_ms=ROLE_SETTLE_MS,
+        expected_ms=30_000,
+        expected_source="planning value; roles took up to three minutes in recordings",
+    )
+)

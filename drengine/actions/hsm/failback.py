@@ -1,0 +1,190 @@
+"""Return to the HSM in the old region: find it, compare its keys with the present ones, claim it.
+
+The present HSM is the run's source, the one in the old region its target. A restore replaces every
+key of the target, so the keys that only the target has are found before it, and those that only
+the source has after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from drengine.actions.action import Kept, StepContext
+from drengine.actions.common.instances import all_instances
+from drengine.actions.common.target import RUN_TAG, is_same_time, key_parts
+from drengine.actions.hsm.adopt import ADOPT, AdoptHsm
+from drengine.actions.hsm.undelete import hsms_named
+from drengine.azure.ports import HsmData
+from drengine.errors import AzureError
+from drengine.model.addresses import NamedHsm
+from drengine.model.cloud import HsmResource, KeyVersion, find_named
+from drengine.model.gather import each, gather
+from drengine.model.ids import region_key
+from drengine.model.times import instant_ms
+
+_AT_ONCE: Final = 8
+"""Keys whose versions are listed at once: the present HSM is at work."""
+
+
+async def discover_original(ctx: StepContext) -> dict[str, Any]:
+    """Find the HSM to return to, or where a new one will be, and the groups that return with it.
+
+    Returns:
+        `alive`, `id`, `uri`, `created_at` and the tag `run` of the HSM; `failovers`: the failover
+        groups with an instance in that region, which becomes the primary without loss of data.
+    """
+    hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    live, _ = await hsms_named(ctx, hsm.name)
+    group = f"/subscriptions/{ctx.where.subscription}/resourceGroups/{ctx.values['resource_group']}"
+    new_id = f"{group}/providers/Microsoft.KeyVault/managedHSMs/{hsm.name}"
+    return {
+        "alive": live is not None,
+        "id": live.id if live else new_id,
+        "uri": hsm.uri,
+        "created_at": live.created_at if live else "",
+        "run": live.tags.get(RUN_TAG) if live else None,
+        "failovers": [
+            {**group, "to": ctx.values["location"], "data_loss": False}
+            for group in ctx.values["groups"]
+            if group.get("failover_group") and _has_member_in(str(ctx.values["location"]), group)
+        ],
+    }
+
+
+def _has_member_in(region: str, group: Mapping[str, Any]) -> bool:
+    places = {region_key(str(member["location"])) for member in group["members"]}
+    return region_key(region) in places
+
+
+async def observe_original(ctx: StepContext) -> dict[str, Any]:
+    """The HSM to return to, and why it can't be the target; nothing is read of its keys."""
+    planned: Mapping[str, Any] = ctx.plan["original"]
+    live, deleted = await hsms_named(ctx, ctx.target.name)
+    present = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    used = [hsm for hsm in (present, live if planned["alive"] else None) if hsm]
+    facts = {"name": ctx.target.name, "source": ctx.source.name, "planned": planned["alive"]}
+    return {
+        **facts,
+        "alive": live is not None,
+        "location": live.location if live else "",
+        "id": live.id if live else "",
+        "soft_deleted": deleted.to_json() if deleted else None,
+        "problems": _against(ctx, planned, live) if live and planned["alive"] else [],
+        "is_newer": bool(present and live and _created(live) > _created(present) > 0),
+        "without_identity": [hsm.name for hsm in used if not _reaches_storage(ctx, hsm)],
+    }
+
+
+def _created(hsm: HsmResource) -> int:
+    """Return when an HSM was created; 0 where Azure does not tell."""
+    return instant_ms(hsm.created_at) or 0
+
+
+def _reaches_storage(ctx: StepContext, hsm: HsmResource) -> bool:
+    """Whether an HSM has the identity by which it is to be backed up; a SAS needs none."""
+    identity = str(ctx.inputs.get("storage_identity") or "").lower()
+    return not identity or identity in map(str.lower, hsm.identities)
+
+
+def _against(ctx: StepContext, planned: Mapping[str, Any], hsm: HsmResource) -> list[str]:
+    """Return why a living HSM is not the one that was planned, or can't be restored into."""
+    found, group, location = [], str(ctx.inputs["resource_group"]), str(ctx.inputs["location"])
+    times = planned["created_at"], hsm.created_at  # Azure does not tell that of an old HSM
+    is_same = times[0] == times[1] or is_same_time(*times)
+    if hsm.id.lower() != planned["id"].lower() or not is_same:
+        found.append("it is another HSM than when the plan was made")
+    if hsm.tags.get(RUN_TAG) not in (planned["run"], str(ctx.root)):
+        found.append(f"run {hsm.tags.get(RUN_TAG)} has claimed it since the plan was made")
+    if hsm.tenant.lower() != ctx.where.tenant.lower():
+        found.append(f"it belongs to another tenant, {hsm.tenant}")
+    if hsm.activation_status != "Active":
+        found.append(f"it is {hsm.activation_status}, and so never held a key")
+    if hsm.resource_group.lower() != group.lower():
+        found.append(f"it is in the resource group {hsm.resource_group}, and the plan says {group}")
+    if region_key(hsm.location) != region_key(location):
+        found.append(f"it is in {hsm.location}, and the plan says {location}")
+    return found
+
+
+async def observe_key_difference(ctx: StepContext) -> dict[str, Any]:
+    """Which key versions has only one of the two HSMs, and which have other attributes?
+
+    Roles that only the target has are lost with its keys. Those on single keys are not compared.
+    """
+    source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
+    try:
+        there, here = await gather(key_versions(source), key_versions(target))
+        kept, roles = await gather(_roles(source), _roles(target))
+    except AzureError as error:
+        if error.transient:
+            raise
+        return {"source": ctx.source.name, "target": ctx.target.name, "unread": error.message}
+    common = there.keys() & here.keys()
+    lost = here.keys() - there.keys()
+    return {
+        "source": ctx.source.name,
+        "target": ctx.target.name,
+        "unread": "",
+        "common": len(common),
+        "only_source": sorted(map(list, there.keys() - here.keys())),
+        "only_target": sorted(map(list, lost)),
+        "protects": await _protected_by(ctx, lost) if ctx.inputs.get("give_up_keys") else [],
+        "names": sorted({name for name, _ in there}),
+        "changed": sorted(list(one) for one in common if _state(there[one]) != _state(here[one])),
+        "roles_only_source": sorted(map(list, kept - roles)),
+        "roles_only_target": sorted(map(list, roles - kept)),
+    }
+
+
+async def _protected_by(ctx: StepContext, lost: Collection[tuple[str, str]]) -> list[str]:
+    """Return which instances have a key of the target as protector that only the target has."""
+    places = {(name.lower(), part) for name, version in lost for part in (version.lower(), "")}
+    protectors = {one.instance.name: one.protector.uri for one in await all_instances(ctx)}
+    return sorted(
+        name
+        for name, uri in protectors.items()
+        if ctx.target.holds(uri) and tuple(map(str.lower, key_parts(uri))) in places
+    )
+
+
+async def key_versions(hsm: HsmData, at_once: int = _AT_ONCE) -> dict[tuple[str, str], KeyVersion]:
+    """Return every key version of an HSM by its name and version."""
+    listed = await each(hsm.versions, await hsm.key_names(), at_once=at_once)
+    return {(key.name, key.version): key for keys in listed for key in keys}
+
+
+async def _roles(hsm: HsmData) -> set[tuple[str, str, str]]:
+    """Return who has which role in what scope."""
+    found = await hsm.role_assignments()
+    return {(one.principal.lower(), one.role.lower(), one.scope.lower()) for one in found}
+
+
+def _state(key: KeyVersion) -> tuple[object, ...]:
+    return key.enabled, key.nbf, key.exp
+
+
+class ClaimOriginal(AdoptHsm):
+    """Give the living HSM of the old region this run's tag, so that only this run restores into it.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `tags`.
+    """
+
+    found_as = "original"
+    instead = "Find out which run uses it. Once that one is over, plan again."
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep the tag, and above all the HSM: it lived before this run."""
+        return Kept(f"{ctx.target.name} lived before this run; the tag does no harm")
+
+
+CLAIM: Final = ClaimOriginal(
+    replace(
+        ADOPT.spec,
+        name="hsm.claim",
+        title="Claim the living HSM of the old region for this run",
+        does_for="",
+        outlasts="the HSM stays, because it lived before this run",
+    )
+)

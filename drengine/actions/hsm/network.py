@@ -1,0 +1,243 @@
+"""Give the target HSM the network rules of the lost one.
+
+The firewall stays open if instances need a private endpoint to get through it, because a new
+HSM has none. Rules that the inventory does not record are not sent.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from shlex import quote
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Present,
+    ProbeResult,
+    StepContext,
+    Verified,
+)
+from drengine.actions.common.inventory import inventory_of
+from drengine.actions.common.target import hsm_update_spec, our_target
+from drengine.commands import command
+from drengine.model.canonical import JsonObject
+from drengine.model.cloud import HsmResource, Operation
+from drengine.model.findings import Finding, block, ok, warn
+from drengine.model.ids import group_id, region_key
+
+_RULE: Final = "network-as-inventory"
+_DEFAULTS: Final = {"bypass": "AzureServices", "defaultAction": "Allow"}
+_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
+"""Each list of rules with the field that says what an entry is about."""
+
+_NEWER: Final = "serviceTags"
+"""Recorded where the service knows it and has some; that it is absent says nothing."""
+
+_AZ_API: Final = "2026-05-15"
+
+
+class ConfigureNetwork(Action):
+    """Give the target the network rules that the inventory shows for the source.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, which replaces `networkAcls` as a whole.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await our_target(ctx)
+        if hsm.provisioning_state.lower() == "updating":
+            return Busy("the HSM is being updated")
+        wrong = _differences(hsm, _wanted(ctx, hsm))
+        return Absent("; ".join(wrong)) if wrong else Present({}, "the rules are in force")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await our_target(ctx)
+        return await ctx.cloud.hsms.start_update(
+            hsm.resource_group, hsm.name, {"properties": _wanted(ctx, hsm)}
+        )
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm = await our_target(ctx)
+        wanted, before = _wanted(ctx, hsm), _as_before(ctx)
+        if wrong := _differences(hsm, wanted):
+            return Verified((block(_RULE, "; ".join(wrong)),))
+        rules = (
+            _in_force(wanted, _unrecorded(ctx))
+            if wanted == before
+            else _kept_open(ctx, hsm, before)
+        )
+        return Verified((rules, *_further_regions(ctx, hsm)))
+
+    def manual(self, ctx: StepContext) -> str:
+        """Return the az commands; they close the firewall only where no endpoint is needed."""
+        before = _as_before(ctx)
+        wanted = _open(before) if _may_open(ctx) else before
+        return _az_commands(ctx, wanted)
+
+
+def _az_commands(ctx: StepContext, wanted: Mapping[str, Any]) -> str:
+    """Return the commands that set the rules; az sets no list but that of addresses on an HSM."""
+    name, acls = ctx.target.name, wanted["networkAcls"]
+    if acls.get("virtualNetworkRules") or acls.get("serviceTags"):
+        body = quote(json.dumps({"properties": wanted}))
+        url = f"{_target_id(ctx)}?api-version={_AZ_API}"
+        return f"az rest --method patch --url {url} --body {body}"
+    commands = (
+        f"az keyvault update-hsm --hsm-name {name}"
+        f" --default-action {acls['defaultAction']} --bypass {acls['bypass']}"
+        f" --public-network-access {wanted['publicNetworkAccess']}"
+    )
+    if addresses := [str(rule["value"]) for rule in acls.get("ipRules") or ()]:
+        shown = " ".join(quote(address) for address in addresses)
+        commands += f"\naz keyvault network-rule add --hsm-name {name} --ip-address {shown}"
+    return commands
+
+
+def _target_id(ctx: StepContext) -> str:
+    group = group_id(ctx.where.subscription, str(ctx.inputs["resource_group"]))
+    return f"{group}/providers/Microsoft.KeyVault/managedHSMs/{ctx.target.name}"
+
+
+def _recorded(ctx: StepContext) -> Mapping[str, Any]:
+    return inventory_of(ctx)["hsm"].get("network") or {}
+
+
+def _wanted(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
+    """Return the rules to set now: those of before, or open ones until there is an endpoint."""
+    before = _as_before(ctx)
+    return _open(before) if _may_open(ctx) and not hsm.private_endpoints else before
+
+
+def _may_open(ctx: StepContext) -> bool:
+    return needs_endpoint(ctx) and not is_private(ctx)
+
+
+def is_private(ctx: StepContext) -> bool:
+    """Whether the inputs ask for a target without public access."""
+    return ctx.inputs.get("public_access") is False
+
+
+def needs_endpoint(ctx: StepContext) -> bool:
+    """Whether the source was closed, and instances came in by its private endpoints."""
+    before = _as_before(ctx)
+    acls = before["networkAcls"]
+    closed = (
+        str(acls["defaultAction"]).lower() == "deny"
+        or str(before["publicNetworkAccess"]).lower() == "disabled"
+    )
+    trusts = str(acls["bypass"]).lower() == "azureservices"
+    return closed and (not trusts or bool(inventory_of(ctx)["hsm"].get("private_endpoints")))
+
+
+def _open(before: Mapping[str, Any]) -> dict[str, Any]:
+    return {"networkAcls": {**before["networkAcls"], **_DEFAULTS}, "publicNetworkAccess": "Enabled"}
+
+
+def _kept_open(ctx: StepContext, hsm: HsmResource, before: Mapping[str, Any]) -> Finding:
+    """Say why the firewall is open, and what people do until it can be closed."""
+    acls, name = before["networkAcls"], hsm.name
+    endpoints = inventory_of(ctx)["hsm"].get("private_endpoints") or ()
+    had = f"; it had {len(endpoints)}: {', '.join(endpoints)}" if endpoints else ""
+    make = (
+        command("az network private-endpoint create -g {} -n {}-endpoint", hsm.resource_group, name)
+        # the network may be in another group, and the endpoint must be in its region
+        + " --subnet SUBNET_ID --location REGION_OF_THE_NETWORK"
+        f" --connection-name {name} --group-id managedhsm"
+        f" --private-connection-resource-id {hsm.id}"
+    )
+    return warn(
+        _RULE,
+        f"the firewall of {name} stays open (Allow, AzureServices): it has no approved private"
+        " endpoint, and closed it would cut off the databases that were just recovered. Before the"
+        f" disaster it was {acls['defaultAction']}, bypass {acls['bypass']}, public access"
+        f" {before['publicNetworkAccess']}{had}",
+        f"For each network of an instance: {make}   Approve it, add its record to the zone"
+        f" privatelink.{ctx.where.hsm_suffix}, and let each instance try its key. Only then:"
+        f" {_az_commands(ctx, before)}",
+    )
+
+
+def _further_regions(ctx: StepContext, hsm: HsmResource) -> Iterator[Finding]:
+    """Name the regions that the source was extended to, and the target is not."""
+    for region in inventory_of(ctx)["hsm"].get("regions") or ():
+        if region not in (*hsm.regions, region_key(hsm.location)):
+            yield warn(
+                "regions",
+                f"the source was extended to {region}, {hsm.name} is in {hsm.location} only",
+                command("az keyvault region add --hsm-name {} --region {}", hsm.name, region)
+                + "   # takes up to half an hour, in which nothing else may be changed there",
+            )
+
+
+def _as_before(ctx: StepContext) -> dict[str, Any]:
+    before = _recorded(ctx)
+    acls: dict[str, Any] = {name: before.get(name) or value for name, value in _DEFAULTS.items()}
+    for name, field in _LISTS.items():
+        if before.get(name) is not None:
+            acls[name] = [{field: str(rule.get(field, ""))} for rule in before[name]]
+    had = inventory_of(ctx)["hsm"].get("public_access", "Enabled")
+    if is_private(ctx):  # a policy that forbids public access does so whatever the source had
+        return {"networkAcls": acls | {"defaultAction": "Deny"}, "publicNetworkAccess": "Disabled"}
+    return {"networkAcls": acls, "publicNetworkAccess": had}
+
+
+def _unrecorded(ctx: StepContext) -> list[str]:
+    """Return what the inventory does not say of the source's rules."""
+    before = _recorded(ctx)
+    names = (*_DEFAULTS, *(name for name in _LISTS if name != _NEWER))
+    return [name for name in names if before.get(name) is None]
+
+
+def _differences(hsm: HsmResource, wanted: Mapping[str, Any]) -> list[str]:
+    asked = {**wanted["networkAcls"], "publicNetworkAccess": wanted["publicNetworkAccess"]}
+    found = {**hsm.network, "publicNetworkAccess": hsm.public_access}
+    return [
+        f"{name} is {_normal(name, found.get(name))!r}, before the disaster it was"
+        f" {_normal(name, value)!r}"
+        for name, value in asked.items()
+        if _compared(name, found.get(name)) != _compared(name, value)
+    ]
+
+
+def _compared(name: str, value: Any) -> Any:
+    return _normal(name, value) if name in _LISTS else str(value).lower()
+
+
+def _normal(name: str, value: Any) -> Any:
+    """Return a list of rules as sorted texts, each in one form; anything else as it is."""
+    if name not in _LISTS:
+        return value
+    texts = [str(rule.get(_LISTS[name], "")) for rule in value or ()]
+    return sorted({_address(text) if name == "ipRules" else text.lower() for text in texts})
+
+
+def _address(text: str) -> str:
+    """Return an address or range in one form: one address may be written with or without /32."""
+    try:
+        return str(ip_network(text.strip(), strict=False))
+    except ValueError:
+        return text.strip().lower()
+
+
+def _in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str]) -> Finding:
+    acls = wanted["networkAcls"]
+    parts = [f"default action {acls['defaultAction']}", f"bypass {acls['bypass']}"]
+    parts += [f"{len(acls[name])} {name}" for name in _LISTS if name in acls]
+    parts.append(f"public access {wanted['publicNetworkAccess']}")
+    shown = ", ".join(parts)
+    if not unrecorded:
+        return ok(_RULE, f"network rules are as before the disaster: {shown}")
+    return warn(
+        _RULE,
+        f"network rules in force: {shown}. The inventory does not record {', '.join(unrecorded)}:"
+        " whether these are as before the disaster is not known",
+        "Compare them with what is written down elsewhere, and take a new inventory.",
+    )
+
+
+NETWORK = ConfigureNetwork(
+    hsm_update_spec(name="hsm.configure_network", title="Set the target's network rules as before")
+)

@@ -1,0 +1,34 @@
+"""Find out whether a new HSM may have the name of the lost one.
+
+Then no consumer needs a change. That is rare: a deleted HSM keeps its name until it is purged.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from drengine.actions.action import StepContext
+from drengine.actions.common.target import against_own, has_old_name
+from drengine.actions.hsm.undelete import hsms_named
+from drengine.errors import AzureError
+
+
+async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
+    """Is the lost HSM's name free, or does this run's own HSM have it?
+
+    Nothing is read where the target has another name.
+    """
+    if not has_old_name(ctx):
+        return {}
+    live, deleted = await hsms_named(ctx, ctx.target.name)
+    if live is not None:
+        why = "; ".join(against_own(ctx, live))
+        return {"made": not why, "refused": f"it is taken: {why}" if why else ""}
+    if deleted is not None:
+        return {"made": False, "refused": f"it is deleted, until {deleted.scheduled_purge_date}"}
+    try:
+        check = await ctx.cloud.hsms.check_name(ctx.target.name)
+    except AzureError as error:
+        return {"made": False, "refused": f"whether it is free is not known: {error.message}"}
+    why = "" if check.available else check.message or check.reason or "it is taken"
+    return {"made": False, "refused": why}

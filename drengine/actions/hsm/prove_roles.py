@@ -1,0 +1,162 @@
+"""Prove that role assignments are back, and find those that are not recorded."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from drengine.actions.action import ReadAction, StepContext, Verified
+from drengine.actions.common.inventory import (
+    inventory_if_any,
+    inventory_of,
+    is_older_than_backup,
+    keys_with_roles,
+)
+from drengine.actions.common.target import keys_of
+from drengine.actions.hsm.prove_keys import looked_in, why_gone
+from drengine.commands import command
+from drengine.errors import AzureError
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.findings import named, ok, warn
+from drengine.model.ids import is_same_id
+
+_READER: Final = "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"
+"""Managed HSM Crypto Auditor: it lists keys, and can neither use nor give anything."""
+
+_ALL_KEYS: Final = "/keys"
+_MOST_KEYS: Final = 250
+"""So many keys' own role assignments are compared while databases wait for their key.
+
+Each takes a request, and an HSM answers five of them a second. Source: its service limits.
+"""
+
+
+class ProveRoles(ReadAction):
+    """Compare the target's role assignments with the inventory."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List the assignments and compare scope, role and principal."""
+        inventory, data = inventory_of(ctx), ctx.cloud.hsm(str(ctx.values["uri"]))
+        keys, why = _keys_compared(ctx, inventory), "it takes a request for each key"
+        try:
+            assignments = await data.role_assignments(*keys)
+        except AzureError as error:
+            if error.transient or not keys:
+                raise
+            keys, why = [], error.message
+            assignments = await data.role_assignments()
+        scopes = {"/", _ALL_KEYS, *(f"{_ALL_KEYS}/{key}".lower() for key in keys)}
+        recorded = _by_key(inventory["roles"])
+        expected = {key: role for key, role in recorded.items() if key[0] in scopes}
+        found = _by_key([assignment.to_json() for assignment in assignments])
+        missing = sorted(expected[key] for key in expected.keys() - found.keys())
+        extra = sorted(found[key] for key in found.keys() - expected.keys())
+        evidence = {
+            "expected": len(expected),
+            "found": len(found),
+            "missing": missing,
+            "extra": extra,
+        }
+        if missing and is_older_than_backup(ctx):
+            evidence |= {"expected": len(expected) - len(missing), "missing": [], "gone": missing}
+        if missing:
+            text = f"{len(missing)} of {len(expected)} role assignments are not {looked_in(ctx)}"
+            text += f": {_roles_named(missing)}"
+            finding = warn("roles", text, why_gone(ctx, "taken away", "given"))
+        elif extra:
+            text = f"{len(extra)} role assignments are not in the inventory: {_roles_named(extra)}"
+            finding = warn("roles", text)
+        else:
+            text = f"all {len(expected)} role assignments are as in the inventory"
+            if not inventory.get("key_roles_known"):
+                text += "; it records none of single keys, and these are not compared"
+            finding = ok("roles", text)
+        findings = [finding]
+        if left := len(recorded) - len(expected):
+            text = f"{left} role assignments of single keys are not compared: {why}"
+            listed = command(
+                "az keyvault role assignment list --hsm-name {} --scope /keys/KEY", ctx.target.name
+            )
+            findings.append(warn("roles", text, f"Compare them later: {listed}"))
+        return Verified(tuple(findings), evidence=evidence)
+
+    def manual(self, ctx: StepContext) -> str:
+        return f"az keyvault role assignment list --hsm-name {ctx.target.name}"
+
+
+def _keys_compared(ctx: StepContext, inventory: Mapping[str, Any]) -> list[str]:
+    """Return the keys whose own role assignments are compared, those that instances use first."""
+    used = _keys_in_use(ctx, inventory)
+    prefix = f"{_ALL_KEYS}/"
+    scopes = {str(role["scope"]) for role in inventory["roles"]}
+    having = {scope.removeprefix(prefix) for scope in scopes if scope.startswith(prefix)}
+    return [*sorted(used), *sorted(having - used)][:_MOST_KEYS]
+
+
+def _keys_in_use(ctx: StepContext, inventory: Mapping[str, Any]) -> set[str]:
+    """Return the keys of the inventory that instances have linked, in whatever letter case."""
+    linked = {key.lower() for key in keys_of(_members(ctx))}
+    return {key for key in keys_with_roles(inventory) if key.lower() in linked}
+
+
+def _members(ctx: StepContext) -> list[Mapping[str, Any]]:
+    return [member for group in ctx.plan.get("groups") or () for member in group["members"]]
+
+
+def _by_key(roles: Sequence[Mapping[str, Any]]) -> dict[tuple[str, str, str], list[str]]:
+    """Return each assignment (scope, role, principal) by the same in lower case.
+
+    Role and principal are GUIDs and names of keys know no case: nothing else is in them.
+    """
+    found = {}
+    for role in roles:
+        scope, name, principal = (str(role[part]) for part in ("scope", "role", "principal"))
+        found[scope.lower(), name.lower(), principal.lower()] = [scope, name, principal]
+    return found
+
+
+async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
+    """Who may administer the restored HSM or use its keys, and is not in the inventory?
+
+    The run's own principal and the identities of its instances are known. An HSM that this run
+    did not make has other people than the lost one. Of single keys, those of the instances are
+    looked at: a gate is checked more than once.
+    """
+    facts: dict[str, Any] = {"hsm": ctx.target.name, "roles": [], "unread": ""}
+    if not ctx.inputs.get("own_target"):
+        return facts
+    members = _members(ctx)
+    known = [ctx.where.principal, *(str(p) for one in members for p in one.get("principals") or ())]
+    if not (inventory := inventory_if_any(ctx)):
+        return {**facts, "no_inventory": True}
+    data = ctx.cloud.hsm(ctx.target.uri)
+    keys = _keys_in_use(ctx, inventory)
+    try:
+        assignments = await data.role_assignments(*sorted(keys))
+    except AzureError as error:
+        return {**facts, "unread": error.message}
+    found = _by_key([one.to_json() for one in assignments])
+    unknown = found.keys() - _by_key(inventory.get("roles") or ()).keys()
+    facts["roles"] = sorted(
+        found[key]
+        for key in unknown
+        if key[1] != _READER and not any(is_same_id(key[2], one) for one in known)
+    )
+    return facts
+
+
+def _roles_named(roles: Sequence[Sequence[str]]) -> str:
+    """Name role assignments by principal, role and scope."""
+    return named([f"{principal} ({role} at {scope})" for scope, role, principal in roles])
+
+
+ROLES = ProveRoles(
+    ActionSpec(
+        name="proof.roles",
+        title="Prove the role assignments against the inventory",
+        parameters=(Parameter("uri", "data-plane URI of the target"),),
+        repeat=Repeat.READ,
+        settle_ms=120_000,
+        expected_ms=5_000,
+    )
+)

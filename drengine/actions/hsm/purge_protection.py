@@ -1,0 +1,59 @@
+"""Switch purge protection on for the target HSM, which can't be undone."""
+
+from __future__ import annotations
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Present,
+    ProbeResult,
+    StepContext,
+    Verified,
+)
+from drengine.actions.common.target import hsm_update_spec, our_target
+from drengine.commands import command
+from drengine.model.canonical import JsonObject
+from drengine.model.cloud import Operation
+from drengine.model.findings import block, ok
+
+
+class ProtectHsm(Action):
+    """Switch purge protection on for the HSM that this run has created.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `enablePurgeProtection`.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await our_target(ctx)
+        if hsm.provisioning_state.lower() == "updating":
+            return Busy("the HSM is being updated")
+        if hsm.purge_protection:
+            return Present({}, f"{hsm.name} has purge protection")
+        return Absent(f"{hsm.name} has no purge protection")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the resource, with its network rules as they are.
+
+        A change without them was refused once, as if it took `bypass` away.
+        """
+        hsm = await our_target(ctx)
+        properties = {"enablePurgeProtection": True, "networkAcls": dict(hsm.network)}
+        patch = {"properties": properties}
+        return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm = await our_target(ctx)
+        if hsm.purge_protection:
+            return Verified((ok("purge-protection", f"{hsm.name} has purge protection"),))
+        return Verified((block("purge-protection", f"{hsm.name} has no purge protection yet"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "az keyvault update-hsm --hsm-name {} -g {} --enable-purge-protection true",
+            ctx.target.name,
+            str(ctx.inputs["resource_group"]),
+        )
+
+
+PROTECT = ProtectHsm(hsm_update_spec(name="hsm.protect", title="Switch purge protection on"))

@@ -1,0 +1,492 @@
+"""Move the security domain to the target HSM, or give it to new custodians.
+
+The engine only handles an exchange certificate and a blob that the target HSM can open. It
+never sees a share, a custodian's key or the plain domain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from importlib import import_module
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Attached,
+    Busy,
+    InProgress,
+    Present,
+    ProbeResult,
+    Stale,
+    StepContext,
+    Undecidable,
+    Verified,
+)
+from drengine.actions.common.target import host_of, our_target, target_hsm
+from drengine.actions.hsm.network import is_private
+from drengine.ceremony.documents.domain import inspect_restore_blob
+from drengine.commands import command
+from drengine.errors import AzureError, DrError, GuardError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import (
+    HsmResource,
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
+from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.runbook import RunClass
+
+if TYPE_CHECKING:
+    from drengine.ceremony.session.verify import Proven
+
+
+_NOT_LET_IN: Final = (0, 403)
+"""What a client outside of its networks sees of an HSM: no address, or a refusal."""
+
+_ENDPOINT_SECONDS: Final = 24 * 3600.0
+_ENDPOINT_LOOK_SECONDS: Final = 60.0
+
+
+def _wait_for_endpoint(error: AzureError, hsm: HsmResource) -> None:
+    """Let the first request to a closed HSM wait until people have made a way there."""
+    error.transient = True
+    error.patience_seconds = _ENDPOINT_SECONDS
+    error.retry_after_seconds = _ENDPOINT_LOOK_SECONDS
+    error.hint = (
+        f"{hsm.name} has no public access: the run waits for a private endpoint in the network of"
+        " this machine, and then continues by itself. "
+        + command("az network private-endpoint create -g {} -n {}", hsm.resource_group, hsm.name)
+        + f" --subnet SUBNET_ID --connection-name {hsm.name} --group-id managedhsm"
+        f" --private-connection-resource-id {hsm.id}"
+        f"   # and its record in the zone privatelink.{host_of(hsm.uri).partition('.')[2]}"
+    )
+
+
+class ExchangeKey(Action):
+    """Put the target into recovery mode and keep its exchange certificate.
+
+    Source: GET /securitydomain/upload. Whether a later GET returns the same key is not
+    documented, so it is read twice: where the key changed, the second one holds and is not
+    read again before the upload, which would void it under a finished blob.
+    """
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await our_target(ctx)
+        if hsm.activation_status == "Active":
+            raise GuardError(
+                f"{hsm.name} is active already: it has a security domain and takes no other",
+                hint=command(
+                    "Find out who gave it one. This run cannot use it: drengine rollback {}"
+                    " --reason TEXT   # then plan again",
+                    ctx.root,
+                ),
+            )
+        try:
+            key = await ctx.cloud.hsm(hsm.uri).transfer_key()
+        except AzureError as error:
+            if is_private(ctx) and error.status in _NOT_LET_IN:
+                _wait_for_endpoint(error, hsm)
+            raise
+        sha256 = ctx.objects.put_object(key.certificate_der)
+        return {"x5t_256": key.x5t_256, "certificate": sha256, "uri": hsm.uri, "stable": True}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read the key once more: does this service show the same one?"""
+        kept = ctx.outputs[ctx.step]
+        if "uri" not in kept:  # a person marked the step as done
+            return Verified((block("exchange-key-stable", "this run has not read the key"),))
+        key = await ctx.cloud.hsm(str(kept["uri"])).transfer_key()
+        if key.x5t_256 == kept["x5t_256"]:
+            found = ok("exchange-key-stable", f"exchange key {key.x5t_256} read twice, equal")
+            return Verified((found,))
+        finding = warn(
+            "exchange-key-stable",
+            f"this HSM shows another exchange key at each read; the last one, {key.x5t_256}, holds"
+            " and is not read again",
+            "No one else may read the exchange key until the blob is uploaded.",
+        )
+        sha256 = ctx.objects.put_object(key.certificate_der)
+        newer = {"x5t_256": key.x5t_256, "certificate": sha256, "stable": False}
+        return Verified((finding,), newer)
+
+    def manual(self, ctx: StepContext) -> str:
+        name = ctx.target.name
+        return (
+            f"az keyvault security-domain init-recovery --hsm-name {name}"
+            f" --sd-exchange-key {name}-exchange.cer"
+        )
+
+
+class UploadDomain(Action):
+    """Upload the restore blob: gives the target the source's security domain for ever.
+
+    Source: POST /securitydomain/upload, GET /securitydomain/upload/pending (a singleton:
+    its effect can always be found by looking).
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Look at activation, the pending operation, and whether the blob still fits."""
+        hsm = await our_target(ctx)
+        data = ctx.cloud.hsm(hsm.uri)
+        if hsm.activation_status == "Active":
+            if ctx.sends == 0:
+                return Undecidable(
+                    f"{hsm.name} is active, but this run has uploaded nothing",
+                    command(
+                        "Find out who activated it, and with which domain. With the right one:"
+                        " drengine mark-done {} {} --evidence FILE",
+                        ctx.run,
+                        ctx.step,
+                    ),
+                )
+            return Present({}, "the HSM is active and this run sent the domain")
+        pending = await data.upload_status() if ctx.sends else None
+        if pending is not None and pending.state is OperationState.RUNNING:
+            return InProgress(_upload_operation(hsm.uri), pending.detail)
+        if pending is not None and pending.state is OperationState.SUCCEEDED:
+            return Busy("the upload succeeded; the resource does not show it as active yet")
+        if (kept := unstable_key(ctx)) is not None:
+            return Absent(f"not active, no upload pending; the key {kept} is not read again")
+        key = await data.transfer_key()
+        if key.x5t_256 != ctx.values["exchange"]:
+            return Stale(
+                f"the HSM now shows exchange key {key.x5t_256}; the blob was made for"
+                f" {ctx.values['exchange']}"
+            )
+        return Absent("not active, no upload pending, the exchange key is the blob's")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await our_target(ctx)
+        blob = ctx.objects.get_object(str(ctx.values["blob"]))
+        for finding in check_restore_blob(blob, {"exchange": ctx.values["exchange"]}):
+            if not finding.holds:
+                raise GuardError(finding.message, hint=finding.advice)
+        return await ctx.cloud.hsm(hsm.uri).start_upload(blob)
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Ask the singleton; an answer that there is none means: read the resource."""
+        status = await ctx.cloud.hsm(operation.resource).upload_status()
+        return status or OperationStatus(OperationState.LOST)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm = await our_target(ctx)
+        if hsm.activation_status == "Active":
+            return Verified((ok("hsm-active", f"{hsm.name} is active"),))
+        return Verified((block("hsm-active", f"{hsm.name} is {hsm.activation_status}"),))
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault security-domain upload --hsm-name {ctx.target.name}"
+            " --sd-file restore-blob.json --restore-blob"
+        )
+
+
+def unstable_key(ctx: StepContext) -> str | None:
+    """Return the recorded exchange key where reading it again would replace it, else None."""
+    for outputs in ctx.outputs.values():
+        if outputs.get("stable") is False and "x5t_256" in outputs:
+            return str(outputs["x5t_256"])
+    return None
+
+
+def _upload_operation(uri: str) -> Operation:
+    url = f"{uri.rstrip('/')}/securitydomain/upload/pending"
+    return Operation(OperationKind.SD_UPLOAD, url, resource=uri)
+
+
+def check_restore_blob(data: bytes, expects: JsonObject) -> Findings:
+    """Return whether delivered bytes are a restore blob for the expected exchange key."""
+    try:
+        blob = inspect_restore_blob(data)
+    except DrError as error:
+        return (block("restore-blob", error.message, error.hint),)
+    if blob.exchange_x5t_256 != expects["exchange"]:
+        return (
+            block(
+                "restore-blob",
+                f"the blob was made for exchange key {blob.exchange_x5t_256}, the target shows"
+                f" {expects['exchange']}",
+                "Make the blob again for this run's exchange certificate.",
+            ),
+        )
+    size, parts = blob.size_bytes, len(blob.tags)
+    return (ok("restore-blob", f"a restore blob of {size} bytes, {parts} parts, for this key"),)
+
+
+EXCHANGE_KEY = ExchangeKey(
+    ActionSpec(
+        name="securitydomain.exchange_key",
+        title="Read the security-domain exchange key",
+        outputs=("x5t_256", "certificate", "uri", "stable"),
+        repeat=Repeat.READ,
+        rest="GET /securitydomain/upload",
+        settle_ms=30_000,
+        expected_ms=5_000,
+        expected_source="recorded: under one second",
+    )
+)
+
+UPLOAD = UploadDomain(
+    ActionSpec(
+        name="securitydomain.upload",
+        title="Upload the security domain",
+        parameters=(
+            Parameter("blob", "SHA-256 of the delivered restore blob"),
+            Parameter("exchange", "x5t#S256 of the exchange key it was made for"),
+        ),
+        repeat=Repeat.FINDABLE,
+        rest="POST /securitydomain/upload",
+        quiet_ms=60_000,
+        look_gap_ms=30_000,
+        poll_ms=5_000,
+        settle_ms=600_000,
+        timeout_ms=3_600_000,
+        expected_ms=150_000,
+        expected_source="recorded: 125 s and more",
+    )
+)
+
+
+def _founding() -> ModuleType:
+    # Loads the cryptographic library: only where a domain is really made.
+    return import_module("drengine.ceremony.register.new_domain")
+
+
+# The domain itself does not change, so a second download does no harm. Copies that were made for
+# earlier custodians can still be opened by them, so people must destroy those.
+class DownloadDomain(Action):
+    """Download the security domain of an active HSM, wrapped for new custodians.
+
+    Source: POST /securitydomain/download; the domain is in the answer only.
+    """
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """POST the certificates; keep the answer before anything else is done with it."""
+        hsm = await self._hsm(ctx)
+        certificates, required = _wanted(ctx)
+        domain, operation = await ctx.cloud.hsm(hsm.uri).start_download(certificates, required)
+        return replace(operation, job=ctx.objects.put_object(domain))
+
+    async def _hsm(self, ctx: StepContext) -> HsmResource:
+        hsm = await target_hsm(ctx)
+        if hsm is None or hsm.activation_status != "Active":
+            raise GuardError(
+                f"{ctx.target.name} is not active: it has no security domain to wrap again",
+                hint="A new HSM is activated with `drengine ceremony init-domain`.",
+            )
+        return hsm
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Check that what was kept is the domain that was asked for."""
+        if ctx.operation is None:
+            return Verified((block("domain-kept", "nothing was downloaded in this run"),))
+        sha256 = ctx.operation.job
+        try:
+            certificates, required = _wanted(ctx)
+            found = _founding().check_new_domain(
+                ctx.objects.get_object(sha256), certificates, required
+            )
+        except DrError as error:
+            return Verified((block("domain-kept", error.message, error.hint),))
+        said = f"the domain is kept: {required} of {len(certificates)} custodians, SHA-256 {sha256}"
+        outputs = {
+            "sha256": sha256,
+            "size": found.size_bytes,
+            "required": required,
+            "custodians": list(found.custodians),
+        }
+        return Verified((ok("domain-kept", said),), outputs)
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault security-domain download --hsm-name {ctx.target.name}"
+            f" --sd-quorum {ctx.values.get('required', 'M')} --sd-wrapping-keys CERTIFICATES"
+            " --security-domain-file FILE"
+        )
+
+
+def _wanted(ctx: StepContext) -> tuple[list[bytes], int]:
+    bundle = ctx.objects.get_object(str(ctx.values["custodians"]))
+    required = int(str(ctx.values["required"]))
+    return _founding().check_custodians(_founding().certificates_in(bundle), required), required
+
+
+async def observe_custodians(ctx: StepContext) -> dict[str, Any]:
+    """Return who the new custodians are: what the approval of a re-keying binds."""
+    given: Any = ctx.inputs["custodians"]
+    bundle = ctx.objects.get_object(str(given["sha256"]))
+    required = int(str(ctx.inputs["quorum"]))
+    return {
+        "required": required,
+        "custodians": names_of(_founding().certificates_in(bundle), required),
+    }
+
+
+async def discover_custodians(ctx: StepContext) -> dict[str, Any]:
+    """Return who the new custodians are, so that a wrong file is refused by the plan.
+
+    Raises:
+        InputError: it holds no certificates, or no quorum can be formed of them.
+    """
+    given, quorum = ctx.values["file"], ctx.values["quorum"]
+    return await observe_custodians(replace(ctx, inputs={"custodians": given, "quorum": quorum}))
+
+
+def names_of(certificates: list[bytes], required: int) -> list[dict[str, str]]:
+    """Return subject and x5t#S256 of each certificate, after checking the quorum."""
+    from drengine.ceremony.crypto.certificates import load_certificate, subject_of, thumbprint_of  # noqa: PLC0415 - only for this observation
+
+    loaded = [load_certificate(der) for der in _founding().check_custodians(certificates, required)]
+    return [{"subject": subject_of(one), "x5t_256": thumbprint_of(one)} for one in loaded]
+
+
+DOWNLOAD = DownloadDomain(
+    ActionSpec(
+        name="securitydomain.download",
+        title="Download the security domain for new custodians",
+        parameters=(
+            Parameter("custodians", "SHA-256 of a PEM bundle with their certificates, in order"),
+            Parameter("required", "how many of them are needed"),
+        ),
+        outputs=("sha256", "size", "required", "custodians"),
+        repeat=Repeat.HARMLESS,
+        quiet_ms=60_000,
+        rest="POST /securitydomain/download",
+        poll_ms=5_000,
+        settle_ms=60_000,
+        timeout_ms=1_800_000,
+        expected_ms=90_000,
+        expected_source="recorded first downloads were confirmed in 80 to 110 s",
+    )
+)
+
+
+_RULE = "ceremony"
+
+
+# Attestations arrive one by one and show how many custodians have contributed. The transcript
+# comes at the end and shows how the blob was made.
+def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
+    """Return what a custodian's attestation says, and whether it is for this delivery.
+
+    The signature must verify under the key that the attestation itself names; that this
+    is the enrolled key is proved with the transcript, whose request names it.
+    """
+    from drengine.ceremony.documents.contribution import check_signature, parse_attestation  # noqa: PLC0415 - as below
+
+    try:
+        attestation = parse_attestation(data)
+        check_signature(attestation, b"")
+    except DrError as error:
+        return Attached((block(_RULE, error.message, error.hint),))
+    statement = attestation.statement
+    made_for = {"exchange": statement.exchange_x5t_256}
+    wrong = _misfit(statement.run_class, made_for, expects, run_class)
+    if wrong is not None:
+        return Attached((wrong,))
+    if not attestation.is_signed:
+        advice = "It counts when the transcript is attached."
+        message = f"the attestation of {statement.custodian} is not signed"
+        return Attached((block(_RULE, message, advice),))
+    facts = {
+        "request": statement.request,
+        "ceremony": statement.ceremony,
+        "custodian": statement.x5t_256,
+        "name": statement.custodian,
+        "holder": statement.holder.kind,
+        "required": statement.required,
+    }
+    said = f"{statement.custodian} contributed to ceremony {statement.ceremony}, signed"
+    return Attached((ok(_RULE, said),), facts)
+
+
+def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
+    """Return what a ceremony's transcript proves, and whether it is for this delivery."""
+    from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
+
+    try:
+        proven = prove(data)
+    except DrError as error:
+        return Attached((block(_RULE, error.message, error.hint),))
+    made_for = {"exchange": proven.exchange_x5t_256, "domain": proven.domain_sha256}
+    if proven.request is not None:
+        made_for["target"] = proven.request.target
+    wrong = _misfit(proven.run_class, made_for, expects, run_class)
+    if wrong is not None:
+        return Attached((wrong,))
+    findings: list[Finding] = [
+        ok(_RULE, f"the transcript holds: {proven.outcome}, {len(proven.attestations)} contributed")
+    ]
+    if not proven.blob_sha256:
+        findings.append(warn(_RULE, f"no blob was made in this ceremony: it is {proven.outcome}"))
+    if proven.form == "combine":
+        findings.append(warn(_RULE, "the keys of a quorum met in one process on one machine"))
+    if proven.unsigned:
+        findings.append(warn(_RULE, f"not signed: {', '.join(proven.unsigned)}"))
+    if proven.remarks:
+        findings.append(warn(_RULE, f"{len(proven.remarks)} deviations: {proven.remarks[0]}"))
+    facts = {
+        "form": proven.form,
+        "outcome": proven.outcome,
+        "blob": proven.blob_sha256,
+        "head": proven.head,
+        "required": proven.required,
+        "custodians": [one.statement.x5t_256 for one in proven.attestations],
+        "signed": list(proven.signed),
+        "deviations": list(proven.remarks),
+        **_people_of(proven),
+    }
+    return Attached(tuple(findings), facts)
+
+
+def _people_of(proven: Proven) -> dict[str, Any]:
+    """Return who held a ceremony, and whether each of them used a machine of their own."""
+    request = proven.request
+    if request is None:
+        return {"apart": False}
+    hosts = [one.statement.host.split()[-1:] for one in proven.attestations]
+    machines = [*hosts, request.combiner_host.split()[-1:]]
+    return {
+        "names": [one.statement.custodian for one in proven.attestations],
+        "combiner": request.combiner,
+        "witnesses": list(request.witnesses),
+        "apart": all(machines.count(each) == 1 for each in hosts),
+    }
+
+
+_WRONG: Final[Mapping[str, tuple[str, str]]] = {
+    "exchange": (
+        "exchange key",
+        "The exchange key changed, or this is another run's: hold a new ceremony.",
+    ),
+    "domain": (
+        "security domain",
+        "Another HSM's domain stays for ever: hold a new ceremony with the plan's file.",
+    ),
+    "target": ("target", "It was held for another HSM: hold a new ceremony."),
+}
+"""What a ceremony is for: its name, and what to do where the run waits for another."""
+
+
+def _misfit(
+    of_class: str, made_for: Mapping[str, str], expects: JsonObject, run_class: RunClass
+) -> Finding | None:
+    if of_class != str(run_class):
+        return block(
+            _RULE,
+            f"it is of a ceremony of class {of_class}, this run is of class {run_class}",
+            "A drill's ceremony never serves an incident: hold a new one.",
+        )
+    for name, value in made_for.items():
+        # A runbook of one's own need not name the domain or the target.
+        if value != expects.get(name, "" if name == "exchange" else value):
+            what, advice = _WRONG[name]
+            why = f"it is of a ceremony for {what} {value}, the run waits for {expects.get(name)}"
+            return block(_RULE, why, advice)
+    return None

@@ -1,0 +1,189 @@
+"""Bring a soft-deleted HSM back: its name, keys and roles return with it.
+
+Nothing here takes anything away: an HSM that lived is never deleted, by a rollback neither.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    InProgress,
+    Kept,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+    known_operation,
+)
+from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
+from drengine.commands import command
+from drengine.errors import AzureError, GuardError, InputError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Repeat
+from drengine.model.cloud import DeletedHsm, HsmResource, Operation, find_named
+from drengine.model.findings import Finding, block, ok, warn
+from drengine.model.gather import gather
+from drengine.model.ids import part_of_id
+from drengine.model.runbook import RunClass
+from drengine.model.times import instant_ms, utc_text
+
+_HOUR_MS: Final = 3_600_000
+GONE: Final = "is neither alive nor soft-deleted in this subscription"
+REBUILD: Final = (
+    "Check name and subscription. Where it was purged, its keys come back from a backup only:"
+    " drengine recover"
+)
+
+
+async def hsms_named(ctx: StepContext, name: str) -> tuple[HsmResource | None, DeletedHsm | None]:
+    """Return the HSM of a name, and the soft-deleted one."""
+    live, deleted = await gather(ctx.cloud.hsms.all(), ctx.cloud.hsms.deleted())
+    return find_named(live, name), find_named(deleted, name)
+
+
+async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
+    """Find a soft-deleted HSM, and by the activity log who deleted it.
+
+    That is frozen in the plan: the log has its entries late, and one that appears while people
+    decide would void what they approved.
+
+    Raises:
+        InputError: there is nothing to bring back.
+    """
+    name = str(ctx.values["hsm"])
+    live, deleted = await hsms_named(ctx, name)
+    if deleted is None and live is not None and ctx.run_class is RunClass.TABLETOP:
+        return {"name": live.name, "location": live.location, "deleted_by": "", "unread": ""}
+    if deleted is None and live is not None:
+        raise InputError(
+            f"{live.name} is not deleted: it is {live.provisioning_state}; nothing was sent",
+            hint="While it is Deleting, plan again in some minutes. Else nothing is to be recovered"
+            " here: look at its network and roles.",
+        )
+    if deleted is None:
+        others = ", ".join(each.name for each in await ctx.cloud.hsms.deleted()) or "none"
+        raise InputError(
+            f"{name} {GONE}; nothing was sent", hint=f"Soft-deleted here: {others}. {REBUILD}"
+        )
+    who, unread = await _who_deleted(ctx, deleted)
+    return {**deleted.to_json(), "deleted_by": who, "unread": unread}
+
+
+async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]:
+    """Return who deleted it, or why that is not known: this holds nothing up."""
+    since = (instant_ms(deleted.deletion_date) or ctx.now_ms) - _HOUR_MS
+    try:
+        return await ctx.cloud.subscription.who_deleted(deleted.hsm_id, utc_text(since)), ""
+    except AzureError as error:
+        return "", error.message
+
+
+async def observe_deleted(ctx: StepContext) -> dict[str, Any]:
+    """Is the HSM soft-deleted, until when, and who deleted it? Or is it back?
+
+    It comes back into its resource group, which may have been deleted with it.
+    """
+    live, deleted = await hsms_named(ctx, ctx.target.name)
+    planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
+    group = part_of_id(deleted.hsm_id, "resourceGroups") if deleted else ""
+    return {
+        "name": ctx.target.name,
+        "soft_deleted": deleted.to_json() if deleted else None,
+        "deleted_by": planned.get("deleted_by", ""),
+        "lost_group": "" if not group or await ctx.cloud.hsms.has_group(group) else group,
+        "state": live.provisioning_state if live else "",
+        "activation": live.activation_status if live else "",
+    }
+
+
+class RecoverDeleted(Action):
+    """Recover a soft-deleted HSM under its own name.
+
+    Source: PUT Microsoft.KeyVault/managedHSMs with createMode Recover.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        live, deleted = await hsms_named(ctx, ctx.target.name)
+        if live is not None and live.provisioning_state.lower() in READY_STATES:
+            return Present(hsm_outputs(live), "it is alive")
+        known = await known_operation(ctx, self)
+        if isinstance(known, InProgress):
+            return known
+        if live is not None:
+            return Busy(f"it is {live.provisioning_state}")
+        if deleted is not None:
+            return Absent(f"it is soft-deleted until {deleted.scheduled_purge_date}")
+        if ctx.sends:
+            return Busy("it is listed neither as alive nor as deleted: the service is at it")
+        return Undecidable(f"{ctx.target.name} {GONE}", REBUILD)
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PUT the resource.
+
+        Raises:
+            GuardError: it is no longer soft-deleted.
+        """
+        deleted = find_named(await ctx.cloud.hsms.deleted(), ctx.target.name)
+        if deleted is None:  # a PUT on one that is alive would change it
+            raise GuardError(
+                f"recovering {ctx.target.name}: it is no longer soft-deleted; nothing was sent",
+                hint=command("drengine resume {}   # looks whether it is back", ctx.root),
+            )
+        sku = sku_of_source(ctx) or "Standard_B1"  # which az sends for every HSM
+        return await ctx.cloud.hsms.start_recover(deleted, ctx.where.tenant, sku)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read the resource, and ask the HSM itself."""
+        live, _ = await hsms_named(ctx, ctx.target.name)
+        if live is None:
+            return Verified((block("recovered", f"{ctx.target.name} is not listed yet"),))
+        if live.provisioning_state.lower() not in READY_STATES or not live.uri:
+            text = f"{live.name} is {live.provisioning_state}"
+            return Verified((block("recovered", text),))
+        evidence = {"resource": live.to_json()}
+        return Verified((await _answers(ctx, live),), hsm_outputs(live), evidence)
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep it: it lived before this run."""
+        return Kept(f"{ctx.target.name} lived before this run: it is not deleted again")
+
+    def manual(self, ctx: StepContext) -> str:
+        location = (ctx.plan.get("deleted") or {}).get("location") or "REGION"
+        return command("az keyvault recover --hsm-name {} --location {}", ctx.target.name, location)
+
+
+async def _answers(ctx: StepContext, hsm: HsmResource) -> Finding:
+    """Say whether the HSM itself answers; a refusal is an answer, too."""
+    try:
+        await ctx.cloud.hsm(hsm.uri).ask()
+    except AzureError as error:
+        if not error.status or error.transient:
+            if hsm.public_access.lower() != "disabled":
+                return block("recovered", f"{hsm.name} does not answer yet: {error.message}")
+            text = f"{hsm.name} is back; it has no public access, and this machine cannot reach it"
+            return warn("recovered", text, "It needs a new private endpoint.")
+    return ok("recovered", f"{hsm.name} is back at {hsm.uri}")
+
+
+RECOVER_DELETED: Final = RecoverDeleted(
+    ActionSpec(
+        name="hsm.recover_deleted",
+        title="Recover the soft-deleted HSM",
+        outputs=("id", "uri", "name", "location"),
+        repeat=Repeat.BY_NAME,
+        rest="PUT Microsoft.KeyVault/managedHSMs/{name}, createMode Recover",
+        # it may be listed as deleted until the recovery ends
+        quiet_ms=600_000,
+        poll_ms=15_000,
+        settle_ms=900_000,
+        brings_key_back=True,
+        expected_ms=240_000,
+        expected_source="recorded recoveries took 3:37 to 4:01",
+    )
+)

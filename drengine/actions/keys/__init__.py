@@ -1,0 +1,1 @@
+"""Replace a key, and retire its old versions."""

@@ -1,0 +1,374 @@
+"""Retire versions of a key: unlink and disable them, watch, and delete a key that is not needed.
+
+Azure deletes whole keys only. So single versions stay disabled for good. Everything but the
+deletion can be taken back, and is, if a database is lost meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Kept,
+    Present,
+    ProbeResult,
+    ReadAction,
+    StepContext,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.instances import keys_if_there, short_name
+from drengine.actions.keys.retiring import Retiring, find_inaccessible
+from drengine.actions.sql.protectors import link_spec
+from drengine.commands import command
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import Operation
+from drengine.model.findings import Findings, block, named, ok
+from drengine.model.gather import AT_ONCE, each, send_each
+
+_LOOK_MS: Final = 300_000
+"""How often watched databases are read. They heal by themselves for 30 minutes."""
+
+_SHOWN: Final = 100
+"""So many rows have their command in a record, which has a longest length."""
+
+_COMPROMISED: Final = "the key is compromised, and stays disabled and unlinked"
+
+_LONGEST_MS: Final = 366 * 86_400_000
+
+
+async def _rows(ctx: StepContext, *, linked: bool) -> dict[int, JsonObject]:
+    """Return the rows of the plan that are linked now, or those that are not, by their places."""
+    planned = ctx.plan["retiring"]["rows"]
+    instances = sorted({str(row["instance"]) for row in planned})
+    listed = await each(lambda one: keys_if_there(ctx.cloud, one), instances)
+    there = {
+        (instance, row.name.lower())
+        for instance, rows in zip(instances, listed, strict=True)
+        for row in rows or ()
+    }
+    gone = {instance for instance, rows in zip(instances, listed, strict=True) if rows is None}
+    return {
+        place: row
+        for place, row in enumerate(planned)
+        if ((row["instance"], str(row["name"]).lower()) in there) is linked
+        and row["instance"] not in gone
+    }
+
+
+async def _change_rows(
+    ctx: StepContext, rows: Iterable[JsonObject], *, links: bool
+) -> Operation | JsonObject:
+    """Link or unlink rows, those of one instance one after the other; return the last operation.
+
+    Raises:
+        DrError: an instance refused, or did not answer; the others have had their requests.
+    """
+    of: dict[str, list[JsonObject]] = {}
+    for row in rows:
+        of.setdefault(row["instance"], []).append(row)
+
+    async def change(instance: str) -> Operation | JsonObject:
+        sql, operation = ctx.cloud.sql, None
+        for row in of[instance]:
+            operation = await (
+                sql.put_key(instance, row["name"], row["uri"])
+                if links
+                else sql.delete_key(instance, row["name"])
+            )
+        return operation or {}
+
+    return [{}, *await send_each(change, of)][-1]
+
+
+@dataclass(frozen=True)
+class Link(Action):
+    """Remove the rows of what is retired from the instances, or add them again.
+
+    One row of each of many instances a send: an instance changes one at a time, and before a send
+    all of them are looked at. Source: DELETE and PUT {mi}/keys/{name}.
+    """
+
+    links: bool = False
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        left = await _rows(ctx, linked=not self.links)
+        return Absent(f"{len(left)} are left") if left else Present({}, "all are done")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the rows that are changed next, by their places in the plan."""
+        left = await _rows(ctx, linked=not self.links)
+        rows = {row["instance"]: place for place, row in left.items()}
+        return {"rows": sorted(rows.values())[:AT_ONCE]}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        planned = ctx.plan["retiring"]["rows"]
+        rows = [planned[place] for place in ctx.before["rows"]]
+        return await _change_rows(ctx, rows, links=self.links)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        left = await _rows(ctx, linked=not self.links)
+        word = "linked" if self.links else "unlinked"
+        if late := [left[place] for place in ctx.before.get("rows") or () if place in left]:
+            where = named([f"{row['name']} at {short_name(row['instance'])}" for row in late])
+            return Verified((block("key-links", f"not {word} yet: {where}"),))
+        plan = ctx.plan["retiring"]
+        text = f"{word} at {named(plan['linked'])}" if plan["rows"] else "it was linked nowhere"
+        if left:
+            text = f"{len(plan['rows']) - len(left)} of {len(plan['rows'])} rows are {word}"
+        return Verified((ok("key-links", text),), more=bool(left))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Link again what was unlinked, unless the key is compromised and stays disabled."""
+        if self.links:
+            return Kept("it was linked before this run, too")
+        return Kept(_COMPROMISED) if ctx.inputs.get("compromised") else None
+
+    async def undo(self, ctx: StepContext) -> Operation | JsonObject:
+        """Link every row again; the same row twice is accepted."""
+        return await _change_rows(ctx, (await _rows(ctx, linked=False)).values(), links=True)
+
+    async def verify_undone(self, ctx: StepContext) -> Findings:
+        if left := await _rows(ctx, linked=False):
+            return (block("key-links", f"{len(left)} rows are not linked again yet"),)
+        return (ok("key-links", "every row is linked again"),)
+
+    def manual(self, ctx: StepContext) -> str:
+        verb, planned = "create" if self.links else "delete", ctx.plan["retiring"]["rows"]
+        rows = [planned[place] for place in ctx.before.get("rows") or range(len(planned))]
+        commands = [
+            command(
+                "az sql mi key {} --mi {} -g {} -k {}",
+                verb,
+                short_name(row["instance"]),
+                str(row["instance"]).split("/")[4],
+                row["uri"],
+            )
+            for row in rows[:_SHOWN]
+        ]
+        more = [f"# and {len(rows) - _SHOWN} more of the same kind"] if len(rows) > _SHOWN else []
+        return "\n".join(commands + more)
+
+
+@dataclass(frozen=True)
+class Enable(Action):
+    """Disable the versions that the plan found enabled, or enable them again.
+
+    Source: PATCH /keys/{name}/{version}.
+    """
+
+    enables: bool = False
+
+    async def _left(self, ctx: StepContext) -> list[str]:
+        """Return the versions that are not yet as they are to be."""
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        planned = {str(v["version"]) for v in ctx.plan["retiring"]["versions"] if v["enabled"]}
+        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
+        return [v.version for v in there if v.version in planned and v.enabled is not self.enables]
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        left = await self._left(ctx)
+        return Absent(f"{len(left)} are left") if left else Present({}, "all are done")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        data = ctx.cloud.hsm(going.hsm.uri)
+        for version in await self._left(ctx):
+            await data.enable_key(going.key, version, enabled=self.enables)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        left, word = await self._left(ctx), "enabled" if self.enables else "disabled"
+        if left:
+            return Verified((block("key-state", f"not {word} yet: {named(left)}"),))
+        return Verified((ok("key-state", f"every version is {word}"),))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Enable again what was disabled, unless the key is compromised or deleted."""
+        if self.enables:
+            return Kept("it was enabled before this run, too")
+        if ctx.inputs.get("compromised"):
+            return Kept(f"{_COMPROMISED}. To enable it again: {self._command(ctx, 'true')}")
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
+        return None if there else Kept("the key is deleted")
+
+    async def undo(self, ctx: StepContext) -> Operation | JsonObject:
+        return await ENABLE.start(ctx)
+
+    async def verify_undone(self, ctx: StepContext) -> Findings:
+        if left := await ENABLE._left(ctx):  # noqa: SLF001 - the same class
+            return (block("key-state", f"{len(left)} versions are not enabled again yet"),)
+        return (ok("key-state", "every version is enabled again"),)
+
+    def _command(self, ctx: StepContext, enabled: str) -> str:
+        plan = ctx.plan["retiring"]
+        return "\n".join(
+            command(
+                "az keyvault key set-attributes --hsm-name {} -n {} --version {} --enabled {}",
+                *(ctx.target.name, plan["key"], one["version"], enabled),
+            )
+            for one in plan["versions"]
+            if one["enabled"]
+        )
+
+    def manual(self, ctx: StepContext) -> str:
+        return self._command(ctx, str(self.enables).lower())
+
+
+class Watch(Action):
+    """Watch the databases while the key is disabled, and end at once if one is lost."""
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        return {"since": ctx.now_ms}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read whether a database is inaccessible; `lost` names those that are."""
+        if lost := await find_inaccessible(ctx):
+            found = ok("watch", f"lost without the key: {named(lost)}")
+            return Verified((found,), {"lost": named(lost)})
+        since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
+        left = since + int(ctx.values["watch_ms"]) - ctx.now_ms
+        if left > 0:
+            text = f"no database misses the key; watching for {left // 1000} s more"
+            again_ms = max(min(left, _LOOK_MS), 1_000)
+            return Verified((block("watch", text),), again_ms=again_ms, watches=True)
+        return Verified((ok("watch", "no database missed the key"),), {"lost": ""})
+
+    def manual(self, ctx: StepContext) -> str:
+        return "\n".join(
+            f'az rest --url "{instance}/inaccessibleManagedDatabases?api-version=2025-01-01"'
+            for instance in ctx.plan["retiring"]["instances"]
+        )
+
+
+class Check(ReadAction):
+    """Read back that what was to be retired is unlinked and disabled."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Compare, and say what a database lost."""
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
+        enabled = [v.version for v in there if v.version in going.versions and v.enabled]
+        linked = await _rows(ctx, linked=True)
+        if lost := str(ctx.values["lost"] or ""):
+            text = (
+                f"NOT RETIRED: {lost} lost its key meanwhile; {len(enabled)} versions are enabled"
+                f" again, {len(linked)} rows linked"
+            )
+            advice = (
+                "These databases heal by themselves within an hour. If one does not: drengine plan"
+                " tde-inaccessible-triage   Then end this run: "
+            )
+            advice += command("drengine cancel {} --reason TEXT", ctx.root)
+            return Verified((block("retired", text, advice),))
+        if enabled or linked:
+            text = f"{len(enabled)} versions are enabled, {len(linked)} rows are linked"
+            advice = "Someone changed that meanwhile: find out who needs the key."
+            return Verified((block("retired", text, advice),))
+        versions = named(sorted(going.versions))
+        text = f"these versions of {going.key} are disabled, and linked nowhere: {versions}"
+        return Verified((ok("retired", text),), evidence={"versions": sorted(going.versions)})
+
+    def manual(self, ctx: StepContext) -> str:
+        name = ctx.plan["retiring"]["key"]
+        return command("az keyvault key list-versions --hsm-name {} -n {}", ctx.target.name, name)
+
+
+class Delete(Action):
+    """Soft-delete the key with all its versions; it is never purged.
+
+    Source: DELETE /keys/{name}.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
+        return Absent(f"{going.key} is there") if there else Present({}, f"{going.key} is gone")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        return {"until": await ctx.cloud.hsm(going.hsm.uri).delete_key(going.key)}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        going = Retiring.of(ctx, ctx.plan["retiring"])
+        if await ctx.cloud.hsm(going.hsm.uri).versions(going.key):
+            return Verified((block("key-deleted", f"{going.key} is still there"),))
+        until = ctx.outputs.get(ctx.step, {}).get("until") or "the HSM's retention ends"
+        text = f"{going.key} is deleted; it can be recovered until {until}"
+        return Verified((ok("key-deleted", text),))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep it deleted: to recover a key takes a role that this run does not need."""
+        return Kept(
+            command(
+                "it is deleted. A Crypto Officer can recover it: az keyvault key recover"
+                " --hsm-name {} -n {}",
+                ctx.target.name,
+                ctx.plan["retiring"]["key"],
+            )
+        )
+
+    def manual(self, ctx: StepContext) -> str:
+        name = ctx.plan["retiring"]["key"]
+        return command("az keyvault key delete --hsm-name {} -n {}", ctx.target.name, name)
+
+
+_enable_spec: Final = partial(
+    ActionSpec,
+    repeat=Repeat.BY_NAME,
+    rest="PATCH /keys/{name}/{version}",
+    quiet_ms=10_000,
+    settle_ms=600_000,
+    expected_ms=5_000,
+)
+
+UNLINK: Final = Link(
+    link_spec("key.unlink", "Unlink the key from the instances", rest="DELETE {mi}/keys/{name}")
+)
+LINK_AGAIN: Final = Link(
+    link_spec("key.link_again", "Link the key to the instances again"), links=True
+)
+DISABLE: Final = Enable(_enable_spec("key.disable", "Disable the key"))
+ENABLE: Final = Enable(_enable_spec("key.enable", "Enable the key again"), enables=True)
+WATCH: Final = Watch(
+    ActionSpec(
+        name="key.watch",
+        title="Watch the databases while the key is disabled",
+        parameters=(Parameter("watch_ms", "how long"),),
+        outputs=("since", "lost"),
+        repeat=Repeat.READ,
+        settle_ms=_LONGEST_MS,
+        expected_ms=3_600_000,
+    )
+)
+CHECK: Final = Check(
+    ActionSpec(
+        name="key.check_retired",
+        title="Read back that the key is retired",
+        parameters=(Parameter("lost", "what the watch found"),),
+        repeat=Repeat.READ,
+        expected_ms=5_000,
+    )
+)
+DELETE: Final = Delete(
+    ActionSpec(
+        name="key.delete",
+        title="Delete the key",
+        outputs=("until",),
+        repeat=Repeat.FINDABLE,
+        rest="DELETE /keys/{name}",
+        quiet_ms=60_000,
+        settle_ms=600_000,
+        expected_ms=5_000,
+    )
+)
+ACTIONS: Final[tuple[Action, ...]] = (UNLINK, DISABLE, WATCH, ENABLE, LINK_AGAIN, CHECK, DELETE)

@@ -1,0 +1,1 @@
+"""Extend an HSM to a second region, and find what was lost with a region."""

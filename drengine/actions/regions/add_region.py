@@ -1,0 +1,203 @@
+"""Extend a living HSM to a second region, and prove that both regions hold the same keys."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    InProgress,
+    Kept,
+    Present,
+    ProbeResult,
+    ReadAction,
+    StepContext,
+    Undecidable,
+    Verified,
+    known_operation,
+)
+from drengine.actions.backups.living import living_hsm
+from drengine.actions.common.storage_facts import try_read
+from drengine.actions.common.target import host_of
+from drengine.actions.drills.rehearsal import PROVED, prove_key
+from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
+from drengine.commands import command
+from drengine.errors import AzureError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import Operation, find_named
+from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.gather import each
+from drengine.model.ids import region_key
+
+REPLICATED_MS: Final = 6 * 60_000
+"""So long a write takes at most to reach the other region. Source: the documents on replication."""
+
+_AT_ONCE: Final = 4
+_REGION: Final = Parameter("region", "the second region")
+
+
+async def observe_extension(ctx: StepContext) -> dict[str, Any]:
+    """Can the HSM be extended to the region, and what is there already?"""
+    hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    region = region_key(str(ctx.inputs["second_region"]))
+    facts: dict[str, Any] = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
+    if hsm is None:
+        return facts
+    offer, _ = await try_read(ctx.cloud.subscription.hsm_offer())
+    places, _ = await try_read(ctx.cloud.subscription.geographies())
+    primary = region_key(hsm.location)
+    return facts | {
+        "activation": hsm.activation_status,
+        "primary": primary,
+        "regions": list(hsm.regions),
+        "sku": hsm.sku,
+        "private_endpoints": len(hsm.private_endpoints),
+        "offered": not (offer and offer.regions) or region in offer.regions,
+        "geographies": [(places or {}).get(place, "") for place in (primary, region)],
+    }
+
+
+class AddRegion(Action):
+    """Extend the HSM to a second region; until that has ended nothing else may be changed on it.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `regions`. It was once answered with a 500, and
+    taken when it was repeated.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm, region = find_named(await ctx.cloud.hsms.all(), ctx.target.name), _region(ctx)
+        if hsm is None:
+            return Absent(f"{ctx.target.name} does not exist")
+        if region == region_key(hsm.location):  # it is listed, and the guard refuses it
+            return Absent(f"{region} is the region of {hsm.name}, and no second one")
+        known = await known_operation(ctx, self)
+        if isinstance(known, InProgress):
+            return known
+        state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "")
+        if state.lower() in FAILED_STATES:
+            advice = command(
+                "az keyvault region remove --hsm-name {} --region {}", hsm.name, region
+            )
+            return Undecidable(f"{region} is {state}", f"Remove it, then resume: {advice}")
+        is_ready = hsm.provisioning_state.lower() in READY_STATES
+        if state.lower() in READY_STATES and is_ready:
+            return Present({}, f"{hsm.name} is extended to {region}")
+        if state or not is_ready:
+            return Busy(
+                f"{hsm.name} is {hsm.provisioning_state}, {region} is {state or 'not there'}"
+            )
+        return Absent(f"{hsm.name} is not extended to {region}")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await living_hsm(ctx)
+        patch = {"properties": {"regions": [{"name": _region(ctx)}]}}
+        return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm, region = await living_hsm(ctx), _region(ctx)
+        state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "absent")
+        if {state.lower(), hsm.provisioning_state.lower()} - {*READY_STATES}:
+            text = f"{region} is {state}, {hsm.name} is {hsm.provisioning_state}"
+            return Verified((block("regions", text),))
+        outputs = {"id": hsm.id, "ready_ms": ctx.now_ms, "endpoints": len(hsm.private_endpoints)}
+        return Verified((ok("regions", f"{hsm.name} is extended to {region}"),), outputs)
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep it: databases of that region may use it already."""
+        text = f"{ctx.target.name} stays extended to {_region(ctx)}, and is billed twice"
+        return Kept(f"{text}. To give it up: {self.manual(ctx).replace(' add ', ' remove ')}")
+
+    def manual(self, ctx: StepContext) -> str:
+        name, region = ctx.target.name, _region(ctx)
+        return command("az keyvault region add --hsm-name {} --region {}", name, region)
+
+
+def _region(ctx: StepContext) -> str:
+    return region_key(str(ctx.values["region"]))
+
+
+class ProveRegion(ReadAction):
+    """Wait until the second region has the keys, and use each one in both.
+
+    A region is asked under its own name, as in `northeurope.contoso.managedhsm.azure.net`, which
+    `az sql mi tde-key set` gives as an example when it refuses a key. Where that leads nowhere from
+    this machine, the time that replication takes is waited for.
+    """
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Wrap with each key at the address of all regions, and unwrap in the second one."""
+        hsm = await living_hsm(ctx)
+        host = f"{_region(ctx)}.{host_of(hsm.uri)}"
+        near, far, unread = ctx.cloud.hsm(hsm.uri), ctx.cloud.hsm(f"https://{host}/"), ""
+        try:
+            await far.ask()
+        except AzureError as error:
+            if error.status and not error.transient:
+                raise
+            unread = f"{host} cannot be reached from here: {error.message}"
+            left_ms = int(ctx.values["since_ms"]) + REPLICATED_MS - ctx.now_ms
+            if left_ms > 0:
+                found = block("replicated", f"{unread}; replication takes up to six minutes")
+                return Verified((found,), again_ms=left_ms, watches=True)
+            host, far = host_of(hsm.uri), near
+        prove = partial(prove_key, near, far, taken_ms=ctx.now_ms, now_ms=ctx.now_ms, host=host)
+        rows = await each(prove, await near.key_names(), at_once=_AT_ONCE)
+        seen = [row for row in rows if row is not None]
+        found = _finding(seen, host, unread)
+        return Verified((found,), evidence={"live_keys": seen}, again_ms=30_000)
+
+    def manual(self, ctx: StepContext) -> str:
+        uri = f"https://{_region(ctx)}.{ctx.target.host}/keys/KEY"
+        return f"az keyvault key show --id {uri}"
+
+
+def _finding(rows: Sequence[JsonObject], host: str, unread: str) -> Finding:
+    """Return what the use of all keys comes to.
+
+    Parameters:
+        unread: why the second region itself was not asked, empty where it was.
+    """
+    if bad := [row for row in rows if row["outcome"] not in (*PROVED, "unprovable")]:
+        text = f"{len(bad)} of {len(rows)} keys do not work at {host} yet: "
+        return block("replicated", text + named([str(row["name"]) for row in bad]))
+    used = f"{sum(row['outcome'] in PROVED for row in rows)} of {len(rows)} keys were used"
+    if not unread:
+        return ok("replicated", f"{used} in both regions, at {host}")
+    text = f"six minutes have passed, and {used} at {host}; which region answered is not known"
+    return warn("replicated", f"{text}: {unread}", "Use a key from a machine in the second region.")
+
+
+ADD_REGION: Final = AddRegion(
+    ActionSpec(
+        name="hsm.add_region",
+        title="Extend the HSM to a second region",
+        parameters=(_REGION,),
+        outputs=("id", "ready_ms", "endpoints"),
+        repeat=Repeat.BY_NAME,
+        rest="PATCH Microsoft.KeyVault/managedHSMs/{name}, regions",
+        quiet_ms=120_000,
+        poll_ms=30_000,
+        settle_ms=900_000,
+        timeout_ms=7_200_000,
+        expected_ms=1_800_000,
+        expected_source="recorded extensions took 23 to 31 minutes",
+        outlasts="the HSM stays extended, and is billed twice",
+    )
+)
+
+PROVE_REGION: Final = ProveRegion(
+    ActionSpec(
+        name="proof.region",
+        title="Use the keys in the second region",
+        parameters=(_REGION, Parameter("since_ms", "when the region was ready")),
+        repeat=Repeat.READ,
+        settle_ms=3_600_000,
+        expected_ms=360_000,
+        expected_source="documented: up to six minutes",
+    )
+)

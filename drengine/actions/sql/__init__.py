@@ -1,0 +1,1 @@
+"""Give SQL Managed Instances their keys, switch their protectors, and prove their databases."""

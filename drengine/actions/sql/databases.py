@@ -1,0 +1,206 @@
+"""Bring back databases that lost their key, and name those that only people can restore.
+
+The databases of a former primary must come back. Those of a secondary are copies: Azure may
+break their link, and then a person must create them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Present,
+    ProbeResult,
+    StepContext,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.instances import SECONDARY, roles_now, short_name
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.step_instance import member_of
+from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATE, TRIES_NOTHING, look_again
+from drengine.commands import command
+from drengine.errors import GuardError, Waiting
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Repeat
+from drengine.model.cloud import Operation, OperationState, OperationStatus
+from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.gather import each, gather
+from drengine.model.run import WORK_LEFT
+from drengine.model.times import instant_ms
+
+
+async def copies_in(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+    """Return the secondaries of some groups, as ids in lower case.
+
+    The group may be gone by now: the loss of the key, or a late heal, costs it.
+    """
+    found = await each(partial(_copies_of, ctx), groups)
+    return frozenset(one.lower() for some in found for one in some)
+
+
+async def _copies_of(ctx: StepContext, group: Mapping[str, Any]) -> Sequence[str]:
+    members = [str(member["id"]) for member in group["members"]]
+    if group.get("failover_group"):
+        try:
+            return [(await roles_now(ctx, group)).get(SECONDARY, "")]
+        except GuardError:
+            read = (ctx.outputs.get("roles") or {}).get("secondary")
+            planned = [str(m["id"]) for m in group["members"] if m.get("role") == SECONDARY]
+            return [str(read)] if read in members else planned
+    if group.get("written_off"):
+        return ()  # its partner is given up: what is left is no longer a copy
+    recorded = {
+        str(one["secondary"]).lower()
+        for one in inventory_if_any(ctx).get("failover_groups") or ()
+        if one["role"] != SECONDARY
+    }
+    return [member for member in members if member.lower() in recorded]
+
+
+def to_be_seeded(group: Mapping[str, Any], databases: Sequence[str]) -> Finding:
+    """Return what people do about the databases of a secondary that do not come back."""
+    known = group.get("failover_group") or {}
+    name = str(known.get("name") or "the failover group")
+    text = (
+        f"{len(databases)} databases of the secondary did not come back, as Azure documents it:"
+        f" {named(databases)}. Work for people: drop them there, create {name} again, and wait"
+        " for the seeding"
+    )
+    return warn(
+        "seeding",
+        text,
+        "Where SQL refuses to drop one (CannotDropDatabaseAKVError), link and revalidate the key"
+        " first.   az sql midb delete -g RG --mi SECONDARY -n DATABASE --yes   then: az sql"
+        f" instance-failover-group create -g RG -n {known.get('name') or 'NAME'} --mi PRIMARY"
+        " --partner-mi SECONDARY --partner-resource-group RG",
+    )
+
+
+class Reevaluate(Action):
+    """Ask every member with inaccessible databases to look at them again.
+
+    Past the auto-heal window this is the normal way. One instance a send.
+    Source: POST {mi}/reevaluateInaccessibleDatabaseState; rule T02.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        sick = await _inaccessible(ctx)
+        return Absent(f"{len(sick)} instances hold some") if sick else Present({}, "none is")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the instance that is asked, another one each time, and whether it holds copies.
+
+        Raises:
+            Waiting: the cloud has no request for it; a person does it in the portal.
+        """
+        if not (sick := await _inaccessible(ctx)):
+            return {}
+        copies = await copies_in(ctx, [ctx.values["group"]])
+        needed = [short_name(one) for one in sick if one.lower() not in copies]
+        if needed and not ctx.cloud.sql.tries_keys():
+            raise Waiting(
+                f"the databases of {', '.join(needed)} must look for their key again:"
+                f" {TRIES_NOTHING}",
+                hint=f"{REVALIDATE}, then: " + command("drengine resume {}", ctx.root),
+            )
+        left = [one for one in sick if one not in _asked(ctx)]
+        chosen = left[0] if left else sick[ctx.sends % len(sick)]
+        return {"instance": chosen, "copies": chosen.lower() in copies}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        if not (instance := str(ctx.before.get("instance") or "")):
+            return {}
+        return await look_again(ctx, instance, copies=bool(ctx.before.get("copies")))
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Ask the operation's own status URL; that copies do not come back is no failure."""
+        status = await ctx.cloud.operations.poll(operation)
+        if status.state is OperationState.FAILED and ctx.before.get("copies"):
+            return replace(status, state=OperationState.SUCCEEDED)
+        return status
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        sick, group = await _inaccessible(ctx), ctx.values["group"]
+        if sick:
+            text = f"{short_name(sick[0])} still holds inaccessible databases"
+            # Every member is asked once; one that does not heal by that is waited for.
+            asked = {*_asked(ctx), str(ctx.before.get("instance") or "")}
+            if not asked.issuperset(sick):
+                return Verified((ok("T02", text),), {"asked": sorted(asked)}, more=True)
+            copies = await copies_in(ctx, [group])
+            if any(member.lower() not in copies for member in sick):
+                return Verified((block("T02", text),), again_ms=30_000)
+            found = ok("T02", f"{text}: copies, which people seed again")
+        else:
+            found = ok("T02", "no database is inaccessible for want of its key")
+        # where people approved to give the key back, the run compares with before by itself
+        is_left = ctx.sends and _is_late(ctx) and not ctx.inputs.get("approved")
+        outputs = {WORK_LEFT: [_LOST_WHEN_LATE]} if is_left else {}
+        return Verified((found, *await _lost_group(ctx)), outputs)
+
+    def manual(self, ctx: StepContext) -> str:
+        instance = member_of(ctx).get("id") or "INSTANCE_ID"
+        return (
+            f'az rest --method post --url "{instance}/reevaluateInaccessibleDatabaseState'
+            '?api-version=2025-01-01"'
+        )
+
+
+def _asked(ctx: StepContext) -> Sequence[str]:
+    """Return the instances that were asked already; a request that never arrived asked none."""
+    asked: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
+    return asked
+
+
+_LOST_WHEN_LATE: Final = (
+    "database owner: databases came back too late to heal by themselves. Compare with before, and"
+    " set again, what Azure loses then: failover group settings, tags and retention policies. Their"
+    " point-in-time history is lost"
+)
+
+
+def _is_late(ctx: StepContext) -> bool:
+    """Whether the time is over in which databases heal by themselves."""
+    began, window = instant_ms(ctx.inputs.get("incident_at")), ctx.inputs.get("autoheal_window")
+    return began is not None and isinstance(window, int) and ctx.now_ms > began + window
+
+
+async def _lost_group(ctx: StepContext) -> tuple[Finding, ...]:
+    group = ctx.values["group"]
+    try:
+        await roles_now(ctx, group)
+    except GuardError:
+        text = f"the failover group {group['failover_group']['name']} is gone with the late heal"
+        return (warn("T02", text, "Create it again from the inventory; check tags."),)
+    return ()
+
+
+async def _inaccessible(ctx: StepContext) -> list[str]:
+    members = [str(m["id"]) for m in ctx.values["group"]["members"]]
+    answers = await gather(*(ctx.cloud.sql.inaccessible(m) for m in members))
+    return [member for member, found in zip(members, answers, strict=True) if found]
+
+
+REEVALUATE = Reevaluate(
+    ActionSpec(
+        name="sql.reevaluate",
+        title="Make the databases look for their key again",
+        parameters=(GROUP_INPUT,),
+        repeat=Repeat.HARMLESS,
+        alters=("databases", "inaccessible", "failover_groups"),
+        rest="POST {mi}/reevaluateInaccessibleDatabaseState",
+        quiet_ms=60_000,
+        poll_ms=10_000,
+        settle_ms=7_200_000,
+        expected_ms=300_000,
+        expected_source="planning value; Business Critical takes longer (restore path)",
+    )
+)

@@ -1,0 +1,175 @@
+"""Name what databases have lost although they are Online again, and how people give it back.
+
+Azure takes settings and restore history from databases that lacked their key for longer than they
+heal by themselves. Source: "Azure SQL Transparent Data Encryption with customer-managed key".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import ReadAction, StepContext, Verified
+from drengine.actions.common.instances import SECONDARY, as_instance, roles_now
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.sql.key_access import READ_ACCESS, Tags, tags_of
+from drengine.commands import command, new_version_command
+from drengine.errors import GuardError
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.excerpts import whole
+from drengine.model.findings import counted, named, ok, warn
+from drengine.model.gather import each, gather
+from drengine.model.run import WORK_LEFT
+from drengine.model.times import instant_ms, utc_seconds
+from drengine.rules.key_access import EXPIRED
+
+_AT_ONCE: Final = 16
+_LISTED: Final = 200
+"""So many things are listed as work: no one reads thousands, nor do they fit into a record."""
+
+
+class LostSettings(ReadAction):
+    """Compare failover groups, restore history, retention policies and tags with before."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read what there is now, and list what is missing as work for people."""
+        groups = ctx.values["groups"]
+        members = [member for group in groups for member in group["members"]]
+        lost_groups, lost_of_members = await gather(
+            each(partial(_lost_group, ctx), groups),
+            each(partial(_lost_of, ctx, _tags_before(ctx)), members, at_once=_AT_ONCE),
+        )
+        work = [one for some in (*lost_groups, *lost_of_members) for one in some]
+        work += _of_keys(ctx)
+        if not work:
+            return Verified((ok("settings", "no setting or restore history is known to be lost"),))
+        text, listed = (
+            f"{counted(len(work), 'thing is', 'things are')} left to be set again",
+            work[:_LISTED],
+        )
+        if more := len(work) - len(listed):
+            listed.append(
+                f"database owner: {more} more of the same kind; the evidence has them all"
+            )
+        found = warn("settings", text, "The run's end lists them.")
+        return Verified((found,), {WORK_LEFT: listed}, {"lost": work})
+
+    def manual(self, ctx: StepContext) -> str:
+        del ctx
+        return "az sql instance-failover-group list -g RG -l REGION; az sql midb list -g RG --mi MI"
+
+
+async def _lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[str]:
+    """Return a failover group that is gone; where copies are lost, too, their proof names it."""
+    try:
+        await roles_now(ctx, group)
+    except GuardError:
+        primary, secondary = group["members"]
+        if await ctx.cloud.sql.inaccessible(str(secondary["id"])):
+            return []
+        name, place = group["failover_group"]["name"], primary["resource_group"]
+        return [
+            f"database owner: create the failover group {name} again; its secondary must be empty:"
+            + command(
+                " az sql instance-failover-group create -g {} -n {} --mi {} --partner-mi {}"
+                " --partner-resource-group {}",
+                *(place, name, primary["name"], secondary["name"], secondary["resource_group"]),
+            )
+        ]
+    return []
+
+
+async def _lost_of(ctx: StepContext, before: Tags, member: Mapping[str, Any]) -> list[str]:
+    """Return what one instance and its databases have lost."""
+    sql, instance = ctx.cloud.sql, str(member["id"])
+    live, databases, backups = await gather(
+        sql.get(instance), sql.databases(instance), sql.backups(as_instance(member))
+    )
+    known = {str(database["name"]).lower() for database in member["databases"]}
+    backups = [one for one in backups if one.database.lower() in known]
+    incident_ms = instant_ms(ctx.inputs.get("incident_at")) or ctx.now_ms
+    late = [one for one in backups if not one.until and _ms(one.since) > incident_ms]
+    if member.get("role") == SECONDARY:
+        late = []  # Azure takes no full backups of a secondary
+    kept = sorted({one.database for one in backups if one.until})
+    policies = await each(partial(sql.retention, instance), kept, at_once=_AT_ONCE)
+    now = tags_of(live, databases)
+    return [
+        *_history(
+            member, [one.database for one in late], max((one.since for one in late), default="")
+        ),
+        *_retention(member, [one for one, has in zip(kept, policies, strict=True) if not has]),
+        *(
+            f"database owner: tag {path} again: az tag update --operation Merge --resource-id"
+            + command(" {} --tags {}", path, [f"{name}={value}" for name, value in missing.items()])
+            for path, tags in before.items()
+            if path.lower().startswith(instance.lower())
+            and (missing := {n: v for n, v in tags.items() if n not in now.get(path, {})})
+        ),
+    ]
+
+
+def _of_keys(ctx: StepContext) -> Iterator[str]:
+    """Yield what is to be done about keys that would be lost again."""
+    read = ctx.by_action.get(READ_ACCESS)
+    access = read.outputs.get("access") if read else None
+    for key in access["keys"] if access else ():
+        name = str(key["name"]).partition("/")[0]
+        if key["problem"] == EXPIRED:
+            create = new_version_command(ctx.target.name, name)
+            yield f"HSM administrator: rotate {name}: its new date is 90 days away: {create}"
+        if key["problem"] and key["newer"]:
+            yield (
+                f"database owner: switch the instances that use {key['name']} to the newest version"
+                f" of that key, {key['newer']}: az sql mi tde-key set -t AzureKeyVault -k KEY_ID"
+            )
+
+
+def _ms(text: str) -> int:
+    return instant_ms(text) or 0
+
+
+def _history(member: Mapping[str, Any], databases: Sequence[str], since: str) -> Iterator[str]:
+    if databases:
+        yield (
+            f"database owner: note that {named(databases)} of {member['name']} can be restored only"
+            f" to a time after {utc_seconds(_ms(since))}; nothing brings the earlier history back"
+        )
+
+
+def _retention(member: Mapping[str, Any], databases: Sequence[str]) -> Iterator[str]:
+    if databases:
+        yield (
+            f"database owner: set the long-term retention of {named(databases)} again, which have"
+            " such backups and no policy left:"
+            + command(
+                " az sql midb ltr-policy set -g {} --mi {} -n {}",
+                *(member["resource_group"], member["name"], databases[0]),
+            )
+            + " --weekly-retention SPAN"
+        )
+
+
+def _tags_before(ctx: StepContext) -> Tags:
+    """Return the tags by the inventory, and as the run found them."""
+    recorded: dict[str, Mapping[str, str]] = {}
+    for one in inventory_if_any(ctx).get("instances") or ():
+        recorded[one["id"]] = one.get("tags") or {}
+        for database in one["databases"]:
+            recorded[f"{one['id']}/databases/{database['name']}"] = database.get("tags") or {}
+    read = ctx.by_action.get(READ_ACCESS)
+    found = whole(read.outputs.get("tags") or [], ctx.objects.get_object) if read else []
+    return recorded | dict(found)
+
+
+LOST_SETTINGS: Final = LostSettings(
+    ActionSpec(
+        name="sql.lost_settings",
+        title="Name what databases have lost",
+        parameters=(Parameter("groups", "all groups of the plan"),),
+        repeat=Repeat.READ,
+        rest="GET {mi}/databases",
+        expected_ms=10_000,
+    )
+)

@@ -1,0 +1,369 @@
+"""Prove that databases are online, use the target HSM, and return a known row.
+
+The expected databases come from the plan and the inventory, since one that is lost is no longer
+listed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import Action, StepContext, Verified
+from drengine.actions.common.instances import is_among, short_name
+from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.common.step_instance import az_instance
+from drengine.actions.common.target import is_elsewhere, kid_on, was_lost
+from drengine.actions.sql.databases import copies_in, to_be_seeded
+from drengine.commands import command
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import Database, Operation, Protector
+from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.gather import each, gather
+from drengine.model.run import LEFT_OUT, WORK_LEFT
+
+_AT_ONCE: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class _Member:
+    """An instance, and what plan and inventory say of it; databases by lower-cased name.
+
+    Attributes:
+        inventory: its entry in the inventory, empty where there is none.
+        planned: the status of each database when the plan was made.
+        recorded: each database of the inventory.
+        protector: the URI of its protector when the plan was made, empty where it is not known.
+    """
+
+    id: str
+    inventory: Mapping[str, Any]
+    planned: Mapping[str, str]
+    recorded: Mapping[str, Mapping[str, Any]]
+    names: Mapping[str, str]
+    protector: str = ""
+
+    @property
+    def name(self) -> str:
+        """The last part of its id."""
+        return self.id.rsplit("/", 1)[-1]
+
+    @property
+    def thumbprint(self) -> str:
+        """The protector's thumbprint before the disaster, empty where it is not known."""
+        return str((self.inventory.get("protector") or {}).get("thumbprint", ""))
+
+
+def _members(
+    groups: Sequence[Mapping[str, Any]], inventory: Mapping[str, Any]
+) -> tuple[_Member, ...]:
+    known = {str(each["id"]).lower(): each for each in inventory.get("instances") or ()}
+    return tuple(
+        _member(member, known.get(str(member["id"]).lower(), {}))
+        for group in groups
+        for member in group["members"]
+    )
+
+
+def _member(planned: Mapping[str, Any], known: Mapping[str, Any]) -> _Member:
+    there, before = planned.get("databases") or (), known.get("databases") or ()
+    return _Member(
+        id=str(planned["id"]),
+        inventory=known,
+        planned={str(d["name"]).lower(): str(d["status"]) for d in there},
+        recorded={str(d["name"]).lower(): d for d in before},
+        protector=str((planned.get("protector") or {}).get("uri") or ""),
+        names={str(d["name"]).lower(): str(d["name"]) for d in (*before, *there)},
+    )
+
+
+class ProveDatabases(Action):
+    """Wait until every database is Online, points to the target, and returns its known row.
+
+    Every database that the plan or the inventory names is asked for, and every one that its
+    instance lists: one that is no longer listed is not recovered. Where there is none at
+    all, nothing is proved, and that is what is said.
+
+    With `watch_ms` it keeps looking for that long and every look must hold (rule T01: the
+    service checks its keys about every ten minutes).
+    """
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        return {"since": ctx.now_ms}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Read protectors, database states and canary rows of every member."""
+        inventory = inventory_if_any(ctx)
+        planned = _members(ctx.values["groups"], inventory)
+        left_out = _left_out(ctx)
+        members = tuple(member for member in planned if member.id.lower() not in left_out)
+        answers = await each(partial(self._instance, ctx), members, at_once=_AT_ONCE)
+        rows, lost, notes = await _without_copies(ctx, members, answers)
+        work_left = [note.message for note in notes]
+        bare = [member.name for member, found in zip(members, answers, strict=True) if not found]
+        notes += _without_databases(bare if rows else [])
+        notes += (*_not_in_plan(ctx, inventory, planned), *_without_partner(ctx.values["groups"]))
+        if left_out:
+            names = _names(sorted(left_out))
+            text = f"people left out {names}; their databases are not proved"
+            notes += (warn("databases", text, "Recover them manually, or in a run of their own."),)
+            work_left.insert(0, _TO_RECOVER.format(names))
+        bad = [row for row in rows if row["problem"]]
+        shown = sorted(rows, key=lambda row: not row["problem"])  # what differs comes first
+        evidence = {
+            "databases": [{k: v for k, v in row.items() if k != "problem"} for row in shown],
+            **({"lost_copies": lost} if lost else {}),
+        }
+        if bad:
+            found = (_not_recovered(ctx, bad, len(rows)), *notes)
+            return Verified(found, evidence=evidence, again_ms=30_000)
+        outputs = {WORK_LEFT: work_left} if work_left else {}
+        if not rows:
+            found = (_nothing_to_prove(members), *notes)
+            return Verified(found, outputs=outputs, evidence=evidence)
+        left = _watch_left_ms(ctx)
+        if left > 0:
+            text = f"all {len(rows)} databases are Online; watching for {left // 1000} s more"
+            again = max(min(left, 300_000), 1_000)
+            found = (block("soak", text), *notes)
+            return Verified(found, evidence=evidence, again_ms=again, watches=True)
+        return Verified((_recovered(rows), *notes), outputs=outputs, evidence=evidence)
+
+    async def _instance(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
+        protector, databases = await gather(
+            ctx.cloud.sql.protector(member.id), ctx.cloud.sql.databases(member.id)
+        )
+        rows = []
+        same = await _same_material(ctx, member, protector)
+        for database in databases:
+            row = _row(member, protector, database.name, database.status, same=same)
+            row["problem"] = _problem(ctx, member, protector, database, same=same)
+            if not row["problem"]:
+                await self._canary(ctx, row, member)
+            rows.append(row)
+        listed = {database.name.lower() for database in databases}
+        for place in sorted(member.names.keys() - listed):
+            row = _row(member, protector, member.names[place], "not listed", same=same)
+            row["problem"] = "it is not listed"
+            rows.append(row)
+        return rows
+
+    async def _canary(self, ctx: StepContext, row: dict[str, Any], member: _Member) -> None:
+        expected = member.recorded.get(row["name"].lower(), {}).get("canary")
+        fqdn = str(member.inventory.get("fqdn", ""))
+        if not expected or not fqdn:
+            row["canary"] = "no row in the inventory"
+            return
+        found = await ctx.cloud.rows.canary(fqdn, row["name"])
+        if found is None:
+            row["canary"] = "not read: no way to query the database from here"
+        elif found == expected:
+            row["canary"] = "equal"
+        else:
+            row["canary"] = "different"
+            row["problem"] = "its known row reads differently"
+
+    def manual(self, ctx: StepContext) -> str:
+        return f"az sql midb list {az_instance(ctx)} --query '[].{{name:name,status:status}}'"
+
+
+async def _same_material(ctx: StepContext, member: _Member, protector: Protector) -> bool | None:
+    """Whether the protector's version of before is the same key now; None if that is not known.
+
+    A newer version has another thumbprint: the old one is then compared as it is linked.
+    """
+    old = member.thumbprint.upper()
+    if not old:  # of the service, or the inventory lacks the instance
+        return None
+    if protector.thumbprint.upper() == old:
+        return True
+    rows = await ctx.cloud.sql.keys(member.id)
+    if protector.with_row(rows).thumbprint.upper() == old:
+        return True
+    before = str(member.inventory["protector"].get("uri") or "")
+    if not (ctx.target.holds(protector.uri) and was_lost(ctx, before)):
+        return False
+    kid = kid_on(before, ctx.target.host).lower()
+    if kid == protector.uri.lower():
+        return False
+    linked = [row.thumbprint.upper() for row in rows if row.uri.lower() == kid]
+    return linked[0] == old if linked else None
+
+
+async def _without_copies(
+    ctx: StepContext, members: Sequence[_Member], answers: Sequence[list[dict[str, Any]]]
+) -> tuple[list[dict[str, Any]], list[dict[str, Any]], Findings]:
+    """Return the rows that must hold, the lost copies, and what people do about these."""
+    rows = [row for answer in answers for row in answer]
+    if all(row["status"] == "Online" for row in rows):
+        return rows, [], ()
+    groups = ctx.values["groups"]
+    copies = await copies_in(ctx, groups)
+    names = {member.name for member in members if member.id.lower() in copies}
+    lost = [row for row in rows if row["instance"] in names and row["status"] != "Online"]
+    notes = []
+    for group in groups:
+        own = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
+        if gone := [f"{row['instance']}/{row['name']}" for row in lost if row["instance"] in own]:
+            notes.append(to_be_seeded(group, gone))
+    named_copies = [{"instance": row["instance"], "name": row["name"]} for row in lost]
+    return [row for row in rows if row not in lost], named_copies, tuple(notes)
+
+
+_TO_RECOVER: Final = (
+    "database owner: recover the databases of {}, which people left out of this run: once the"
+    " instances can be changed, make a plan of sqlmi-repoint. It finds what is done already"
+)
+
+
+def _row(
+    member: _Member, protector: Protector, name: str, status: str, *, same: bool | None
+) -> dict[str, Any]:
+    return {
+        "instance": member.name,
+        "name": name,
+        "status": status,
+        "canary": "not read",
+        "protector": protector.uri,
+        "thumbprint_equal": same,
+        "problem": "",
+        "before": member.planned.get(name.lower(), "not in the plan"),
+    }
+
+
+def _problem(
+    ctx: StepContext,
+    member: _Member,
+    protector: Protector,
+    database: Database,
+    *,
+    same: bool | None,
+) -> str:
+    """Return why a database that is listed is not recovered, by what is listed of it."""
+    old = member.thumbprint
+    if database.status != "Online":
+        return f"it is {database.status} {database.reason_code}".strip()
+    if not ctx.target.holds(protector.uri) and not _was_left(ctx, member, protector):
+        return f"its protector is {protector.uri}"
+    if old and same is False:
+        return f"the protector's thumbprint is not {old}"
+    return ""
+
+
+def _was_left(ctx: StepContext, member: _Member, protector: Protector) -> bool:
+    """Whether the protector is no key of the lost HSM, and the one that it was before."""
+    before = (member.inventory.get("protector") or {}).get("uri") or member.protector
+    same = str(before or "").lower() == protector.uri.lower()
+    return is_elsewhere(ctx, protector.uri) and same
+
+
+def _not_recovered(ctx: StepContext, bad: Sequence[Mapping[str, Any]], of: int) -> Finding:
+    first = bad[0]
+    text = f"{len(bad)} of {of} databases are not recovered: "
+    text += f"{first['instance']}/{first['name']}: {first['problem']}"
+    gone = [f"{row['instance']}/{row['name']}" for row in bad if row["status"] == "not listed"]
+    if not gone:
+        return block("databases", text)
+    if len(bad) > 1:
+        text += f"; not listed by their instances: {named(gone)}"
+    advice = "Plan or inventory names them. A database that was dropped comes back by a restore to"
+    advice += " a point in time; where one was meant to go, two people say so:"
+    advice += command(" drengine mark-done {} {} --evidence FILE", ctx.run, ctx.step)
+    return block("databases", text, advice)
+
+
+def _recovered(rows: Sequence[Mapping[str, Any]]) -> Finding:
+    read = sum(row["canary"] == "equal" for row in rows)
+    text = f"{counted(len(rows), 'database is', 'databases are')} Online on the target's key"
+    if read == len(rows):
+        return ok("databases", f"{text} and return their known rows")
+    return ok("databases", f"{text}; {read} of them return a row known from before")
+
+
+def _nothing_to_prove(members: Sequence[_Member]) -> Finding:
+    text = "no databases, nothing to prove: neither plan nor inventory names one"
+    if not members:
+        return warn("databases", f"{text}, and no instance is to be proved")
+    names = named(sorted(member.name for member in members))
+    return warn("databases", f"{text}, and none is listed by {names}")
+
+
+def _without_databases(names: Sequence[str]) -> Findings:
+    if not names:
+        return ()
+    shown = named(sorted(names))
+    text = f"{len(names)} instances have no databases, nothing to prove of them: {shown}"
+    return (warn("databases", text),)
+
+
+def _not_in_plan(
+    ctx: StepContext, inventory: Mapping[str, Any], members: Sequence[_Member]
+) -> Findings:
+    """Return which instances of the inventory are proved nowhere; one group says nothing of it."""
+    if ctx.plan.get("groups") != ctx.values["groups"]:
+        return ()
+    planned = {member.id.lower() for member in members}
+    known = [str(each["id"]) for each in inventory.get("instances") or ()]
+    missing = sorted(each for each in known if each.lower() not in planned)
+    given_up = ctx.inputs.get("written_off_instances")
+    lost = [each for each in missing if is_among(each, given_up)]
+    found = []
+    if lost:
+        text = f"{len(lost)} instances are written off, and their databases with them:"
+        text += f" {_names(lost)}. Reason: {ctx.inputs.get('write_off_reason')}"
+        found.append(warn("databases", text, "Restore them to another instance where possible."))
+    if gone := [each for each in missing if each not in lost]:
+        text = f"{len(gone)} instances of the inventory used no key of the source when the plan was"
+        text += f" made, or were gone; their databases are not proved: {_names(gone)}"
+        found.append(warn("databases", text, "Find out what became of them."))
+    return tuple(found)
+
+
+def _left_out(ctx: StepContext) -> frozenset[str]:
+    """Return the instances whose child runs people gave up."""
+    names = {name for each in ctx.outputs.values() for name in each.get(LEFT_OUT, ())}
+    groups = [group for group in ctx.values["groups"] if group.get("name") in names]
+    return frozenset(str(member["id"]).lower() for group in groups for member in group["members"])
+
+
+def _without_partner(groups: Sequence[Mapping[str, Any]]) -> Findings:
+    """Return what people do for instances whose partner in a failover group is written off."""
+    return tuple(
+        warn(
+            "databases",
+            f"{group['name']} is the {lost['role'].lower()} of {lost['failover_group']}, and its"
+            f" partner {short_name(lost['partner'])} is written off",
+            "Make a secondary the primary first: az sql instance-failover-group set-primary"
+            " --allow-data-loss. Then delete the group, and create it with a new partner.",
+        )
+        for group in groups
+        if (lost := group.get("written_off"))
+    )
+
+
+def _names(instances: Sequence[str]) -> str:
+    return named([short_name(each) for each in instances])
+
+
+def _watch_left_ms(ctx: StepContext) -> int:
+    watch_ms = int(ctx.values.get("watch_ms") or 0)
+    return int(ctx.outputs[ctx.step].get("since", ctx.now_ms)) + watch_ms - ctx.now_ms
+
+
+DATABASES = ProveDatabases(
+    ActionSpec(
+        name="proof.databases",
+        title="Prove that the databases are Online on the target's keys",
+        parameters=(
+            Parameter("groups", "groups with their members"),
+            Parameter("watch_ms", "how long every look must hold", required=False),
+        ),
+        outputs=("since",),
+        repeat=Repeat.READ,
+        settle_ms=7_200_000,
+        expected_ms=300_000,
+    )
+)

@@ -1,0 +1,316 @@
+"""Find what would refuse a switch of protectors before anything is changed.
+
+Each refusal of a later step that can be read from the instances, the inventory, the backup or the
+target's keys is read here: when the plan is made, and again at the gates.
+
+Rules:
+- Only the key version that databases are encrypted under counts; an older one that cannot be used
+  holds nothing up.
+- What cannot be read now is said, and stops nothing: an instance's region may not answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import StepContext
+from drengine.actions.common.instances import SECONDARY, as_instance, is_among, short_name
+from drengine.actions.common.inventory import inventory_if_any, source_region
+from drengine.actions.common.target import is_elsewhere, key_parts, target_hsm
+from drengine.actions.common.target_keys import (
+    NOT_THERE,
+    TargetKeys,
+    read_target_keys,
+    with_lengths,
+)
+from drengine.actions.hsm.create import crowded_scopes
+from drengine.commands import command
+from drengine.errors import AzureError
+from drengine.model.addresses import NamedHsm
+from drengine.model.cloud import Database, Instance, KeyLoss, KeyVersion
+from drengine.model.gather import each
+from drengine.model.times import instant_ms, utc_text
+
+_DAY_MS: Final = 86_400_000
+_STOPPED: Final = ("Stopping", "Stopped", "Starting")
+_LONGEST_NAMES: Final = 94
+"""Signs that the names of HSM and key may have together. Source: "Rotate the TDE protector"."""
+
+
+def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+    """Return the groups that are switched: one, all of the plan, or as the inventory has them."""
+    if group := ctx.inputs.get("group"):
+        return [group]
+    if "groups" in ctx.plan:
+        return ctx.plan["groups"] or ()
+    if not ctx.inputs.get("protects_sql"):
+        return ()
+    given_up = ctx.inputs.get("written_off_instances")
+    return [
+        {"name": one["name"], "members": [one]}
+        for one in inventory_if_any(ctx).get("instances") or ()
+        if not is_among(one["id"], given_up)
+    ]
+
+
+def _of_plan(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+    """Return the groups whose identities are given roles; those of an inventory are only read."""
+    return switched_groups(ctx) if ctx.inputs.get("group") or "groups" in ctx.plan else ()
+
+
+async def observe_switch(ctx: StepContext) -> dict[str, Any]:
+    """Find what would refuse the switch of each instance, and what the inventory lacks."""
+    groups = switched_groups(ctx)
+    members = [(group, member) for group in groups for member in group["members"]]
+    rows = await _instances(ctx, members)
+    moving = [row for row in rows if row.get("moves")]
+    keys, is_there = await _keys(ctx, [str(row["uri"]) for row in moving])
+    for row in moving:
+        row.update(_key_facts(ctx, keys, str(row["uri"]), is_there=is_there))
+    inventory = inventory_if_any(ctx)
+    recorded = {str(one["id"]).lower(): one for one in inventory.get("instances") or ()}
+    given_up = ctx.inputs.get("written_off_instances")
+    planned = {str(member["id"]).lower() for _, member in members}
+    left_out = sorted(
+        str(one["name"])
+        for key, one in recorded.items()
+        if key not in planned and not is_among(key, given_up)
+    )
+    is_for_sql = ctx.inputs.get("protects_sql") is not False
+    region = await source_region(ctx) if ctx.inputs.get("written_off") else ""
+    return {
+        "inventory": inventory.get("taken_at", ""),
+        "in_lost_region": sorted(
+            str(member["name"])
+            for _, member in members
+            if region and member.get("location") == region
+        ),
+        "instances": sorted(rows, key=lambda row: str(row["name"])),
+        "unrecorded": sorted(
+            str(member["name"])
+            for _, member in members
+            if inventory and member.get("keys") and str(member["id"]).lower() not in recorded
+        ),
+        "gone": left_out if is_for_sql else [],
+        # an approval is bound to these facts: the next are only there where they tell something
+        **({"not_asked_for": left_out} if left_out and not is_for_sql else {}),
+        **({"copies": copies} if (copies := await _copies_left(ctx, groups)) else {}),
+        **({"crowded": crowded} if (crowded := crowded_scopes(ctx, _of_plan(ctx))) else {}),
+        **({} if not moving or ctx.cloud.sql.tries_keys() else {"tries_nothing": True}),
+        "partners": [
+            {"name": group["name"], **group["elsewhere"]}
+            for group in groups
+            if "elsewhere" in group
+        ],
+    }
+
+
+async def _copies_left(
+    ctx: StepContext, groups: Sequence[Mapping[str, Any]]
+) -> list[dict[str, str]]:
+    """Return the secondaries whose primary is written off, and that no one has made primary yet."""
+    left = []
+    for group in groups:
+        lost = group.get("written_off") or {}
+        if lost.get("role") != SECONDARY:
+            continue
+        (member,) = group["members"]
+        try:
+            now = await ctx.cloud.sql.failover_groups([as_instance(member)])
+        except AzureError:  # it is listed as it was when the plan was made
+            roles = [SECONDARY]
+        else:
+            roles = [one.role for one in now if one.name == lost["failover_group"]]
+        if any(role.lower() == SECONDARY.lower() for role in roles):
+            place = {part: str(member[part]) for part in ("name", "resource_group", "location")}
+            left.append({**lost, **place})
+    return left
+
+
+async def _instances(
+    ctx: StepContext, members: Sequence[tuple[Mapping[str, Any], Mapping[str, Any]]]
+) -> list[dict[str, Any]]:
+    """Read each group's members as they are now; of one that cannot be read, why."""
+    rows = [
+        {"name": member["name"], "group": group["name"]}
+        | ({"unplanned": group["unread"]} if "unread" in group else {})
+        for group, member in members
+    ]
+    ids = [str(member["id"]) for _, member in members]
+    try:
+        found = await _live(ctx, ids) if ids else ()
+    except AzureError as error:
+        return [{**row, "unread": error.message} for row in rows]
+    listed = {one.id.lower(): one for one in found if one is not None}
+    read = await each(lambda one: _instance(ctx, one, listed.get(one.lower())), ids)
+    return [{**row, **facts} for row, facts in zip(rows, read, strict=True)]
+
+
+async def _live(ctx: StepContext, ids: Sequence[str]) -> Sequence[Instance | None]:
+    """Return the instances as they are; one group of many is not worth the list of all."""
+    if ctx.inputs.get("group"):
+        return await each(ctx.cloud.sql.get, ids)
+    return await ctx.cloud.sql.instances()
+
+
+async def _instance(ctx: StepContext, instance: str, live: Instance | None) -> dict[str, Any]:
+    try:
+        protector = await ctx.cloud.sql.protector(instance)
+    except AzureError as error:
+        return {"unread": error.message}
+    return {
+        "state": live.state if live else "gone",
+        "has_identity": bool(live and live.principals),
+        "uri": protector.uri,
+        "rotates": protector.auto_rotation,
+        "moves": not is_elsewhere(ctx, protector.uri),
+    }
+
+
+async def _keys(ctx: StepContext, kids: Iterable[str]) -> tuple[TargetKeys, bool]:
+    """Return the key versions that the target has, or will have, and whether it has them now."""
+    if "original" in ctx.plan:  # a failback restores the keys of the present HSM
+        return await _read_keys(ctx, kids, ctx.source), True
+    hsm = await target_hsm(ctx)
+    if hsm is not None and hsm.activation_status == "Active" and "backup" not in ctx.plan:
+        return await _read_keys(ctx, kids, ctx.target), True
+    if not (inventory := inventory_if_any(ctx)):  # nothing tells what the backup holds
+        return TargetKeys(ctx.target.host, ctx.now_ms, None), False
+    backup = instant_ms((ctx.plan.get("backup") or {}).get("taken_at"))
+    versions: dict[str, list[KeyVersion]] = {}
+    for key in inventory["keys"]:
+        if backup is None or int(key.get("created") or 0) * 1000 <= backup:
+            versions.setdefault(str(key["name"]).lower(), []).append(_version(key))
+    return TargetKeys(ctx.target.host, ctx.now_ms, versions), False
+
+
+async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedHsm) -> TargetKeys:
+    try:
+        return await with_lengths(ctx, await read_target_keys(ctx, kids, hsm))
+    except AzureError:  # each instance is asked itself before its switch
+        return TargetKeys(hsm.host, ctx.now_ms, None)
+
+
+def _version(key: Mapping[str, Any]) -> KeyVersion:
+    return KeyVersion(
+        name=str(key["name"]),
+        version=str(key["version"]),
+        kid="",
+        kty="",
+        key_ops=(),
+        enabled=key.get("enabled") is not False,
+        created=key.get("created"),
+        nbf=key.get("nbf"),
+        exp=key.get("exp"),
+        n=str(key.get("n") or ""),
+    )
+
+
+def _key_facts(ctx: StepContext, keys: TargetKeys, uri: str, *, is_there: bool) -> dict[str, Any]:
+    """Return what is known against a protector's key."""
+    name, version = key_parts(uri)
+    found: dict[str, Any] = {"key": "/".join(filter(None, (name, version)))}
+    if len(ctx.target.name) + len(name) > _LONGEST_NAMES:
+        found["too_long"] = _LONGEST_NAMES
+    if problem := keys.problem(uri):
+        if problem == NOT_THERE and not is_there:
+            problem = _why_lacking(ctx, version)
+        found |= {"problem": problem, "remedy": keys.remedy(uri)}
+    elif bits := keys.unfit_bits(uri):
+        found["problem"] = f"has a newer version of {bits} bits, and SQL takes 2048 or 3072"
+        found["remedy"] = command(
+            "Make one that it takes: az keyvault key create --hsm-name {} -n {} --kty RSA-HSM"
+            " --size 3072",
+            keys.host.partition(".")[0],
+            name,
+        )
+    elif newer := keys.newer_unusable(uri):
+        found["newer"] = newer
+    return found
+
+
+def _why_lacking(ctx: StepContext, version: str) -> str:
+    """Return why a key version is not expected on a target that is not restored yet."""
+    inventory = inventory_if_any(ctx)
+    listed, backup = str(inventory.get("taken_at")), (ctx.plan.get("backup") or {}).get("taken_at")
+    is_recorded = any(str(key["version"]) == version for key in inventory["keys"])
+    if backup and (is_recorded or (instant_ms(backup) or 0) <= (instant_ms(listed) or 0)):
+        return f"is newer than the backup of {backup}: that does not hold it"
+    held = f"; whether the backup of {backup} holds it is unknown" if backup else ""
+    return f"is not in the inventory of {listed}{held}"
+
+
+async def observe_stopped(ctx: StepContext) -> dict[str, Any]:
+    """Find which of the instances are stopped, or on their way there or back."""
+    ids = {str(one["id"]).lower() for group in switched_groups(ctx) for one in group["members"]}
+    try:
+        there = await _live(ctx, sorted(ids))
+    except AzureError:  # a region that does not answer is reported by another fact
+        there = ()
+    found = [one for one in there if one and one.id.lower() in ids and one.state in _STOPPED]
+    return {"instances": sorted([one.name, one.resource_group, one.state] for one in found)}
+
+
+async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
+    """Find which databases are inaccessible, and since when by the activity log."""
+    members = [member for group in switched_groups(ctx) for member in group["members"]]
+    listed = await each(partial(_inaccessible, ctx), members)
+    sick = {
+        str(member["id"]): [one.name for one in databases]
+        for member, databases in zip(members, listed, strict=True)
+    }
+    sick = {instance: names for instance, names in sick.items() if names}
+    incident = instant_ms(ctx.inputs.get("incident_at")) or ctx.now_ms
+    since = utc_text(max(min(incident, ctx.now_ms) - _DAY_MS, 0))
+    answers = await each(lambda instance: _losses(ctx, instance, since), sick)
+    last: dict[tuple[str, str], KeyLoss] = {}
+    ended = False
+    for (instance, names), (losses, _) in zip(sick.items(), answers, strict=True):
+        inaccessible = {name.lower() for name in names}
+        for loss in losses:
+            if loss.database.lower() in inaccessible and not loss.ended:
+                last[instance, loss.database.lower()] = loss
+        ended = ended or any(
+            loss.ended and loss.at >= begun.at
+            for loss in losses
+            if (begun := last.get((instance, loss.database.lower())))
+        )
+    return {
+        "cached": _on_cached_keys(ctx, members),
+        "inaccessible": sorted(
+            f"{short_name(mi)}/{name}" for mi, names in sick.items() for name in names
+        ),
+        "first": min((loss.at for loss in last.values()), default=""),
+        "ended": ended,
+        "unread": next((why for _, why in answers if why), ""),
+    }
+
+
+def _on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the instances that have nothing but a cached key until they are switched."""
+    is_lost = bool(ctx.inputs.get("location") or ctx.inputs.get("own_target"))
+    if ctx.inputs.get("group") or not is_lost:
+        return []
+    return sorted(
+        str(member["name"])
+        for member in members
+        if (member.get("protector") or {}).get("moves") is not False
+    )
+
+
+async def _inaccessible(ctx: StepContext, member: Mapping[str, Any]) -> Sequence[Database]:
+    try:
+        return await ctx.cloud.sql.inaccessible(str(member["id"]))
+    except AzureError:
+        return ()
+
+
+async def _losses(ctx: StepContext, instance: str, since: str) -> tuple[Sequence[KeyLoss], str]:
+    group = instance.split("/")[4]
+    try:
+        found = await ctx.cloud.sql.losses(group, since)  # one read for all, within a moment
+        return [one for one in found if one.instance == short_name(instance).lower()], ""
+    except AzureError as error:
+        return (), error.message

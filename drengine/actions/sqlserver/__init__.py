@@ -1,0 +1,1 @@
+"""Point SQL Server instances with an EKM provider at another HSM."""

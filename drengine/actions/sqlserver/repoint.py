@@ -1,0 +1,114 @@
+"""Have people point SQL Server instances at another HSM, or give them a renewed client secret.
+
+It connects to no SQL Server: it writes scripts, and reads the output that people submit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from drengine.actions.action import Action, StepContext, Verified
+from drengine.actions.sqlserver.output import check_output
+from drengine.actions.sqlserver.scripts import scripts_of
+from drengine.commands import command
+from drengine.errors import AzureError, Waiting
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import find_named
+from drengine.model.times import instant_ms, utc_seconds
+
+_CLOCKS_MS: Final = 300_000
+"""So much a server's clock may differ from this one."""
+
+
+class Repoint(Action):
+    """Hand out an instance's scripts, and wait for the output that shows that they were run."""
+
+    async def start(self, ctx: StepContext) -> JsonObject:
+        """Keep the scripts with the journal: the evidence has them as they were handed out."""
+        instance: Mapping[str, Any] = ctx.values["instance"]
+        since_ms = instant_ms(ctx.values["changed_since"]) or 0
+        said = {
+            "run": str(ctx.run),
+            "identity": ctx.source.host,
+            "client_id": str(ctx.values["client_id"]),
+            "since": utc_seconds(max(since_ms - _CLOCKS_MS, 0)).removesuffix("Z"),
+        }
+        scripts = scripts_of(instance, step=ctx.step, **said)
+        named = {"instance": instance["instance"], "credentials": instance["credentials"]}
+        return {
+            "scripts": {
+                name: ctx.objects.put_object(text.encode()) for name, text in scripts.items()
+            },
+            "expects": {**said, **named},
+        }
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Check the output that a person submitted.
+
+        Raises:
+            Waiting: there is none yet.
+        """
+        if not ctx.marked_evidence:
+            server = ctx.values["instance"]["instance"]
+            why = f"the run waits for people: run the scripts on {server}"
+            raise Waiting(why, hint=self.manual(ctx))
+        kept = ctx.outputs[ctx.step]
+        found = check_output(ctx.objects.get_object(ctx.marked_evidence), kept["expects"])
+        scripts = {
+            name: ctx.objects.get_object(sha256).decode()
+            for name, sha256 in kept["scripts"].items()
+        }
+        return Verified(found, evidence={"scripts": scripts})  # a sealed bundle has them whole
+
+    def manual(self, ctx: StepContext) -> str:
+        """Return the commands that write the scripts and submit their output."""
+        return command(
+            "drengine request {} {} --out FOLDER   # writes the scripts; then: drengine mark-done"
+            " {} {} --evidence OUTPUT",
+            *(ctx.run, ctx.step, ctx.run, ctx.step),
+        )
+
+
+async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
+    """Which instances are to use the HSM, and does it have their keys?"""
+    found = ctx.plan["sqlservers"]
+    instances = [*found["first"], *found["then"]]
+    hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    facts: dict[str, Any] = {
+        "hsm": ctx.source.name,
+        "activation": hsm.activation_status if hsm else "",
+        "instances": [
+            f"{one['instance']} ({one['kind']}): {', '.join(one['credentials'])}"
+            for one in instances
+        ],
+        "missing_keys": [],
+        "unread": "",
+    }
+    if hsm is None or hsm.activation_status != "Active":
+        return facts
+    wanted = {key.partition("/")[0] for one in instances for key in one["keys"]}
+    try:
+        names = set(await ctx.cloud.hsm(hsm.uri).key_names())
+    except AzureError as error:
+        if error.transient:
+            raise
+        return {**facts, "unread": error.message}
+    return {**facts, "missing_keys": sorted(wanted - names)}
+
+
+REPOINT: Final = Repoint(
+    ActionSpec(
+        name="sqlserver.repoint",
+        title="Have people run the scripts on a SQL Server",
+        parameters=(
+            Parameter("instance", "the instance, as `sqlserver.instances` found it"),
+            Parameter("client_id", "the provider's application in Microsoft Entra"),
+            Parameter("changed_since", "credentials that were changed before do not count"),
+        ),
+        outputs=("scripts", "expects"),
+        repeat=Repeat.READ,
+        expected_ms=900_000,
+    )
+)

@@ -1,0 +1,1 @@
+"""Mark a standby HSM, and keep its keys up to date."""

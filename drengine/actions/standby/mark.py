@@ -1,0 +1,236 @@
+"""Mark a standby HSM, and read whether it can take over.
+
+Its tags say what it is (`model/standby`). They are set where it has new keys, and before the first
+consumer is switched to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Busy,
+    Kept,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+)
+from drengine.actions.common.inventory import inventory_if_any, source_region
+from drengine.actions.common.target import hsm_update_spec, target_hsm
+from drengine.actions.hsm.create import READY_STATES
+from drengine.actions.regions.region_lost import answer_of
+from drengine.commands import command
+from drengine.errors import AzureError, GuardError, InputError
+from drengine.model.backup_folders import folder_time_ms
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import Parameter
+from drengine.model.cloud import HsmResource, KeyUsers, Operation, find_named
+from drengine.model.consumers import is_left_behind, kind_of
+from drengine.model.findings import block, ok
+from drengine.model.ids import region_key
+from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
+from drengine.model.times import instant_ms, utc_seconds
+
+
+async def discover_standby(ctx: StepContext) -> dict[str, Any]:
+    """Find the standby by its name, so that a wrong one is refused before anything else.
+
+    Raises:
+        InputError: there is no such HSM, or it is not the standby of the source.
+    """
+    name, source = str(ctx.values["hsm"]), str(ctx.values["source_hsm"])
+    hsms = await ctx.cloud.hsms.all()
+    hsm = find_named(hsms, name)
+    standby = standby_of(hsm) if hsm else None
+    if hsm is None or standby is None or standby.source.lower() != source.lower():
+        found = (
+            "is not in the subscriptions that are searched"
+            if hsm is None
+            else f"is not the standby of {source}"
+        )
+        others = [one.name for one in standbys_for(source, hsms)]
+        hint = f"Its standby is {others[0]}." if others else _without_standby(ctx, source, hsms)
+        raise InputError(f"{name} {found}; nothing was sent", hint=hint)
+    return {
+        "id": hsm.id,
+        "uri": hsm.uri,
+        "location": hsm.location,
+        "refreshed_at": standby.refreshed_at,
+    }
+
+
+def _without_standby(ctx: StepContext, source: str, hsms: Sequence[HsmResource]) -> str:
+    is_id = str(ctx.inputs.get("resource_group")).startswith("/")
+    hint = "" if is_id else _ELSEWHERE
+    recover = command("drengine recover --hsm {}", source)
+    if find_named(hsms, source) is None:
+        return f"{hint}Without a standby: {recover}"
+    build = command("drengine explain mhsm-standby-build")
+    return f"{hint}If {source} has no standby yet, build one: {build}\nIf it is lost: {recover}"
+
+
+_ELSEWHERE: Final = (
+    "In another subscription? Then give resource_group by its id,"
+    " /subscriptions/ID/resourceGroups/NAME. "
+)
+
+
+async def observe_standby(ctx: StepContext) -> dict[str, Any]:
+    """The HSM that is to take over, and the keys of the inventory that are younger than its own."""
+    hsm = await target_hsm(ctx)
+    seen = {"name": ctx.target.name, "source": ctx.source.name, "exists": hsm is not None}
+    if hsm is None:
+        return seen
+    standby = standby_of(hsm) or Standby("", "", "")
+    refreshed_ms = instant_ms(standby.refreshed_at)
+    inventory = inventory_if_any(ctx)
+    return {
+        **seen,
+        "standby_of": standby.source,
+        "refreshed_at": standby.refreshed_at,
+        "state": standby.state,
+        "location": hsm.location,
+        "activation": hsm.activation_status,
+        "purge_protection": hsm.purge_protection,
+        "inventory": inventory.get("taken_at", ""),
+        "younger_keys": sorted(
+            [str(key["name"]), str(key["version"])]
+            for key in inventory.get("keys") or ()
+            if refreshed_ms is not None and 1000 * int(key.get("created") or 0) > refreshed_ms
+        ),
+    }
+
+
+async def observe_standby_answer(ctx: StepContext) -> dict[str, Any]:
+    """Does the standby answer? Not while a refresh restores into it."""
+    return {"standby": ctx.target.name, **await answer_of(ctx, ctx.target)}
+
+
+async def observe_place(ctx: StepContext) -> dict[str, Any]:
+    """Where the HSM is, where its standby will be, and which consumers can't use it there."""
+    location = region_key(str(ctx.inputs["location"]))
+    try:
+        users = await ctx.cloud.consumers.using(ctx.source.host)
+    except AzureError as error:
+        users = KeyUsers((), (), (error.message,))
+    return {
+        "source": ctx.source.name,
+        "source_location": await source_region(ctx),
+        "location": location,
+        "left_behind": sorted(
+            f"{one.name} ({kind_of(one.type).title})"
+            for one in users.consumers
+            if is_left_behind(one, [location])
+        ),
+        "unread": list(users.unread),
+    }
+
+
+def _wanted(ctx: StepContext, hsm: HsmResource) -> Standby:
+    """Return what the tags are to say; without a new backup the keys are as old as before."""
+    taken_ms = folder_time_ms(str(ctx.values.get("backup") or ""))
+    now = standby_of(hsm)
+    refreshed_at = utc_seconds(taken_ms) if taken_ms else now.refreshed_at if now else ""
+    return Standby(ctx.source.name, refreshed_at, str(ctx.values["state"]))
+
+
+def _against(ctx: StepContext, hsm: HsmResource) -> str:
+    """Return why an HSM may not be marked; empty if it may."""
+    now = standby_of(hsm)
+    if now and now.source.lower() != ctx.source.name.lower():
+        return f"{hsm.name} is the standby of {now.source}, not of {ctx.source.name}"
+    if now and now.state == StandbyState.TAKEN_OVER != ctx.values["state"]:
+        return f"{hsm.name} has taken over: consumers may use it"
+    return ""
+
+
+_INSTEAD: Final = "Nothing was changed. Correct the names, or build a new standby."
+
+
+class MarkStandby(Action):
+    """Write on the target HSM whose standby it is, of what time its keys are, and its state.
+
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `tags`. The update may run for minutes after the
+    tags are shown: nothing waits for its end.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await target_hsm(ctx)
+        if hsm is None:
+            return Undecidable(f"{ctx.target.name} does not exist", _INSTEAD)
+        if standby_of(hsm) == _wanted(ctx, hsm):
+            return Present({}, f"{hsm.name} is marked as {ctx.values['state']}")
+        if why := _against(ctx, hsm):
+            return Undecidable(why, _INSTEAD)
+        if hsm.provisioning_state.lower() not in READY_STATES:
+            return Busy(f"it is {hsm.provisioning_state}")
+        return Absent(f"{hsm.name} is not marked as {ctx.values['state']}")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """PATCH the tags.
+
+        Raises:
+            GuardError: it is another HSM's standby, or in use, since it was looked at.
+        """
+        hsm = await target_hsm(ctx)
+        if hsm is None or (why := _against(ctx, hsm)):
+            why = f"{ctx.target.name} does not exist" if hsm is None else why
+            raise GuardError(f"marking the standby: {why}; nothing was sent", hint=_INSTEAD)
+        patch = {"tags": {**hsm.tags, **_wanted(ctx, hsm).tags}}
+        await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        hsm = await target_hsm(ctx)
+        if hsm is not None and standby_of(hsm) == _wanted(ctx, hsm):
+            text = f"{hsm.name} is marked as {ctx.values['state']}"
+            return Verified((ok("standby-marked", text),))
+        is_changing = hsm is not None and hsm.provisioning_state.lower() == "updating"
+        if is_changing and ctx.values["state"] == StandbyState.TAKEN_OVER:
+            # Azure took the request, and databases wait for the switch that comes next.
+            text = f"Azure is marking {ctx.target.name} as {ctx.values['state']}"
+            return Verified((ok("standby-marked", text),))
+        text = f"{ctx.target.name} is not marked as {ctx.values['state']} yet"
+        return Verified((block("standby-marked", text),))
+
+    async def may_undo(self, ctx: StepContext) -> Kept | None:
+        """Keep the mark: consumers may use the standby."""
+        if ctx.values["state"] != StandbyState.TAKEN_OVER:
+            return Kept("the tags do no harm")
+        ready = _manual_command(ctx, {STATE_TAG: StandbyState.READY})
+        return Kept(f"consumers may use it. If none does: {ready}")
+
+    def manual(self, ctx: StepContext) -> str:
+        taken_ms = folder_time_ms(str(ctx.values.get("backup") or ""))
+        refreshed_at = utc_seconds(taken_ms) if taken_ms else ""
+        tags = Standby(ctx.source.name, refreshed_at, str(ctx.values["state"])).tags
+        return _manual_command(ctx, {name: value for name, value in tags.items() if value})
+
+
+def _manual_command(ctx: StepContext, tags: Mapping[str, str]) -> str:
+    return command(
+        "az keyvault update-hsm --hsm-name {} -g {} --set {}",
+        ctx.target.name,
+        str(ctx.inputs["resource_group"]),
+        [f"tags.{name}={value}" for name, value in tags.items()],
+    )
+
+
+MARK: Final = MarkStandby(
+    hsm_update_spec(
+        name="standby.mark",
+        title="Mark the standby",
+        parameters=(
+            Parameter("state", "ready, or taken-over"),
+            Parameter("backup", "the folder whose keys it has now", required=False),
+        ),
+        settle_ms=600_000,
+        expected_ms=5_000,
+        expected_source="planning value; the tags are taken to be shown at once",
+    )
+)

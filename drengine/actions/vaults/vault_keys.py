@@ -1,0 +1,287 @@
+"""Give both vaults of a pair the same keys, and let the instances use them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Action,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+)
+from drengine.actions.common.target import RUN_TAG, quick_spec
+from drengine.actions.vaults.vault_pair import (
+    ABSENT,
+    DELETED,
+    EQUAL,
+    FIRST,
+    NO_SOURCE,
+    OLDER,
+    SECOND,
+    keys_to_copy,
+    pair_of,
+    protector_key,
+    state_in_second,
+)
+from drengine.commands import command
+from drengine.errors import AzureError, GuardError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import Parameter, Repeat
+from drengine.model.cloud import Operation, Vault
+from drengine.model.findings import block, ok
+
+_CONFLICT: Final = 409
+_OTHER_NAME: Final = (
+    "No backup can be restored over a key that exists: rotate to a key of a new name, with the"
+    " runbook keyvault-pair-rotate"
+)
+
+
+class PairAction(Action):
+    """An action on a pair of vaults; nothing that it does is taken back."""
+
+    stays = "databases and their backups may need the keys of the vaults already"
+
+
+class CreateKey(PairAction):
+    """Create the new protector in the first vault, under a name that no vault has.
+
+    Source: POST {vault}/keys/{name}/create. A second request would add a version; the run's tag
+    tells whose key it is.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        """Look for the key, and for the tag of the run that made it."""
+        first, _ = await pair_of(ctx)
+        key = protector_key(ctx)
+        versions = await ctx.cloud.vaults.versions(first, key)
+        if not versions:
+            return Absent(f"{first.name} has no key {key}")
+        if versions[-1].tags.get(RUN_TAG) == ctx.root:
+            return Present({"kid": versions[-1].kid}, "this run has made it")
+        return Undecidable(
+            f"{first.name} has a key {key} that this run has not made",
+            "Cancel this run, and plan again with another new_key.",
+        )
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        first, _ = await pair_of(ctx)
+        kind, size = str(ctx.values["kind"]), int(ctx.values["size"])
+        tags = {RUN_TAG: str(ctx.root)}
+        await ctx.cloud.vaults.create_key(first, protector_key(ctx), kind, size, tags)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        first, _ = await pair_of(ctx)
+        key = protector_key(ctx)
+        versions = await ctx.cloud.vaults.versions(first, key)
+        if not versions:
+            return Verified((block("key-created", f"{first.name} does not list {key} yet"),))
+        text = f"{first.name} has the new key {key}"
+        return Verified((ok("key-created", text),), {"kid": versions[-1].kid})
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "az keyvault key create --vault-name {} -n {} --kty {} --size {} --tags {}",
+            ctx.plan["pair"][FIRST]["name"],
+            protector_key(ctx),
+            ctx.values["kind"],
+            str(ctx.values["size"]),
+            f"{RUN_TAG}={ctx.root}",
+        )
+
+
+class CopyKeys(PairAction):
+    """Copy the keys of the first vault that the second lacks, one a send.
+
+    The backup goes from one request to the next, and is written nowhere. Source: POST
+    {vault}/keys/{name}/backup and POST {vault}/keys/restore.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        pair, states = await self._states(ctx)
+        for key, state in states.items():
+            if state not in (ABSENT, EQUAL):
+                return Undecidable(*_against(pair, key, state))
+        if missing := [key for key, state in states.items() if state == ABSENT]:
+            return Absent(f"{pair[1].name} has no key {', '.join(missing)}")
+        return Present({}, "both vaults hold the same keys")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        _, states = await self._states(ctx)
+        return {"key": next((key for key, state in states.items() if state == ABSENT), "")}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        """Back the key up and restore it.
+
+        Raises:
+            GuardError: its name is taken in the second vault, by another key.
+        """
+        key = str(ctx.before.get("key") or "")
+        if not key:
+            return {}
+        pair = await pair_of(ctx)
+        try:
+            await ctx.cloud.vaults.put_copy(*pair, key)
+        except AzureError as error:
+            if error.status != _CONFLICT:
+                raise
+            state = await state_in_second(ctx.cloud, pair, key)
+            if state != EQUAL:
+                text, advice = _against(pair, key, state)
+                raise GuardError(text, hint=advice) from None
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        pair, states = await self._states(ctx)
+        wrong = [(key, state) for key, state in states.items() if state not in (ABSENT, EQUAL)]
+        if wrong:
+            return Verified((block("same-keys", *_against(pair, *wrong[0])),))
+        sent = ctx.before.get("key")
+        if sent and states.get(str(sent)) != EQUAL:
+            return Verified((block("same-keys", f"{pair[1].name} does not list {sent} yet"),))
+        equal = [key for key, state in states.items() if state == EQUAL]
+        text = f"{len(equal)} of {len(states)} keys are the same in {pair[0].name} and"
+        found = ok("same-keys", f"{text} {pair[1].name}: {', '.join(equal) or 'none yet'}")
+        return Verified((found,), more=len(equal) < len(states))
+
+    async def _states(self, ctx: StepContext) -> tuple[tuple[Vault, Vault], dict[str, str]]:
+        pair = await pair_of(ctx)
+        keys = keys_to_copy(ctx)
+        return pair, {key: await state_in_second(ctx.cloud, pair, key) for key in keys}
+
+    def manual(self, ctx: StepContext) -> str:
+        pair = ctx.plan["pair"]
+        return "\n".join(
+            command(
+                "az keyvault key backup --vault-name {} -n {} -f {}.backup && az keyvault key"
+                " restore --vault-name {} -f {}.backup; shred -u {}.backup",
+                *(pair[FIRST]["name"], key, key, pair[SECOND]["name"], key, key),
+            )
+            for key in keys_to_copy(ctx)
+        )
+
+
+def _against(pair: tuple[Vault, Vault], key: str, state: str) -> tuple[str, str]:
+    """Return why a key cannot be copied, and what to do about it."""
+    first, second = (vault.name for vault in pair)
+    if state == NO_SOURCE:
+        return f"{first} has no key {key}", "Recover it there, or plan again."
+    if state == DELETED:
+        recover = command("az keyvault key recover --vault-name {} -n {}", second, key)
+        advice = f"Bring it back, then resume: {recover}   Where it is another key: {_OTHER_NAME}."
+        return f"{second} has a deleted key {key}, which keeps the name", advice
+    if state == OLDER:
+        return f"the key {key} of {second} lacks versions that {first} has", f"{_OTHER_NAME}."
+    return f"{second} has another key of the name {key}", f"{_OTHER_NAME}."
+
+
+class GrantKeys(PairAction):
+    """Let the identity of each instance use the keys of both vaults.
+
+    Source: PUT {vault}/accessPolicies/add, or a role assignment where the vault uses roles.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        missing = await self._missing(ctx)
+        if not missing:
+            return Present({}, "all may use the keys of both vaults")
+        return Absent(f"{missing[0][1]} may not use the keys of {missing[0][0].name}")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the grant: it is what must be listed afterwards."""
+        missing = await self._missing(ctx)
+        return {"grant": [missing[0][0].name, missing[0][1]]} if missing else {}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        grant = list(ctx.before.get("grant") or ())
+        for vault in await pair_of(ctx) if grant else ():
+            if vault.name == grant[0]:
+                await ctx.cloud.vaults.put_access(vault, str(grant[1]))
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        missing = await self._missing(ctx)
+        if not missing:
+            return Verified((ok("I04", "every instance may read, wrap and unwrap in both vaults"),))
+        left = [[vault.name, principal] for vault, principal in missing]
+        if (sent := ctx.before.get("grant")) in left:
+            text = f"the right of {sent[1]} at {sent[0]} is not listed yet"
+            return Verified((block("I04", text),), again_ms=5_000)
+        return Verified((ok("I04", f"{len(left)} rights are still to be given"),), more=True)
+
+    async def _missing(self, ctx: StepContext) -> list[tuple[Vault, str]]:
+        return [
+            (vault, principal)
+            for vault in await pair_of(ctx)
+            for principal in _principals(ctx)
+            if not await ctx.cloud.vaults.may_use_keys(vault, principal)
+        ]
+
+    def manual(self, ctx: StepContext) -> str:
+        return "\n".join(
+            _grant_command(ctx.plan["pair"][which], principal)
+            for which in (FIRST, SECOND)
+            for principal in _principals(ctx)
+        )
+
+
+def _grant_command(vault: Mapping[str, Any], principal: str) -> str:
+    if vault["uses_roles"]:
+        return command(
+            "az role assignment create --role {} --scope {} --assignee-object-id {}"
+            " --assignee-principal-type ServicePrincipal",
+            *("Key Vault Crypto Service Encryption User", vault["id"], principal),
+        )
+    return command(
+        "az keyvault set-policy -n {} --object-id {} --key-permissions get wrapKey unwrapKey",
+        *(vault["name"], principal),
+    )
+
+
+def _principals(ctx: StepContext) -> list[str]:
+    """Return the identity of each instance that reads its keys: the primary one."""
+    members = ctx.plan["pair"]["group"]["members"]
+    return sorted({str(one) for member in members for one in member["principals"][:1]})
+
+
+CREATE_KEY: Final = CreateKey(
+    quick_spec(
+        name="keyvault.create_key",
+        title="Create the new key in the first vault",
+        parameters=(
+            Parameter("kind", "RSA or RSA-HSM"),
+            Parameter("size", "2048 or 3072 bits; SQL takes no other"),
+        ),
+        outputs=("kid",),
+        repeat=Repeat.FINDABLE,
+        rest="POST {vault}/keys/{name}/create",
+        expected_ms=5_000,
+    )
+)
+
+COPY_KEYS: Final = CopyKeys(
+    quick_spec(
+        name="keyvault.copy_keys",
+        title="Copy the keys into the second vault",
+        rest="POST {vault}/keys/{name}/backup, then POST {vault}/keys/restore",
+    )
+)
+
+GRANT_KEYS: Final = GrantKeys(
+    quick_spec(
+        name="keyvault.grant_identities",
+        title="Let the instances use the keys of both vaults",
+        changes_roles=True,
+        rest="PUT {vault}/accessPolicies/add, or a role assignment at the vault",
+        settle_ms=600_000,
+        expected_ms=60_000,
+    )
+)
+
+ACTIONS: Final = (CREATE_KEY, COPY_KEYS, GRANT_KEYS)

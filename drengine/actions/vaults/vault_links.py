@@ -1,0 +1,323 @@
+"""Link the keys of a pair of vaults to the instances, and switch their protectors.
+
+Each instance has the keys of both vaults linked, and takes its protector from the vault in its own
+region. While that vault is down, SQL uses the linked key of the other one.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.action import (
+    Absent,
+    Busy,
+    Present,
+    ProbeResult,
+    StepContext,
+    Undecidable,
+    Verified,
+    known_operation,
+)
+from drengine.actions.common.instances import instance_of, short_name
+from drengine.actions.common.step_instance import az_instance, member_of
+from drengine.actions.common.target import host_of, instance_key_name, key_parts, kid_on
+from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec, protector_spec
+from drengine.actions.vaults.vault_keys import PairAction
+from drengine.actions.vaults.vault_pair import (
+    FIRST,
+    SECOND,
+    keys_to_copy,
+    pair_of,
+    protector_key,
+    vault_in,
+)
+from drengine.commands import command
+from drengine.errors import GuardError
+from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
+from drengine.model.cloud import Operation, Protector, Vault
+from drengine.model.findings import block, ok
+from drengine.model.gather import each, gather
+
+
+class LinkVaultKeys(PairAction):
+    """Link every key that the group uses, from both vaults, one row a send; changes no protector.
+
+    Versions that a member has linked already are linked from the other vault, too: logs and older
+    backups need them. Source: PUT {mi}/keys/{name}.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        missing, count = await self._missing(ctx)
+        if missing:
+            return Absent(f"{len(missing)} of {count} keys are not linked")
+        return Present({}, f"all {count} keys are linked")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        missing, _ = await self._missing(ctx)
+        return {"kid": missing[0]} if missing else {}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        kid = str(ctx.before.get("kid") or "")
+        if not kid:
+            return {}
+        return await ctx.cloud.sql.put_key(await _instance(ctx), instance_key_name(kid), kid)
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        missing, count = await self._missing(ctx)
+        where, sent = short_name(await _instance(ctx)), ctx.before.get("kid")
+        if sent in missing:
+            return Verified((block("K07", f"{where} does not list {sent} yet"),))
+        found = ok("K07", f"{where}: {count - len(missing)} of {count} keys linked")
+        return Verified((found,), more=bool(missing))
+
+    async def _missing(self, ctx: StepContext) -> tuple[list[str], int]:
+        """Return the keys that the instance lacks, and how many it is to have."""
+        instance, pair = await _instance(ctx), await pair_of(ctx)
+        members = [str(member["id"]) for member in ctx.values["group"]["members"]]
+        rows = dict(zip(members, await each(ctx.cloud.sql.keys, members), strict=True))
+        hosts = {host_of(vault.uri) for vault in pair}
+        linked = {
+            key_parts(row.uri)
+            for listed in rows.values()
+            for row in listed
+            if row.uri and host_of(row.uri) in hosts
+        }
+        wanted = [
+            version.kid
+            for vault, key in ((vault, key) for key in keys_to_copy(ctx) for vault in pair)
+            for version in await _usable(ctx, vault, key, linked)
+        ]
+        there = {row.uri.lower() for row in await ctx.cloud.sql.keys(instance)}
+        return [kid for kid in wanted if kid.lower() not in there], len(wanted)
+
+    def manual(self, ctx: StepContext) -> str:
+        pair, where = ctx.plan["pair"], az_instance(ctx)
+        return "\n".join(
+            f"az sql mi key create {where} -k {pair[which]['uri']}/keys/{key}/VERSION"
+            for key in keys_to_copy(ctx)
+            for which in (FIRST, SECOND)
+        )
+
+
+async def _usable(
+    ctx: StepContext, vault: Vault, key: str, linked: set[tuple[str, str]]
+) -> list[Any]:
+    """Return the newest version of a key, and older ones that a member has linked."""
+    versions = await ctx.cloud.vaults.versions(vault, key)
+    if not versions:
+        raise GuardError(
+            f"the vault {vault.name} has no key {key}; nothing was sent",
+            hint=command("Copy it there first: drengine status {}", ctx.root),
+        )
+    return [
+        one
+        for one in versions
+        if one.enabled and (one is versions[-1] or (one.name, one.version) in linked)
+    ]
+
+
+async def _instance(ctx: StepContext) -> str:
+    """Return the instance that has the step's role now.
+
+    Raises:
+        GuardError: the group has no such role.
+    """
+    instance = await instance_of(ctx)
+    if instance is None:
+        raise GuardError(
+            f"the failover group has no {ctx.values['role']} now; nothing was sent",
+            hint="Look at the group in both regions, then plan again.",
+        )
+    return instance
+
+
+class SetVaultProtector(PairAction):
+    """Make the key of the vault in the instance's region its protector, which stays that version.
+
+    One that rotated by itself would follow its own vault, and the other instance would lack the
+    new version.
+
+    Source: PUT {mi}/encryptionProtector/current.
+    """
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        if known := await known_operation(ctx, self):
+            return known
+        instance, kid = await self._wanted(ctx)
+        protector = await ctx.cloud.sql.protector(instance)
+        if _is_set(protector, kid):
+            return Present({"key_name": protector.key_name}, "it is the protector already")
+        if busy := await ctx.cloud.sql.busy(instance):
+            return Busy(f"{short_name(instance)} is busy: {', '.join(busy)}", 15_000)
+        sick = await ctx.cloud.sql.inaccessible(instance)
+        if sick:
+            return Undecidable(
+                f"{len(sick)} databases of {short_name(instance)} are inaccessible, and SQL takes"
+                " no new protector then",
+                "Let them reach their present key again first.",
+            )
+        return Absent(f"the protector is {protector.key_name}")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Name the key; check that both members have this material linked.
+
+        Raises:
+            GuardError: one lacks it: SQL would refuse the switch.
+        """
+        instance, kid = await self._wanted(ctx)
+        members = [str(member["id"]) for member in ctx.values["group"]["members"]]
+        name, version = key_parts(kid)
+        for member, rows in zip(members, await each(ctx.cloud.sql.keys, members), strict=True):
+            uris = {row.uri.lower() for row in rows}
+            if member.lower() == instance.lower() and kid.lower() not in uris:
+                missing = kid
+            elif not any(uri.endswith(f"/keys/{name}/{version}".lower()) for uri in uris):
+                missing = f"{name}/{version}"
+            else:
+                continue
+            raise GuardError(
+                f"{short_name(member)} does not have {missing} linked, and SQL would refuse the"
+                " switch; nothing was sent",
+                hint=command("Link it manually, then: drengine resume {}", ctx.root),
+            )
+        return {"kid": kid}
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        kid = str(ctx.before["kid"])
+        return await ctx.cloud.sql.put_protector(await _instance(ctx), instance_key_name(kid))
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        instance, kid = await self._wanted(ctx)
+        protector = await ctx.cloud.sql.protector(instance)
+        found = f"{short_name(instance)}: protector is {protector.key_name}"
+        if not _is_set(protector, kid):
+            found += ", and rotates by itself" if protector.auto_rotation else ""
+            return Verified((block("protector-in-region", found),))
+        evidence = {"protector": protector.to_json()}
+        outputs = {"key_name": protector.key_name}
+        return Verified((ok("protector-in-region", found),), outputs, evidence)
+
+    async def _wanted(self, ctx: StepContext) -> tuple[str, str]:
+        """Return the instance, and the newest version of the key in its region's vault."""
+        instance = await _instance(ctx)
+        return instance, await _own_key(ctx, instance)
+
+    def manual(self, ctx: StepContext) -> str:
+        kid = f"{member_of(ctx).get('vault')}/keys/{protector_key(ctx)}/VERSION"
+        once = f"-t AzureKeyVault --auto-rotation-enabled false -k {kid}"
+        return f"az sql mi tde-key set {az_instance(ctx)} {once}"
+
+
+def _is_set(protector: Protector, kid: str) -> bool:
+    return protector.uri.lower() == kid.lower() and not protector.auto_rotation
+
+
+async def _own_key(ctx: StepContext, instance: str) -> str:
+    """Return the key that an instance is to have as protector.
+
+    Raises:
+        GuardError: there is no vault in its region, or the vault lacks the key.
+    """
+    pair = await pair_of(ctx)
+    members = {str(one["id"]).lower(): one for one in ctx.values["group"]["members"]}
+    vault = vault_in(pair, str(members[instance.lower()]["location"]))
+    versions = await ctx.cloud.vaults.versions(vault, protector_key(ctx)) if vault else ()
+    if vault is None or not versions:
+        raise GuardError(
+            f"{short_name(instance)} has no vault with the key {protector_key(ctx)} in its region;"
+            " nothing was sent",
+            hint="Plan again with a vault in each instance's region.",
+        )
+    return kid_on(versions[-1].kid, host_of(vault.uri))
+
+
+class ProvePair(PairAction):
+    """Wait until every database is Online, and each instance uses the key in its region.
+
+    With `watch_ms` each look must hold for that long: an instance checks its keys about every ten
+    minutes.
+    """
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        return {"since": ctx.now_ms}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        members = ctx.values["group"]["members"]
+        rows = [row for one in await each(partial(self._of, ctx), members) for row in one]
+        evidence = {"databases": rows}
+        if bad := [row for row in rows if row["problem"]]:
+            text = f"{bad[0]['instance']}/{bad[0]['name']}: {bad[0]['problem']}"
+            found = block("databases", f"{len(bad)} of {len(rows)} databases differ: {text}")
+            return Verified((found,), evidence=evidence, again_ms=30_000)
+        since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
+        left = since + int(ctx.values.get("watch_ms") or 0) - ctx.now_ms
+        text = f"{len(rows)} databases are Online on the key of their region's vault"
+        if left > 0:
+            watched = block("soak", f"{text}; watching for {left // 1000} s more")
+            again = max(min(left, 300_000), 1_000)
+            return Verified((watched,), evidence=evidence, again_ms=again, watches=True)
+        return Verified((ok("databases", text),), evidence=evidence)
+
+    async def _of(self, ctx: StepContext, member: JsonObject) -> list[dict[str, Any]]:
+        instance = str(member["id"])
+        protector, databases, kid = await gather(
+            ctx.cloud.sql.protector(instance),
+            ctx.cloud.sql.databases(instance),
+            _own_key(ctx, instance),
+        )
+        listed = {one.name: one.status for one in databases}
+        before = {str(one["name"]): one["status"] for one in member["databases"]}
+        is_own = protector.uri.lower() == kid.lower()
+        wrong = "" if is_own else f"its protector is {protector.uri}"
+        return [
+            {
+                "instance": member["name"],
+                "name": name,
+                "status": (status := listed.get(name, "not listed")),
+                "before": before.get(name, "not in the plan"),
+                "protector": protector.uri,
+                "problem": wrong if status == "Online" else f"it is {status}",
+            }
+            for name in sorted({*listed, *before})
+        ]
+
+    def manual(self, ctx: StepContext) -> str:
+        return f"az sql midb list {az_instance(ctx)} --query '[].{{name:name,status:status}}'"
+
+
+LINK_KEYS: Final = LinkVaultKeys(
+    link_spec(
+        name="keyvault.link_keys",
+        title="Link the keys of both vaults to the instance",
+        parameters=(GROUP_INPUT, ROLE_INPUT),
+    )
+)
+
+SET_PROTECTOR: Final = SetVaultProtector(
+    protector_spec(
+        name="keyvault.set_protector",
+        title="Switch the protector to the key in the instance's region",
+    )
+)
+
+PROVE_PAIR: Final = ProvePair(
+    ActionSpec(
+        name="keyvault.prove_databases",
+        title="Prove that the databases are Online on the keys of the pair",
+        parameters=(
+            GROUP_INPUT,
+            Parameter("watch_ms", "how long every look must hold", required=False),
+        ),
+        outputs=("since",),
+        repeat=Repeat.READ,
+        rest="GET {mi}/databases, GET {mi}/encryptionProtector/current",
+        settle_ms=3_600_000,
+        expected_ms=60_000,
+    )
+)
+
+ACTIONS: Final = (LINK_KEYS, SET_PROTECTOR, PROVE_PAIR)

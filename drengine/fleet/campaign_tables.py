@@ -1,0 +1,230 @@
+"""Keep campaigns and their drills in the database: several schedulers start a drill once."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+from drengine.fleet.schedule import Campaign, Drill, read_campaign
+from drengine.journal.tables import Connection
+from drengine.model.ids import RunId
+from drengine.model.run import RunStatus
+
+if TYPE_CHECKING:
+    from drengine.journal.postgres_database import PostgresDatabase
+
+OVER: Final = [str(status) for status in RunStatus if status.is_over]
+_PLANNING_SECONDS: Final = 600
+"""A drill that no worker has planned after that time is given to another one."""
+
+TRIES: Final = 4
+"""So often a drill is planned, a minute apart: it may be one worker that cannot do it."""
+
+_DRILLS: Final = """
+  SELECT campaign, hsm, fleet_drills.number, fleet_drills.run, problem, coalesce(status, ''),
+    result, is_over, is_replaced
+  FROM fleet_drills LEFT JOIN runs USING (run)
+  WHERE campaign = ? AND (fleet_drills.number >= ? OR NOT is_over)
+  ORDER BY fleet_drills.number, hsm, offered
+"""
+_BEGIN: Final = "INSERT INTO fleet_drills (drill, campaign, hsm, number) VALUES (?, ?, ?, ?)"
+_IS_FREE: Final = """
+  name = campaign AND NOT is_stopped AND NOT is_over
+  AND (taken IS NULL OR taken < now() - make_interval(secs => ?))
+  AND NOT EXISTS (SELECT 1 FROM fleet_runs WHERE fleet_runs.run = fleet_drills.run)
+"""
+_TAKE: Final = f"""
+  UPDATE fleet_drills SET taken = now() FROM fleet_campaigns WHERE drill = ? AND {_IS_FREE}
+  RETURNING campaign, hsm, number, run
+"""
+_LOST: Final = f"""
+  UPDATE fleet_drills SET offered = now() FROM fleet_campaigns
+  WHERE offered < now() - interval '1 minute' AND {_IS_FREE} RETURNING drill
+"""
+_PLANNED: Final = """
+  UPDATE fleet_drills SET run = ?, problem = '' FROM fleet_campaigns
+  WHERE drill = ? AND name = campaign AND NOT is_stopped AND NOT is_over AND run IN ('', ?)
+"""
+_FAILED: Final = """
+  UPDATE fleet_drills SET problem = ?, tries = tries + 1, is_over = tries + 1 >= ?, taken = NULL,
+    offered = now() WHERE drill = ?
+"""
+# The old attempt stays for the report, under another id.
+_REPLACE: Final = """
+  UPDATE fleet_drills SET is_replaced = true, is_over = true, drill = drill || '@' || now()
+  WHERE campaign = ? AND number = ? AND NOT is_replaced
+    AND (result <> '' AND NOT (result::json ->> 'tested')::boolean OR problem <> ''
+         AND NOT EXISTS (SELECT 1 FROM runs WHERE runs.run = fleet_drills.run))
+  RETURNING hsm
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """A drill that has begun.
+
+    Attributes:
+        run: empty until its plan is made.
+        problem: why the last try to plan it failed.
+        status: that of the run; empty while there is none.
+        result: what its journals say; None until a worker has read those of the ended run.
+        is_replaced: whether it failed, and the HSM was given another attempt in this round.
+    """
+
+    drill: Drill
+    run: RunId
+    problem: str
+    status: str
+    result: Mapping[str, Any] | None
+    is_replaced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    """A campaign that was started.
+
+    Attributes:
+        history: who started, stopped and continued it: `what`, `by`, `at` and `reason` of each,
+            and the `hsms` of each file.
+    """
+
+    campaign: Campaign
+    started_by: str
+    is_stopped: bool
+    history: Sequence[Mapping[str, Any]]
+
+
+class CampaignTables:
+    """The campaigns of a fleet."""
+
+    def __init__(self, database: PostgresDatabase) -> None:
+        self._database = database
+
+    def start(self, name: str, document: str, event: Mapping[str, Any]) -> bool:
+        """Start a campaign; return False if there is one of its name."""
+        sql = (
+            "INSERT INTO fleet_campaigns (name, document, started_by, history)"
+            " VALUES (?, ?, ?, ?::text::jsonb) ON CONFLICT DO NOTHING"
+        )
+        with self._database.reading(f"starting the campaign {name}") as db:
+            return db.execute(sql, (name, document, event["by"], json.dumps([event]))).rowcount > 0
+
+    def again(self, name: str, document: str, number: int, event: Mapping[str, Any]) -> list[str]:
+        """Continue a campaign by a new file; return the HSMs that get another attempt."""
+        sql = (
+            "UPDATE fleet_campaigns SET document = ?, is_stopped = false,"
+            " history = history || ?::text::jsonb WHERE name = ?"
+        )
+        with self._database.writing(f"continuing the campaign {name}") as db:
+            db.execute(sql, (document, json.dumps([event]), name))
+            return sorted(hsm for (hsm,) in db.execute(_REPLACE, (name, number)).fetchall())
+
+    def stop(self, names: Sequence[str], event: Mapping[str, Any]) -> None:
+        """Let no further drill of some campaigns begin."""
+        sql = (
+            "UPDATE fleet_campaigns SET is_stopped = true, history = history || ?::text::jsonb"
+            " WHERE name = ANY(?) AND NOT is_stopped"
+        )
+        with self._database.reading("stopping campaigns") as db:
+            db.execute(sql, (json.dumps([event]), [*names]))
+
+    def all(self) -> Mapping[str, Started]:
+        """Return the campaigns by name."""
+        with self._database.reading("listing the campaigns") as db:
+            return _campaigns(db)
+
+    def held(self, name: str, first: int = 0) -> Sequence[Held]:
+        """Return the drills of a campaign from a round on, and older ones that have not ended."""
+        with self._database.reading(f"listing the drills of {name}") as db:
+            return _held(db, name, first)
+
+    def begin(self, now_ms: int) -> Sequence[str]:
+        """Begin the drills that are due; return their ids, and those that no worker took."""
+        begun = []
+        with self._database.writing("beginning drills") as db:  # one scheduler after the other
+            for name, started in _campaigns(db).items():
+                campaign = started.campaign
+                if started.is_stopped or not campaign.is_open(now_ms):
+                    continue
+                known = current(_held(db, name, campaign.number_at(now_ms)))
+                for drill in campaign.next_drills(known, now_ms):
+                    db.execute(_BEGIN, (drill.id, drill.campaign, drill.hsm, drill.number))
+                    begun.append(drill.id)
+            begun += [drill for (drill,) in db.execute(_LOST, (_PLANNING_SECONDS,)).fetchall()]
+        return begun
+
+    def take(self, drill: str) -> tuple[Drill, RunId] | None:
+        """Take a drill to plan it; None if it is planned, or its campaign was stopped."""
+        with self._database.reading(f"taking the drill {drill}") as db:
+            rows = db.execute(_TAKE, (drill, _PLANNING_SECONDS)).fetchall()
+        return (Drill(*rows[0][:3]), RunId(rows[0][3])) if rows else None
+
+    def planned(self, drill: Drill, run: RunId) -> bool:
+        """Note the run of a drill; return False if it has another one, or must not begin."""
+        with self._database.reading(f"noting the run of {drill.id}") as db:
+            return db.execute(_PLANNED, (run, drill.id, run)).rowcount > 0
+
+    def failed(self, drill: Drill, problem: str) -> None:
+        """Note why a drill has no run."""
+        with self._database.reading(f"noting the problem of {drill.id}") as db:
+            db.execute(_FAILED, (problem, TRIES, drill.id))
+
+    def forget(self, drill: Drill) -> None:
+        """Forget a drill without a run: it begins again when it is due."""
+        with self._database.reading(f"forgetting the drill {drill.id}") as db:
+            db.execute("DELETE FROM fleet_drills WHERE drill = ? AND run = ''", (drill.id,))
+
+    def without_result(self) -> Sequence[RunId]:
+        """Return the runs of drills that have ended, and whose result is not noted."""
+        sql = (
+            "SELECT run FROM fleet_drills JOIN runs USING (run)"
+            " WHERE NOT is_over AND status = ANY(?)"
+        )
+        with self._database.reading("finding drills that have ended") as db:
+            return [run for (run,) in db.execute(sql, (OVER,)).fetchall()]
+
+    def ended(self, run: RunId, result: Mapping[str, Any]) -> None:
+        """Note what the journals of a drill's run say."""
+        sql = "UPDATE fleet_drills SET result = ?, is_over = true WHERE run = ?"
+        with self._database.reading(f"noting the result of run {run}") as db:
+            db.execute(sql, (json.dumps(result), run))
+
+    def is_stopped(self, run: RunId) -> bool:
+        """Whether a run belongs to a campaign that was stopped."""
+        sql = (
+            "SELECT 1 FROM fleet_drills JOIN fleet_campaigns ON name = campaign"
+            " WHERE run = ? AND is_stopped"
+        )
+        with self._database.reading(f"finding the campaign of run {run}") as db:
+            return bool(db.execute(sql, (run,)).fetchall())
+
+
+def current(held: Sequence[Held]) -> list[Drill]:
+    """Return the drills without the attempts that were replaced."""
+    return [each.drill for each in held if not each.is_replaced]
+
+
+_read: Final = lru_cache(maxsize=256)(read_campaign)
+
+
+def _campaigns(db: Connection) -> Mapping[str, Started]:
+    sql = (
+        "SELECT name, document, started_by, is_stopped, history FROM fleet_campaigns"
+        " ORDER BY started"
+    )
+    rows = db.execute(sql).fetchall()
+    return {name: Started(_read(text, name), *more) for name, text, *more in rows}
+
+
+def _held(db: Connection, name: str, first: int) -> Sequence[Held]:
+    found = []
+    for row in db.execute(_DRILLS, (name, first)).fetchall():
+        campaign, hsm, number, run, problem, status, text, is_over, is_replaced = row
+        result = json.loads(text) if text else None
+        has_failed = not result["tested"] if result else is_over or status == "stopped"
+        drill = Drill(campaign, hsm, number, is_over, has_failed)
+        found.append(Held(drill, run, problem, status, result, is_replaced))
+    return found

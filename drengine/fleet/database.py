@@ -1,0 +1,237 @@
+"""Keep what the workers of a fleet share in the database of the journals.
+
+A journal says what happened in a run. These tables only say who works, which runs the workers may
+continue, and when a run was offered to them last: losing them loses no evidence.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, Self
+
+from drengine.fleet.campaign_tables import OVER, CampaignTables
+from drengine.journal.postgres_database import PostgresDatabase
+from drengine.model.ids import RunId
+
+OFFERED_SECONDS: Final = 20
+"""A run that no worker took is offered again after that time: its message may be lost."""
+
+ALIVE_SECONDS: Final = 30
+"""A worker that was not seen for so long is counted as gone."""
+
+_TEXT: Final = "text NOT NULL DEFAULT ''"
+_NOW: Final = "timestamptz NOT NULL DEFAULT now()"
+_TABLES: Final = (
+    f"""CREATE TABLE IF NOT EXISTS fleet_runs (
+         run text COLLATE "C" PRIMARY KEY, submitted_by {_TEXT}, options {_TEXT},
+         again integer NOT NULL DEFAULT 1, heard bigint NOT NULL DEFAULT 0, offered timestamptz,
+         problem {_TEXT}, failures integer NOT NULL DEFAULT 0, not_before {_NOW}
+       )""",
+    f"""CREATE TABLE IF NOT EXISTS fleet_workers (
+         worker text PRIMARY KEY, slots integer NOT NULL, version {_TEXT}, seen {_NOW},
+         problem {_TEXT}, drains boolean NOT NULL DEFAULT false
+       )""",
+    f"""CREATE TABLE IF NOT EXISTS fleet_campaigns (
+         name text PRIMARY KEY, document {_TEXT}, started_by {_TEXT}, started {_NOW},
+         is_stopped boolean NOT NULL DEFAULT false, history jsonb NOT NULL
+       )""",
+    f"""CREATE TABLE IF NOT EXISTS fleet_drills (
+         drill text PRIMARY KEY, campaign text NOT NULL, hsm text NOT NULL, number integer NOT NULL,
+         run text COLLATE "C" NOT NULL DEFAULT '', problem {_TEXT}, result {_TEXT}, offered {_NOW},
+         taken timestamptz, tries integer NOT NULL DEFAULT 0,
+         is_over boolean NOT NULL DEFAULT false, is_replaced boolean NOT NULL DEFAULT false
+       )""",
+    "CREATE INDEX IF NOT EXISTS fleet_rounds ON fleet_drills (campaign, number)",
+    "CREATE INDEX IF NOT EXISTS fleet_open_drills ON fleet_drills (run) WHERE NOT is_over",
+    # Written for each read, and full again ten seconds after a crash: not worth a sync.
+    """CREATE UNLOGGED TABLE IF NOT EXISTS fleet_budgets (
+         budget text PRIMARY KEY, reads float8 NOT NULL, at timestamptz NOT NULL,
+         lab_ms bigint NOT NULL
+       )""",
+)
+_HAS_TABLES: Final = (
+    "SELECT 1 FROM pg_tables WHERE schemaname = current_schema AND tablename = 'fleet_budgets'"
+)
+_NEWEST_SIGNAL: Final = """(
+  SELECT coalesce(max(arrival), 0) FROM signals WHERE signals.run = runs.run
+    OR signals.run > runs.run || '/' AND signals.run < runs.run || '0')"""
+_IS_HELD: Final = "coalesce(session IN (SELECT session FROM living), false)"
+# `again`: how often it was submitted, or could not be continued, since a worker drove it. A session
+# that is not living: its process died. `heard`: a signal that a worker had to leave, such as for
+# the child of a paused run, does not make the run due once more.
+_IS_DUE: Final = f"""
+  NOT status = ANY(?) AND not_before <= now() AND NOT {_IS_HELD}
+  AND (again > 0 OR session IS NOT NULL OR wake_at_ms <= ? OR {_NEWEST_SIGNAL} > heard)
+"""
+_RUNS: Final = "FROM fleet_runs JOIN runs USING (run)"
+_IS_OFFERED: Final = "coalesce(offered > now() - make_interval(secs => ?), false)"
+_DUE: Final = f"""
+  SELECT run, run_class = 'incident' {_RUNS} WHERE {_IS_DUE} AND NOT {_IS_OFFERED}
+  ORDER BY run_class <> 'incident', coalesce(wake_at_ms, created_at_ms), number
+"""
+_BUSY: Final = (
+    f"SELECT count(*) {_RUNS} WHERE offered IS NOT NULL AND ({_IS_HELD} OR {_IS_OFFERED})"
+)
+_LIST: Final = (
+    f"SELECT run, submitted_by, problem, coalesce({_IS_DUE}, false), wake_at_ms IS NOT NULL {_RUNS}"
+)
+_TAKE: Final = f"SELECT options, again, {_NEWEST_SIGNAL} {_RUNS} WHERE run = ? AND {_IS_DUE}"
+_SUBMIT: Final = """
+  INSERT INTO fleet_runs (run, submitted_by, options) VALUES (?, ?, ?) ON CONFLICT (run) DO UPDATE
+  SET options = (fleet_runs.options::jsonb || excluded.options::jsonb)::text,
+    again = fleet_runs.again + 1, problem = '', failures = 0, not_before = now()
+"""
+_CONTINUED: Final = """
+  UPDATE fleet_runs SET again = greatest(again - ?, 0), heard = ?, offered = NULL, problem = '',
+    failures = 0 WHERE run = ?
+"""
+_FAILED: Final = """
+  UPDATE fleet_runs SET problem = ?, failures = failures + 1, again = again + 1, offered = NULL,
+    not_before = now() + make_interval(secs => CASE run_class WHEN 'incident' THEN 5
+      ELSE least(10 * 2 ^ least(failures, 10), 900) END)
+  FROM runs WHERE runs.run = fleet_runs.run AND runs.run = ?
+"""
+_SEEN: Final = """
+  INSERT INTO fleet_workers (worker, slots, version, problem) VALUES (?, ?, ?, ?)
+  ON CONFLICT (worker) DO UPDATE SET seen = now(), problem = excluded.problem RETURNING drains
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class FleetRun:
+    """A run that was submitted to the workers.
+
+    Attributes:
+        problem: why the last worker that took it could not continue it; empty if it could.
+        is_due: whether it waits for a worker; wakes: whether it will, at a time that is set.
+    """
+
+    run: RunId
+    submitted_by: str
+    problem: str
+    is_due: bool
+    wakes: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Worker:
+    """A worker that was seen lately.
+
+    Attributes:
+        slots: how many runs it drives at once.
+        drains: whether it was asked to end.
+        problem: why it could not offer runs the last time; empty if it could.
+    """
+
+    name: str
+    slots: int
+    version: str
+    drains: bool
+    problem: str
+
+
+class Taken(NamedTuple):
+    """How a run is to be driven, and which of its submits and signals that answers."""
+
+    options: Mapping[str, Any]
+    again: int
+    heard: int
+
+
+class FleetDatabase:
+    """The tables of a fleet; use it as a context manager.
+
+    Parameters:
+        schema: that of the journals.
+    """
+
+    def __init__(self, url: str, schema: str) -> None:
+        self.database: Final = PostgresDatabase(url, schema)
+        self.campaigns: Final = CampaignTables(self.database)
+        if not self._ask("finding the tables of the fleet", _HAS_TABLES):
+            with self.database.writing("creating the tables of the fleet") as db:
+                for statement in _TABLES:
+                    db.execute(statement)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.database.close()
+
+    def submit(self, run: RunId, by: str, options: Mapping[str, Any]) -> None:
+        """Let the workers continue a run at once; it keeps the options that are not given."""
+        self._do(f"submitting run {run}", _SUBMIT, run, by, json.dumps(options))
+
+    def runs(self, now_ms: int) -> Mapping[RunId, FleetRun]:
+        """Return all runs that were submitted."""
+        rows = self._ask("listing the runs of the fleet", _LIST, OVER, now_ms)
+        return {row[0]: FleetRun(*row) for row in rows}
+
+    def offer(self, now_ms: int) -> Sequence[RunId]:
+        """Return the runs that are now to be offered to the workers; no one else offers them.
+
+        Drills are offered only as workers become free, and one more for each. So the queue stays
+        short, and an incident, which is offered at once, has few runs before it.
+        """
+        room = sum(each.slots + 1 for each in self.workers() if not each.drains)
+        with self.database.writing("offering runs to the workers") as db:
+            room -= db.execute(_BUSY, (OFFERED_SECONDS,)).fetchall()[0][0]
+            due = db.execute(_DUE, (OVER, now_ms, OFFERED_SECONDS)).fetchall()
+            chosen = [run for at, (run, is_incident) in enumerate(due) if is_incident or at < room]
+            if chosen:
+                db.execute("UPDATE fleet_runs SET offered = now() WHERE run = ANY(?)", (chosen,))
+        return chosen
+
+    def take_back(self, runs: Sequence[str]) -> None:
+        """Note that no message for these runs is under way."""
+        sql = "UPDATE fleet_runs SET offered = NULL WHERE run = ANY(?)"
+        self._do("taking back an offer", sql, [*runs])
+
+    def take(self, run: RunId, now_ms: int) -> Taken | None:
+        """Return how a run is to be driven; None if it is not the fleet's, or not due."""
+        rows = self._ask(f"reading the options of run {run}", _TAKE, run, OVER, now_ms)
+        return Taken(json.loads(rows[0][0]), *rows[0][1:]) if rows else None
+
+    def continued(self, run: RunId, taken: Taken) -> None:
+        """Note that a worker has driven a run until it rested."""
+        self._do(f"leaving run {run}", _CONTINUED, taken.again, taken.heard, run)
+
+    def failed(self, run: RunId, problem: str) -> None:
+        """Note why a worker could not continue a run; a drill is offered again later and later."""
+        self._do(f"noting the problem of run {run}", _FAILED, problem, run)
+
+    # workers
+
+    def seen(self, worker: str, slots: int, version: str, problem: str = "") -> bool:
+        """Note that a worker lives; return whether it was asked to end."""
+        rows = self._ask("noting that this worker lives", _SEEN, worker, slots, version, problem)
+        return bool(rows[0][0])
+
+    def gone(self, worker: str) -> None:
+        """Forget a worker, and that it was asked to end."""
+        self._do("forgetting a worker", "DELETE FROM fleet_workers WHERE worker = ?", worker)
+
+    def workers(self) -> Sequence[Worker]:
+        """Return the workers that were seen lately."""
+        sql = (
+            "SELECT worker, slots, version, drains, problem FROM fleet_workers"
+            " WHERE seen > now() - make_interval(secs => ?) ORDER BY worker"
+        )
+        return [Worker(*row) for row in self._ask("listing the workers", sql, ALIVE_SECONDS)]
+
+    def drain(self, workers: Sequence[str]) -> None:
+        """Tell workers to end."""
+        sql = "UPDATE fleet_workers SET drains = true WHERE worker = ANY(?)"
+        self._do("draining workers", sql, [*workers])
+
+    def _ask(self, doing: str, sql: str, *values: object) -> Sequence[Any]:
+        with self.database.reading(doing) as db:
+            return db.execute(sql, values).fetchall()
+
+    def _do(self, doing: str, sql: str, *values: object) -> None:
+        """Execute a statement, which is a commit of its own."""
+        with self.database.reading(doing) as db:
+            db.execute(sql, values)
