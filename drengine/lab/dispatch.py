@@ -21,6 +21,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from email.utils import formatdate
+from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
@@ -70,14 +71,17 @@ class Dispatcher:
     def __init__(self, lab: Lab, routes: Sequence[Route]) -> None:
         self._lab = lab
         self._budgets = Budgets(lab.clock.now_ms)
-        self._routes = [
-            (re.compile(route.host), re.compile(route.path, re.IGNORECASE), route)
-            for route in routes
-        ]
+        compiled = [(re.compile(route.path, re.IGNORECASE), route) for route in routes]
+
+        @lru_cache(maxsize=1024)
+        def routes_of(host: str) -> list[tuple[re.Pattern[str], Route]]:
+            return [(path, route) for path, route in compiled if re.fullmatch(route.host, host)]
+
+        self._routes_of = routes_of
 
     def knows_host(self, host: str) -> bool:
         """Return whether any service of the lab answers under this name."""
-        return any(pattern.fullmatch(host) for pattern, _, _ in self._routes)
+        return bool(self._routes_of(host))
 
     def resolves(self, host: str) -> bool:
         """Return whether a name exists and its region answers."""
@@ -173,8 +177,8 @@ class Dispatcher:
 
     def _find(self, request: Request) -> tuple[Route, re.Match[str]]:
         other_method: Route | None = None
-        for host, path, route in self._routes:
-            match = path.fullmatch(request.path) if host.fullmatch(request.host) else None
+        for path, route in self._routes_of(request.host):
+            match = path.fullmatch(request.path)
             if match is None:
                 continue
             if route.method == request.method:
@@ -261,8 +265,7 @@ class Dispatcher:
         return response
 
     def _envelope(self, host: str) -> Callable[[LabFault, Request], Response]:
-        found = (route.fault for pattern, _, route in self._routes if pattern.fullmatch(host))
-        return next(found, arm_fault)
+        return next((route.fault for _, route in self._routes_of(host)), arm_fault)
 
     def _with_common_headers(
         self, response: Response, request: Request, request_id: str

@@ -17,7 +17,8 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import astuple, dataclass, fields
+from dataclasses import dataclass, fields
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,6 +64,7 @@ class CallRow:
 
 
 _COLUMNS: Final = ("wall_ms", "virtual_ms", *(field.name for field in fields(CallRow)))
+_VALUES: Final = attrgetter(*_COLUMNS[2:])
 _INSERT_CALL: Final = (
     f"INSERT INTO calls ({', '.join(_COLUMNS)})"  # noqa: S608 - names from the constant above
     f" VALUES ({', '.join('?' * len(_COLUMNS))})"
@@ -184,7 +186,7 @@ class Tx:
 
     def log_call(self, row: CallRow) -> int:
         """Append a row to the call log and return its number."""
-        values = (int(time.time() * 1000), self.now_ms, *astuple(row))
+        values = (int(time.time() * 1000), self.now_ms, *_VALUES(row))
         cursor = self._sql.execute(_INSERT_CALL, values)
         return int(cursor.lastrowid or 0)
 

@@ -206,7 +206,7 @@ def group_body(tx: Tx, doc: Doc, member: str) -> Doc:
     is_primary = member == doc["primary"]
     other = state.instance(tx, doc["secondary"] if is_primary else doc["primary"])
     apart = any(regions.is_down(tx, one["location"]) for one in (here, other))
-    pair = [state.instance(tx, doc[role])["id"] for role in ("primary", "secondary")]
+    pair = [one["id"] for one in ((here, other) if is_primary else (other, here))]
     roles = ("Primary", "Secondary") if is_primary else ("Secondary", "Primary")
     partner = {"location": region_key(other["location"]), "replicationRole": roles[1]}
     properties = {
