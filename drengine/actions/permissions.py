@@ -60,7 +60,8 @@ def needed(inputs: Mapping[str, Any], subscription: str, instances: Iterable[str
     found: Needed = {}
     if inputs.get("location"):
         group = group_id(subscription, str(inputs["resource_group"]))
-        found[group] = CREATE + FIND_DELETED
+        found[group] = CREATE
+        found[group.partition("/resourceGroups/")[0]] = FIND_DELETED  # those are in no group
         identity = str(inputs.get("storage_identity") or "")
         if subscription_of_identity(identity) is not None:
             found[identity] = ATTACH

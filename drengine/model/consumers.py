@@ -134,7 +134,9 @@ KINDS: Final[dict[str, Kind]] = {
         Switch.NO,
         "a cluster uses the old and the new key together until its secrets are written again",
         f"{_DOCS}aks/use-kms-etcd-encryption",
-        "az aks update -g {group} -n {name} --azure-keyvault-kms-key-id {kid}",
+        "az aks update -g {group} -n {name} --enable-azure-keyvault-kms"
+        " --azure-keyvault-kms-key-id {kid} --azure-keyvault-kms-key-vault-network-access Public"
+        "   # or Private, as before",
     ),
     "microsoft.recoveryservices/vaults": Kind(
         "Recovery Services vaults",

@@ -40,8 +40,10 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = (
             f"{' and '.join(lacking)} can't be backed up: the identity {identity} is not attached"
         )
+        # az replaces the list: what is not named is taken away.
+        kept = [*seen.get("identities", {}).get(lacking[0], ()), identity]
         advice = command(
-            "az keyvault update-hsm --hsm-name {} --mi-user-assigned {}", lacking[0], identity
+            "az keyvault update-hsm --hsm-name {} --mi-user-assigned {}", lacking[0], kept
         )
         return (block(rule, text, advice),)
     if seen["planned"] and seen["is_newer"]:

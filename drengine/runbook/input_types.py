@@ -30,7 +30,7 @@ _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,17})")
 _GUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LOCATION: Final = re.compile(r"[a-z][a-z0-9]{2,39}")
 _TIME: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,6})?Z")
-_SEGMENT: Final = r"[A-Za-z0-9_.()~-]*[A-Za-z0-9_()~-]"
+_SEGMENT: Final = r"[\w.()~-]*[\w()~-]"  # the name of a resource group may have any letters
 _RESOURCE_ID: Final = re.compile(
     r"/subscriptions/[0-9a-fA-F-]{36}"
     rf"(?:/resourceGroups/{_SEGMENT}(?:/providers/{_SEGMENT}(?:/{_SEGMENT}/{_SEGMENT})+)?)?",

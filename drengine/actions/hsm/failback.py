@@ -74,6 +74,7 @@ async def observe_original(ctx: StepContext) -> dict[str, Any]:
         "problems": _against(ctx, planned, live) if live and planned["alive"] else [],
         "is_newer": bool(present and live and _created(live) > _created(present) > 0),
         "without_identity": [hsm.name for hsm in used if not _reaches_storage(ctx, hsm)],
+        "identities": {hsm.name: list(hsm.identities) for hsm in used},
     }
 
 

@@ -57,7 +57,10 @@ class LostSettings(ReadAction):
 
     def manual(self, ctx: StepContext) -> str:
         del ctx
-        return "az sql instance-failover-group list -g RG -l REGION; az sql midb list -g RG --mi MI"
+        return (
+            "az sql instance-failover-group show -g RG -l REGION -n GROUP;"
+            " az sql midb list -g RG --mi MI"
+        )
 
 
 async def _lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[str]:

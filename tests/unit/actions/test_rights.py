@@ -56,7 +56,8 @@ def test_a_runbook_that_creates_nothing_needs_only_its_instances():
     inputs = {"resource_group": "rg", "storage_identity": IDENTITY}
     assert needed(inputs, "s", INSTANCES) == dict.fromkeys(INSTANCES, REPOINT)
     creating = {**inputs, "location": "northeurope"}
-    assert needed(creating, "s", ()) == {GROUP: CREATE + FIND_DELETED, IDENTITY: ATTACH}
+    expected = {GROUP: CREATE, "/subscriptions/s": FIND_DELETED, IDENTITY: ATTACH}
+    assert needed(creating, "s", ()) == expected
 
 
 class Asked:
@@ -86,26 +87,26 @@ class Asked:
 def test_each_group_is_asked_once_where_that_will_do():
     asked = Asked({}, ALL)
     seen = asked.seen()
-    assert (seen["scopes"], seen["lacking"], seen["unread"]) == (5, [], [])
+    assert (seen["scopes"], seen["lacking"], seen["unread"]) == (6, [], [])
     p, q = (f"/subscriptions/s/resourceGroups/{name}" for name in "pq")
-    assert asked.scopes == [p, q, GROUP]
+    assert asked.scopes == ["/subscriptions/s", p, q, GROUP]
 
 
 def test_a_right_on_the_resource_itself_is_found_and_one_that_is_nowhere_is_lacking():
-    asked = Asked({GROUP: ALL, INSTANCES[0]: SQL})
+    asked = Asked({"/subscriptions/s": ALL, GROUP: ALL, INSTANCES[0]: SQL})
     seen = asked.seen()
-    assert sorted(asked.scopes[3:]) == sorted(INSTANCES)
+    assert sorted(asked.scopes[4:]) == sorted(INSTANCES)
     assert seen["lacking"] == sorted([each, action] for each in INSTANCES[1:] for action in REPOINT)
 
 
 def test_the_planned_instances_come_before_those_of_the_inventory():
     asked = Asked({}, ALL)
     seen = asked.seen(groups=[{"members": [{"id": INSTANCES[0]}]}])
-    assert seen["scopes"] == 3
+    assert seen["scopes"] == 4
 
 
 def test_rights_on_instances_that_are_written_off_are_not_asked_for():
-    assert Asked({}, ALL).seen(groups=[])["scopes"] == 2
+    assert Asked({}, ALL).seen(groups=[])["scopes"] == 3
 
 
 def test_rights_that_cannot_be_read_are_not_known_and_hold_nothing_up():
@@ -113,7 +114,7 @@ def test_rights_that_cannot_be_read_are_not_known_and_hold_nothing_up():
         NotAuthorized("no right", status=403),
         AzureError("later", status=503, transient=True),
     ):
-        seen = Asked({GROUP: ALL}, error).seen()
+        seen = Asked({"/subscriptions/s": ALL, GROUP: ALL}, error).seen()
         assert seen["lacking"] == []
         assert seen["unread"] == sorted([each, error.message] for each in INSTANCES)
 
@@ -156,3 +157,8 @@ def test_no_copy_is_made_that_could_not_be_removed_again():
     ):
         (finding,) = removable({"removal-rights": removal_rights(answers)}, context(None))
         assert finding.severity is severity
+
+
+def test_roles_on_resource_groups_alone_do_not_find_deleted_hsms():
+    seen = Asked({"/subscriptions/s": ()}, ALL).seen()
+    assert seen["lacking"] == [["/subscriptions/s", *FIND_DELETED]]

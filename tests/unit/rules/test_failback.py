@@ -120,11 +120,11 @@ def test_a_wrong_place_to_return_to_is_refused(seen, why):
 
 def test_an_hsm_without_the_identity_for_its_backups_is_named_with_the_remedy():
     ctx = context(None, inputs={"storage_identity": "/id"})
-    seen = {**HSM, "without_identity": ["present"]}
+    seen = {**HSM, "without_identity": ["present"], "identities": {"present": ["/other"]}}
     (found,) = failback_target({"original-hsm": seen}, ctx)
     assert not found.holds
     assert "present can't be backed up: the identity /id is not attached" in found.message
-    assert "az keyvault update-hsm --hsm-name present --mi-user-assigned /id" in found.advice
+    assert "az keyvault update-hsm --hsm-name present --mi-user-assigned /other /id" in found.advice
 
 
 def test_swapped_hsms_are_noticed_by_their_age():

@@ -71,6 +71,7 @@ TYPED: list[tuple[str, Json, Json]] = [
     ("location", "westeurope", "westeurope"),
     ("guid", GUID.upper(), GUID),
     ("resource_id", f"/subscriptions/{GUID}/resourceGroups/rg", None),
+    ("resource_id", f"/subscriptions/{GUID}/resourceGroups/rg-zürich", None),
     (
         "resource_id",
         f"/subscriptions/{GUID}/resourceGroups/rg/providers/Microsoft.KeyVault/managedHSMs/h",
