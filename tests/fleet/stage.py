@@ -91,7 +91,7 @@ class Stage:
         self.workers: list[Worker] = []
         self._followers: dict[RunId, Follower] = {}
         self._answered: dict[RunId, Head] = {}
-        self._people = PlayedPeople(self.store, self.lab, self.env, folder)
+        self.people = PlayedPeople(self.store, self.lab, self.env, folder)
 
     def do(self, *words: object, code: int | None = 0) -> str:
         """Run a command to its end."""
@@ -145,7 +145,7 @@ class Stage:
                 if self._answered.get(row.run) != row.head:
                     follower.advance()
                     self._answered[row.run] = row.head
-                self._people.answer(follower.family)
+                self.people.answer(follower.family)
 
     def status(self, run: str) -> str:
         return next(row.status for row in self.store.runs() if row.run == run)
@@ -201,7 +201,7 @@ class Stage:
     def close(self) -> None:
         for worker in self.workers:
             worker.kill()
-        self._people.close()
+        self.people.close()
         self.store.close()
 
 

@@ -13,6 +13,7 @@ from drengine.errors import InputError
 from drengine.fleet.schedule import read_campaign
 from drengine.model.times import typed_ms
 from fleet.brokers import Redis
+from fleet.stage import RUNBOOK as NEW_HSM
 
 RUNBOOK = Path(__file__).with_name("talk.yaml")
 CAMPAIGN = """\
@@ -29,6 +30,15 @@ hsms:
   - {{name: two, inputs: {{target_hsm: new-hsm-2}}}}
   - {{name: three, wave: 2, inputs: {{target_hsm: new-hsm-3}}}}
 """
+
+
+def written(fleet, runbook, **changed):
+    """Return the file of a campaign that differs from `CAMPAIGN`."""
+    campaign = yaml.load(CAMPAIGN.format(runbook=runbook), yaml.BaseLoader)  # noqa: S506 - only texts
+    (file := fleet.folder / "campaign.json").write_text(
+        json.dumps(campaign | {"at_once": 1} | changed)
+    )
+    return file
 
 
 @pytest.mark.slow
@@ -72,6 +82,54 @@ def test_two_schedulers_hold_each_drill_once_until_the_campaign_is_stopped(fleet
     fleet.until_over(100)
     assert [each["what"] for each in report()["history"]] == ["started", "stopped", "continued"]
     assert len(fleet.store.runs()) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("fleet", [Redis], indirect=True)
+def test_a_rehearsal_removes_its_copy_after_the_campaign_is_stopped_and_no_other_begins(fleet):
+    storage, sd_file = fleet.lab["storage"], fleet.lab["security_domain"]["file"]
+    container = f"https://{storage['account']}.blob.core.windows.net/{storage['container']}"
+    hsms = []
+    for source in ("contoso--hsm", "contoso--hsm-2"):
+        inventory = str(fleet.folder / f"{source}.json")
+        fleet.do("inventory", "--hsm", source, "--sd-file", sd_file, "--out", inventory)
+        inputs = {"source_hsm": source, "target_hsm": f"{source}-copy", "inventory": inventory}
+        hsms.append({"name": source, "inputs": inputs})
+    inputs = {
+        "resource_group": f"{fleet.lab['resource_group']}-rehearsal",
+        "location": "westeurope",
+        "operator_addresses": ["203.0.113.10"],
+        "sd_file": sd_file,
+        "container_url": container,
+        "storage_identity": fleet.lab["identity"]["id"],
+    }
+    fleet.start("worker")
+    fleet.do("fleet", "campaign", written(fleet, "mhsm-rehearsal", inputs=inputs, hsms=hsms))
+    fleet.until(lambda: fleet.answer_all() or fleet.effects("hsm.create"))
+    fleet.do("fleet", "campaign", "stop", "--reason", "a freeze")
+    fleet.until_over(200)
+    copy = {"contoso--hsm-copy": 1}
+    assert [fleet.effects(f"hsm.{what}") for what in ("create", "delete", "purge")] == [copy] * 3
+    report = json.loads(fleet.do("fleet", "campaign", "report", "yearly", "-o", "json", code=10))
+    assert [each["hsm"] for each in report["missed"]] == ["contoso--hsm-2"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("fleet", [Redis], indirect=True)
+def test_a_campaign_of_tabletops_changes_nothing(fleet):
+    hsms = [{"name": "one", "inputs": {"target_hsm": "new-hsm-1"}}]
+    inputs = {"resource_group": fleet.lab["resource_group"], "location": "northeurope"}
+    file = written(fleet, NEW_HSM, inputs=inputs, hsms=hsms, **{"class": "tabletop"})
+    fleet.start("worker")
+    fleet.do("fleet", "campaign", file)
+    fleet.people.simulated = False  # only a drill takes simulated people
+    fleet.until(fleet.store.runs)
+    fleet.until_over(100)
+    (drill,) = json.loads(fleet.do("fleet", "campaign", "report", "yearly", "-o", "json"))["drills"]
+    assert drill["tested"]
+    assert fleet.effects("hsm.create") == {}
 
 
 @pytest.mark.slow

@@ -120,3 +120,21 @@ def test_workers_end_a_recovery_that_a_release_began_on_one_host(release, postgr
         fleet.until(has_ended, 400)
         assert fleet.status(story.run) == "finished"
         assert [sum(fleet.effects(each).values()) for each in ONCE] == [1] * len(ONCE)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("fleet", [Redis], indirect=True)
+def test_workers_continue_their_runs_when_a_database_that_crashed_is_back(fleet, postgres):
+    fleet.do("fleet", "submit", *fleet.plans(2))
+    worker = fleet.start("worker")
+    fleet.until(lambda: fleet.answer_all() or fleet.effects("hsm.create"))
+    postgres.stop()
+    try:
+        fleet.until(lambda: "database" in worker.log.read_text().partition("\n")[2].lower())
+    finally:
+        postgres.start()
+    with stage(fleet.home, fleet.folder, postgres.url, fleet.broker) as connected_again:
+        connected_again.until_over(200)
+    assert fleet.effects("hsm.create") == {"new-hsm-0": 1, "new-hsm-1": 1}
+    assert worker.end() == 0
