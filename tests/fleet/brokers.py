@@ -93,18 +93,19 @@ class Broker(ABC):
 
 
 class Redis(Broker):
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *options: object) -> None:
         if not shutil.which("redis-server"):
             raise NoBroker("Redis is not installed (Debian: redis-server)")
         super().__init__(folder)
         self.url = f"redis://127.0.0.1:{self.port}/0"
+        self._options = options
 
     def purge(self) -> None:
         self._ask(b"FLUSHALL\r\n")
 
     def _begin(self) -> None:
         options = ("--bind", "127.0.0.1", "--port", self.port, "--dir", self._folder)
-        self._run(("redis-server", *options, "--appendonly", "yes"))
+        self._run(("redis-server", *options, "--appendonly", "yes", *self._options))
 
     def _answers(self) -> bool:
         try:

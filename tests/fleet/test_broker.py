@@ -7,8 +7,9 @@ import ssl
 
 import pytest
 
-from drengine.cli.fleet.broker import make_app
+from drengine.cli.fleet.broker import make_app, refuse_cluster
 from drengine.errors import InputError
+from fleet.brokers import NoBroker, Redis, free_port
 
 
 def app_of(monkeypatch, url, **more):
@@ -39,3 +40,13 @@ def test_the_name_of_a_server_on_another_host_is_verified(monkeypatch):
 def test_the_broker_of_another_celery_program_is_not_used(monkeypatch):
     app = app_of(monkeypatch, "redis://localhost/0", CELERY_BROKER_URL="amqp://other.example/")
     assert app.conf.broker_url == "redis://localhost/0"
+
+
+def test_a_redis_cluster_is_refused_and_a_redis_that_is_away_is_not(monkeypatch, tmp_path):
+    try:
+        cluster = Redis(tmp_path, "--cluster-enabled", "yes", "--cluster-port", free_port())
+    except NoBroker as why:
+        pytest.skip(str(why))
+    with cluster, pytest.raises(InputError, match="names a Redis cluster"):
+        refuse_cluster(app_of(monkeypatch, cluster.url))
+    refuse_cluster(app_of(monkeypatch, cluster.url))

@@ -65,6 +65,27 @@ def make_app(queue: str, continue_run: Callable[[str], None]) -> Celery:
     return app
 
 
+def refuse_cluster(app: Celery) -> None:
+    """Refuse a Redis that spreads its keys over shards: Celery needs several in one command.
+
+    Raises:
+        InputError: it does. One that cannot be reached now is left to the worker, which waits.
+    """
+    if not app.conf.broker_url.startswith("redis"):
+        return
+    queue = app.conf.task_default_queue
+    with app.connection_for_read() as connection:
+        try:  # neither list exists, so nothing is moved
+            connection.channel().client.rpoplpush(f"{queue}.first", f"{queue}.second")
+        except (*connection.channel_errors, *connection.connection_errors) as error:
+            if "slot" in str(error).lower():
+                raise InputError(
+                    f"{BROKER} names a Redis cluster, which Celery cannot use: {error}",
+                    hint="Use a Redis without shards; in Azure Managed Redis the clustering policy"
+                    " Non-clustered.",
+                ) from None
+
+
 def offer(app: Celery, run: str) -> None:
     """Send the id of a run to the workers.
 

@@ -20,7 +20,7 @@ from celery.exceptions import SecurityWarning
 from kombu.exceptions import OperationalError
 
 from drengine import __version__
-from drengine.cli.fleet.broker import make_app, offer
+from drengine.cli.fleet.broker import make_app, offer, refuse_cluster
 from drengine.cli.fleet.campaign_report import note_results
 from drengine.cli.fleet.continue_run import continue_run
 from drengine.cli.fleet.open import open_fleet
@@ -43,6 +43,7 @@ def serve(name: str, slots: int) -> int:
     """
     with open_fleet() as fleet:  # refuses before anything is started
         app = make_app(schema_of(lab_folder()), continue_run)
+        refuse_cluster(app)
         if any(each.name == name for each in fleet.workers()):
             raise InputError(
                 f"a worker {name} was seen within the last {ALIVE_SECONDS} seconds",
