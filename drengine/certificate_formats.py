@@ -38,8 +38,8 @@ def certificates_in(data: bytes) -> Sequence[x509.Certificate]:
     return _in_der(data) if data.startswith(_SEQUENCE) else []
 
 
-# Microsoft's own authority labels a whole PKCS#7 as a certificate: what a block holds is told by
-# its content, never by its label.
+# Microsoft's own authority labels a whole PKCS#7 as a certificate: a block's content
+# decides what it is, never its label.
 def _in_block(block: bytes) -> Sequence[x509.Certificate]:
     der = base64.b64decode(block)
     if found := _in_der(der):
@@ -74,8 +74,8 @@ def last_of_chain(found: Sequence[x509.Certificate]) -> x509.Certificate | None:
 
 
 def _in_der(data: bytes) -> Sequence[x509.Certificate]:
-    # An attested certificate of an HSM holds a whole chain in PEM: the form is told by the
-    # beginning, never by what is inside.
+    # An attested certificate of an HSM holds a whole chain in PEM: the beginning decides the
+    # form, never what is inside.
     with suppress(ValueError, x509.InvalidVersion):
         return [x509.load_der_x509_certificate(data)]
     from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415 - slow, rare

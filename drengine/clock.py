@@ -61,7 +61,7 @@ class SystemClock:
         return 1.0
 
     def catch_up(self) -> None:
-        """Go on from the machine's clock where that is ahead; nothing may be under way.
+        """Move forward to the machine's clock if that is ahead; nothing may be under way.
 
         A machine that was halted for hours while the run waited for someone has missed them.
         """

@@ -276,7 +276,7 @@ class NotCopied(JournalError):
 
 
 class CeremonyError(DrError):
-    """The quorum ceremony refuses to go on."""
+    """The quorum ceremony refuses to continue."""
 
     code = "DR-C001"
     exit_code = 15

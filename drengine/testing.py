@@ -123,13 +123,13 @@ def _play(action: Action, values: Mapping[str, Any], crash: str, *, undo: bool) 
         if not crashed:
             return None
         step = run.go_on().steps["act"]
-        told = f"{'undoing' if undo else 'doing'} {action.spec.name}, crash at {crash}"
+        case = f"{'undoing' if undo else 'doing'} {action.spec.name}, crash at {crash}"
         if run.effects > 1 and action.spec.repeat not in _REPEATABLE:
-            raise AssertionError(f"{told}: it took effect {run.effects} times")
+            raise AssertionError(f"{case}: it took effect {run.effects} times")
         if undo and step.undo not in (UndoStatus.DONE, UndoStatus.KEPT):
-            raise AssertionError(f"{told}: {step.undo}: {step.error}")
+            raise AssertionError(f"{case}: {step.undo}: {step.error}")
         if step.status not in (StepStatus.SUCCEEDED, StepStatus.UNKNOWN):
-            raise AssertionError(f"{told}: the step ended as {step.status}: {step.error}")
+            raise AssertionError(f"{case}: the step ended as {step.status}: {step.error}")
         return step
 
 

@@ -12,7 +12,7 @@
 --      :setvar EkmClientSecret "VALUE"
 --    Stop traces and Extended Events that record statements: the secret is in their text.
 -- 2. {restart}
--- 3. Run {check_file}, and hand in what it prints.
+-- 3. Run {check_file}, and submit its output.
 
 :on error exit
 USE master;

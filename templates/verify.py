@@ -9,7 +9,7 @@ without signatures of approvers, though your trust folder names people.
 Prints every failure; ends with 0 where there is none, 9 where there is one, 3 where the trust
 folder cannot be read. Keys in the bundle are never looked at. One file on purpose: it can be
 read in one sitting, and takes no import of the program that made the bundle. It does not fold
-the lifecycle of steps anew; `drengine verify` does that too.
+the lifecycle of steps again; `drengine verify` does that too.
 """
 
 import base64
@@ -340,7 +340,7 @@ def why_not_passkey(public, signature, pae, addresses, is_practice):
         return f"{said['origin']} counts in drills and labs only"
     if device[:32] != hashlib.sha256(host.partition(":")[0].encode()).digest():
         return "the passkey belongs to another page"
-    if device[32] & 5 != 5:  # bit 0: somebody was there; bit 2: the device knew who
+    if device[32] & 5 != 5:  # bit 0: a user was present; bit 2: the device knew who
         return "the device did not check who used the passkey"
     key = base64.b64decode(b"".join(public.partition(b"KEY-----")[2].split(b"-----")[0].split()))
     kind = "ed25519" if key[:12].hex() == "302a300506032b6570032100" else "p256"
@@ -381,7 +381,7 @@ def limit(text):
 
 
 def require_known(entry, fields, what):
-    """Refuse a field that nobody reads: a misspelt `revoked` would revoke nothing."""
+    """Refuse an unknown field: a misspelt `revoked` would revoke nothing."""
     if not isinstance(entry, dict):
         raise ValueError(f"{what} is not an object")
     for name in sorted(entry.keys() - fields):
@@ -437,7 +437,7 @@ def out_of_time(key, moment):
     if moment < key.get("not_before", moment):
         return "its key was not valid yet"
     if moment > key.get("not_after", moment):
-        return "its key was not valid any more"
+        return "its key was no longer valid"
     if moment >= key.get("revoked", moment + 1):
         return "its key was revoked"
     return ""
@@ -607,7 +607,7 @@ class Chain:
         self.shown.append(shown)
 
     def set_back(self, seq, back, at):
-        """Nobody sets the engine's own clock; the machine's may be set right at any time."""
+        """The engine's own clock is never set; the machine's may be corrected at any time."""
         if at < self.last[3]:
             self.say(seq, "the clock was set back while the process ran")
             return
@@ -707,7 +707,7 @@ class Chain:
         seq, kind, body = record["seq"], record["type"], record["body"]
         newest = self.newest.get(body["step"], -1)
         if kind != "gate.approved":
-            self.newest.pop(body["step"], None)  # what was asked is void: it is asked anew
+            self.newest.pop(body["step"], None)  # what was asked is void: it is asked again
         voided = kind == "gate.voided"
         if voided and "envelope" not in body:
             return
@@ -823,7 +823,7 @@ class Chain:
         if record["actor"] != f"approver:{person['name']}" or said["by"] != person["name"]:
             return "it is another person's"
         if record["type"] != "gate.approved" or person.get("simulated"):
-            return "a standing approval only approves, and nobody plays it"
+            return "a standing approval only approves, and is never simulated"
         said = {**said, "decision": "approve", "break_glass": False}
         why = self.allowed(said, person, asked) or in_time(said, key, at)
         if not why:
@@ -872,7 +872,7 @@ class Chain:
             if len(asked["by"]) < need:
                 self.say(record["seq"], f"gate {body['step']} passed without valid approvals")
         elif "approvers" in body.get("outputs", {}):
-            self.say(record["seq"], "a gate passed that had asked nobody")
+            self.say(record["seq"], "a gate passed without a request")
         elif not body.get("findings") and body["step"] not in self.part()["children"]:
             what = f"step {body['step']} is said to have succeeded"
             self.say(record["seq"], f"{what}, but nothing was read back")
@@ -932,13 +932,13 @@ def check_children(chains):
     roots = [run_id for run_id in chains if "/" not in run_id]
     if len(roots) != 1:
         fail("journals", f"hold {len(roots)} root runs, expected one")
-    told, born = {}, {}
+    heads, born = {}, {}
     for chain in chains.values():
-        told.update(chain.children)
+        heads.update(chain.children)
         born.update({run_id: (chain, *birth) for run_id, birth in chain.born.items()})
     for run_id in sorted(born.keys() | {run_id for run_id in chains if "/" in run_id}):
         check_child(run_id, chains, born)
-    for run_id, (_, seq, head) in told.items():
+    for run_id, (_, seq, head) in heads.items():
         child = chains.get(run_id)
         if child is None or len(child.heads) != seq + 1 or child.heads[seq] != head:
             fail(run_id, "is not the chain whose end its parent recorded")
@@ -1233,7 +1233,7 @@ def stamped(files, data, token, tsa):
     at = int(moment.replace(tzinfo=datetime.timezone.utc).timestamp())
     command = ["openssl", "ts", "-verify", "-data", str(files[data]), "-in", str(files[token])]
     command += ["-CAfile", str(tsa)]
-    # A certificate that has run out since spoils no stamp: it is judged at the stamp's own time.
+    # A certificate that has expired since is accepted: it is checked at the stamp's own time.
     done = run([*command, "-attime", str(at)])
     if b"Verification:" not in done.stdout + done.stderr:
         done = run(command)  # LibreSSL, which macOS has, knows no other time than now
@@ -1319,7 +1319,7 @@ def root_from(content, index, size, path):
 
 
 def is_disclosure(folder):
-    """A folder that holds anything of a bundle is checked as one, whatever lies beside it."""
+    """A folder that holds anything of a bundle is checked as one, whatever else it holds."""
     if any(os.path.lexists(folder / name) for name in ("manifest.json", "SHA256SUMS", "journals")):
         return False
     return os.path.lexists(folder / "disclosure.json")
@@ -1431,7 +1431,7 @@ def hsm_verifies(key, algorithm, signature, data):
 
 
 def check_reviews(files, trust, manifest):
-    """Check each statement beside the seal; one by a key that is not trusted is only told."""
+    """Check each statement beside the seal; one by a key that is not trusted is only noted."""
     here = [name for name in sorted(files) if REVIEW.fullmatch(name)]
     signed = [name for name in here if name.endswith(".dsse.json")]
     attached = {
@@ -1470,8 +1470,8 @@ def check_review(files, name, trust, manifest):
     why = why_not_trusted(person, key, millis(said["issued"]), manifest)
     what = f"attached {about[1]} ({said['kind']})" if about[1:] else said["text"]
     role = f" ({said['role']})" if said["role"] else ""
-    told = f"{said['by']}{role}, {said['issued']}, key {keyid[:16]}: {what}"
-    notes.append(f"NOT TRUSTED, {why}: {told}" if why else told)
+    statement = f"{said['by']}{role}, {said['issued']}, key {keyid[:16]}: {what}"
+    notes.append(f"NOT TRUSTED, {why}: {statement}" if why else statement)
     return about[1] if about[1:] else None
 
 
@@ -1501,9 +1501,11 @@ def believed(other, trust):
     step("attestation.dsse.json", lambda: check_attestation(files, trust.sealers))
     stamps = step("stamps", lambda: stamps_over_the_seal(files, trust.tsa)) or {}
     step("the seal", lambda: require_unrevoked(files, trust.sealers, stamps.values()))
-    told = [f"{other}: is not a sealed bundle to compare with: {line}" for line in failures[mark:]]
-    failures[mark:] = told
-    return None if told else (files, manifest)
+    problems = [
+        f"{other}: is not a sealed bundle to compare with: {line}" for line in failures[mark:]
+    ]
+    failures[mark:] = problems
+    return None if problems else (files, manifest)
 
 
 def check_history(files, manifest, earlier, trust):

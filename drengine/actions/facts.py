@@ -75,7 +75,7 @@ async def observe_source(ctx: StepContext) -> dict[str, Any]:
 async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
     """Does a source that was extended to a second region still answer?
 
-    One region is enough for it: reads and writes go on when the other is lost.
+    One region is enough for it: it still reads and writes when the other is lost.
     """
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
     if hsm is None or not hsm.regions:

@@ -76,7 +76,7 @@ class PeopleWork(ReadAction):
         """Check each piece of work.
 
         Raises:
-            Waiting: the run cannot go on before one is done.
+            Waiting: one of them must be done before the run can continue.
         """
         work = ctx.values[WORK]
         done = await each(partial(_is_done, ctx), work)

@@ -220,7 +220,7 @@ def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
 
     Parameters:
         kid: the key's URI; what is not known of it is in capitals.
-        subscription: the one that az uses without being told.
+        subscription: the one that az uses by default.
     """
     vault, _, key = kid.partition("/keys/")
     name, _, version = key.partition("/")

@@ -96,7 +96,7 @@ def all_hold(findings: Findings) -> bool:
 
 
 def warnings_of(request: JsonObject) -> tuple[str, ...]:
-    """Return what a recorded gate request warned of, and what it found against going on."""
+    """Return the warnings and the blocking findings of a recorded gate request."""
     found: Any = request.get("findings") or ()
     return tuple(str(one["message"]) for one in found if one["severity"] not in _QUIET)
 

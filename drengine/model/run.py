@@ -171,7 +171,7 @@ class StepState:
         patient_since_ms: when the present trouble began, if it is one that is timed, not counted.
         troubles: how long each trouble of this step is waited for -> when it began.
         vanished: requests in a row whose answer was lost and of which nothing came.
-        lost_why: what was heard of the last of them.
+        lost_why: the error of the last of them.
         reopened: a stuck step that the last opening of the run lets begin again.
         sends: intents recorded over all generations; more than 0 means it may have had an effect.
         refused: of these, how many the service refused at once: as many as `sends` means none.

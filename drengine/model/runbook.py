@@ -225,7 +225,7 @@ class Runbook:
     situation: str = ""
 
     def step(self, step_id: str) -> Step:
-        """Return the step with that id; the loader has made sure that references exist."""
+        """Return the step with that id; the loader has checked that references exist."""
         for step in self.steps:  # asked so often that a generator would be felt
             if step.id == step_id:
                 return step

@@ -42,7 +42,7 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, text, advice),)
     if unread := seen["unread"]:
         text = f"not everything could be read that may use a key of {name}: {named(unread)}"
-        return (warn(rule, text, "Make sure that none does: a refresh replaces its keys."),)
+        return (warn(rule, text, "Check that none does: a refresh replaces its keys."),)
     return (ok(rule, f"no one uses {name}, and {source} answers"),)
 
 

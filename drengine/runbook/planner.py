@@ -297,7 +297,6 @@ def _check_unique(items: tuple[JsonObject, ...], where: str) -> None:
         key = child_id(RunId(""), name).casefold()
         if key in seen:
             raise InputError(
-                f"{where}: items {shown(seen[key])} and {shown(name)} cannot be told apart in a "
-                "run id"
+                f"{where}: items {shown(seen[key])} and {shown(name)} would get the same run id"
             )
         seen[key] = name

@@ -91,14 +91,14 @@
     tick();
   };
 
-  let [changes, version, heard] = [null, page.dataset.version, 0];
+  let [changes, version, lastEvent] = [null, page.dataset.version, 0];
   const connect = () => {
     changes?.close();
-    heard = Date.now();
+    lastEvent = Date.now();
     if (document.hidden) return; // browsers have at most six connections to a site, for all its pages
     changes = new EventSource(`${page.dataset.stream}?after=${version}`);
     changes.onmessage = (event) => {
-      [lost.hidden, heard, version] = [true, Date.now(), event.lastEventId || version];
+      [lost.hidden, lastEvent, version] = [true, Date.now(), event.lastEventId || version];
       show(JSON.parse(event.data));
     };
     changes.onerror = async () => {
@@ -114,6 +114,6 @@
   setInterval(() => {
     tick();
     // The server tells the time every 15 seconds, unless one of both computers was asleep.
-    if (Date.now() - heard > 40000) connect();
+    if (Date.now() - lastEvent > 40000) connect();
   }, 250);
 })();

@@ -146,7 +146,7 @@ def refuse_if_superseded(hsm: HsmResource, holder: str, tag: str = HOLDER_TAG) -
         f"target HSM {hsm.name} has the holder tag {found!r}, this host's is {holder!r}: another"
         " host drives this run (it took it over, or began the same plan); nothing was sent from"
         " here",
-        hint="Go on there. Stop this host's part: do not resume it.",
+        hint="Continue on the other host. Do not resume the run here.",
     )
 
 

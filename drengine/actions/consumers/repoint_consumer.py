@@ -253,7 +253,7 @@ class ProveConsumer(ReadAction):
         try:
             now = await _now(ctx)
             problem = _problem(ctx, now)
-        except AzureError as error:  # the others go on
+        except AzureError as error:  # the others are still tried
             if error.transient:
                 raise
             now, problem = None, error.message.rstrip(".")

@@ -100,8 +100,8 @@ def instances_of(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
             if values[value] not in one[many]:
                 one[many].append(values[value])
     if wrong or not found:
-        told = "; ".join(wrong[:20]) or "it has no row"
-        raise InputFileError(f"the list of instances {path}: {told}", hint=_EXAMPLE)
+        problems = "; ".join(wrong[:20]) or "it has no row"
+        raise InputFileError(f"the list of instances {path}: {problems}", hint=_EXAMPLE)
     return list(found.values())
 
 

@@ -1,4 +1,4 @@
-"""Read what speaks against replacing a standby's keys, and what a person must see before it."""
+"""Read the reasons not to replace a standby's keys, and what a person must see first."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _SOON_MS: Final = 24 * _HOUR_MS
 
 
 async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
-    """What speaks against replacing the standby's keys: its use, or trouble of the living HSM.
+    """Reasons not to replace the standby's keys: it is in use, or the living HSM has trouble.
 
     The standby is read by itself: the list of all HSMs may show earlier tags.
     """

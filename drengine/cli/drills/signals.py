@@ -35,17 +35,17 @@ def ends_once() -> Iterator[None]:
         Terminated: one came.
     """
     before = {number: signal.getsignal(number) for number in _ASKING}
-    heard = [number for number in _ASKING if before[number] is not signal.SIG_IGN]
+    handled = [number for number in _ASKING if before[number] is not signal.SIG_IGN]
 
     def end(number: int, _frame: FrameType | None) -> None:
-        for each in heard:
+        for each in handled:
             signal.signal(each, signal.SIG_IGN)
         raise Terminated(number)
 
-    for number in heard:
+    for number in handled:
         signal.signal(number, end)
     try:
         yield
     finally:
-        for number in heard:
+        for number in handled:
             signal.signal(number, before[number])

@@ -36,7 +36,7 @@ CHECK_SECONDS: Final = 2.0
 
 
 def serve(name: str, slots: int) -> int:
-    """Work until this process is told to end.
+    """Work until this process is asked to end.
 
     Raises:
         InputError, JournalError: database or broker cannot be used; the message says why.

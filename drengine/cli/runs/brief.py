@@ -1,4 +1,4 @@
-"""Sum up a run for people who do not sit at its terminal: in notifications and on the card."""
+"""Summarize a run for people who are not at its terminal: in notifications and on the card."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _AFTER_A_REFUSAL: Final = (
     "Correct the cause and plan again. To have a person decide, run that plan without --standing."
 )
 _UNREADABLE: Final = (DrError, KeyError, TypeError, ValueError)
-"""What a plan raises that is missing or has another form; people are told all the same."""
+"""Errors from a plan that is missing or has another form; the summary is still written."""
 
 
 class Ending(NamedTuple):

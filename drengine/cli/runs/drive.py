@@ -1,8 +1,8 @@
 """Drive a run from a terminal: check it, start it, and report how it ended.
 
 The first Ctrl-C starts nothing new and gives current requests a moment to end. The second exits
-at once; the journal has everything that is needed to continue. Who only reads what is told, a
-terminal or a pipe, neither ends nor holds up a run.
+at once; the journal has everything that is needed to continue. A terminal or pipe that only reads
+the output can neither end nor delay a run.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def _after_refusal(family: RunView) -> Iterator[str]:
     )
     if against := found.get("block"):
         advice = _NOT_PLAIN.sub(" ", against.get("advice", ""))  # some shells read comments
-        yield f"{plan}   # not now, whoever approves. {advice}"
+        yield f"{plan}   # not now, even with an approval. {advice}"
     elif "warn" in found:
         yield f"{plan}   # then run it without --standing: a person looks, and approves"
     else:

@@ -464,7 +464,7 @@ def against_lines(family: RunView) -> list[str]:
 
 
 def findings_against(request: Mapping[str, Any]) -> list[str]:
-    """Return what speaks against a decision, each on one line: its texts come from outside."""
+    """Return the objections to a decision, each on one line: its texts come from outside."""
     return [
         # The advice is whole: there may be a command in it.
         one_line(f"{found['rule']}: {_sentence(found['message'])} {found.get('advice', '')}")
@@ -498,7 +498,7 @@ def uncounted_lines(family: RunView) -> list[str]:
 
 
 def delivered_lines(family: RunView) -> list[str]:
-    """Return what people have sent and no process has taken in yet."""
+    """Return what people have sent and no process has read yet."""
     waiting = () if family.root.status.is_over else family.inbox
     return [f"· submitted: {handed_in_text(signal)}" for signal in waiting]
 

@@ -53,7 +53,7 @@ class RunView:
         states: the root first.
         requests: (run, step) -> what a gate or delivery last asked.
         uncounted: (run, step) -> why what a person last said to it did not count.
-        inbox: what people have sent and no process has taken in yet.
+        inbox: what people have sent and no process has read yet.
         too_late: what came behind the end of a run, such as an approval behind a cancel.
         stopped_why: how the root run last stopped, in the words of its record.
         owner: the process that holds the root run, None if no one does.
@@ -155,7 +155,7 @@ class RunView:
         return max((self.planned or {}).get(path, 0) - len(step.children), 0)
 
     def handed_in(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
-        """Return what of these kinds waits to be taken in for a step as it is asked now."""
+        """Return the unread signals of these kinds for a step's current request."""
         found = self.states[run].steps.get(step)
         asked = found.gate.seq if found is not None and found.gate else None
         return [

@@ -40,9 +40,9 @@ _HEADERS: Final = {
 _TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _OPEN: Final = ("/in/", "/files/")
 _MOST_A_MINUTE: Final = 300
-"""So many requests a minute a browser may send, and all that are not signed in together."""
+"""The most requests a minute from one browser; those that are not signed in share one limit."""
 _MOST_OPEN: Final = 10
-"""So many pages a browser can follow at once; it follows only those that are in view."""
+"""The most pages that a browser can follow at once; it follows only those that are in view."""
 _WHY: Final = {404: "There is no such page.", 413: "A file can have at most 16 MiB."}
 _LARGEST: Final = MAX_FILE_BYTES + (1 << 20)
 

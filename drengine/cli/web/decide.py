@@ -1,6 +1,6 @@
 """Let people decide on a page with a passkey, and make one.
 
-What is to be signed stays here until it is: a browser sends back a signature and nothing else.
+The statement stays on the server until it is signed: a browser sends back only the signature.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from drengine.trust.passkeys import (
 from drengine.trust.register import Register
 
 _MOST: Final = 500
-"""So many decisions can wait for a passkey; older ones are forgotten."""
+"""The most decisions that can wait for a passkey; older ones are forgotten."""
 _MOST_BYTES: Final = 128 << 20
 """The same for their files, which are stored only once they are signed."""
 
@@ -105,7 +105,7 @@ class Desk:
         ]
 
     def who_can_sign(self, store: JournalStore, run: RunId) -> list[str]:
-        """Return the people of a run's register whose passkeys count on these pages."""
+        """Return the people of a run's register whose passkeys are valid on these pages."""
         genesis, register = next(iter(store.read(run))).body, _register(store, run)
         run_class, lab = str(genesis["class"]), genesis["cloud"]["lab"] is True
         if why_not_at(self._site.address, register.addresses, run_class=run_class, lab=lab):
@@ -361,7 +361,7 @@ def _host() -> str:
 
 
 def _how_made(typed: Mapping[str, str]) -> JsonObject:
-    """Return what `drengine deliver` is told by --ceremony and --custodian."""
+    """Return the values that `drengine deliver` takes as --ceremony and --custodian."""
     names = [each.strip() for each in typed.get("custodians", "").split(",") if each.strip()]
     said = {"ceremony": "combine" if "combined" in typed else "", "opened_by": names}
     return {name: value for name, value in said.items() if value}

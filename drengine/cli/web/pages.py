@@ -42,7 +42,7 @@ _REPORT_POLICY: Final = (
 """The report has its styles in itself, and no script."""
 
 _ENDED: Final = 50
-"""So many runs that have ended are listed."""
+"""The most ended runs that are listed."""
 
 _USED: Final = "This link was used already, was withdrawn, is more than a day old or is incomplete."
 _NEW_LINK: Final = "Ask the person who sent it for a new one: drengine serve --invite NAME"
@@ -110,7 +110,7 @@ class Pages:
         self, request: Request, events: AsyncIterator[str]
     ) -> AsyncIterator[str]:
         cookie = request.cookies.get(self._site.cookie, "")
-        with suppress(DrError):  # the browser asks again, and is told what is wrong
+        with suppress(DrError):  # the browser asks again, and then gets the error
             async for event in events:
                 if self._site.people.signed_in(cookie) is None:
                     return

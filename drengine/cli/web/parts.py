@@ -1,4 +1,4 @@
-"""Keep the parts that people take in a drill, from its page, in place of simulated approvers."""
+"""Store which simulated approvers people replace on a drill's page, and what they decide."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Compute what the page of a run shows: the same run and time give the same page.
 
 Parts have a name each, so that an open page is sent only those that have changed. They hold times,
-not durations: the browser counts on from them.
+not durations: the browser computes those.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from drengine.model.runbook import RunClass
 _MINUTE: Final = 60_000
 TONES: Final = {"green": "good", "yellow": "care", "red": "bad", "cyan": "calm"}
 _NEWEST: Final = 100
-"""So many events are on the page, beside what people did; the report has them all."""
+"""The most events on the page, besides what people did; the report has them all."""
 _COMMAND: Final = re.compile(r"(?<=:) (?=(?:az|drengine|kubectl|sqlcmd) )")
 
 
@@ -52,7 +52,7 @@ class Known:
     Attributes:
         planned: what the plan says of a step.
         people: role -> names of those who may decide in it.
-        events: what happened, the first first; of_people: the places of what people did.
+        events: what happened, oldest first; of_people: the indexes of what people did.
         ended: what the evidence says; None until the run is over.
         ended_why: the reason with which it was cancelled or rolled back.
         parts: role -> who plays it in a drill; None where people can't.
@@ -104,7 +104,7 @@ class Clocks(NamedTuple):
 
 
 class Command(NamedTuple):
-    """A command to paste, and what is to be known of it."""
+    """A command to paste, with its comment."""
 
     text: str
     comment: str
@@ -156,7 +156,7 @@ class Trouble(NamedTuple):
 
 
 class Now(NamedTuple):
-    """What moves the run on: people, troubles to remove, and commands.
+    """What the run needs to continue: people, problems to fix, and commands.
 
     Attributes:
         idle: why no one is needed, or who must continue the run.
@@ -307,9 +307,9 @@ def _now(view: RunView, now_ms: int, known: Known) -> Now:
         )
         for state, step, error in stuck(view)
     )
-    told = tuple(unstyled(line) for line in (*copy_lines(view.root, now_ms), *notices(view)))
+    remarks = tuple(unstyled(line) for line in (*copy_lines(view.root, now_ms), *notices(view)))
     others = [each for each in others if each.text not in shown]
-    return Now(_idle(view), needs, troubles, told, tuple(others))
+    return Now(_idle(view), needs, troubles, remarks, tuple(others))
 
 
 def _idle(view: RunView) -> str:
@@ -379,9 +379,9 @@ def _in_azure(view: RunView, planned: Callable[[RunState, str], PlannedStep]) ->
     for state in view.states.values():
         for step in state.steps.values():
             if step.status is S.RUNNING and not state.status.is_over:
-                told = planned(state, step.id)
+                in_plan = planned(state, step.id)
                 name = step_name(state.run, step.id)
-                yield AtWork(name, told.title, step.detail, step.entered_ms, told.expected_ms)
+                yield AtWork(name, in_plan.title, step.detail, step.entered_ms, in_plan.expected_ms)
 
 
 def _rows(
@@ -389,12 +389,12 @@ def _rows(
 ) -> Iterator[Row]:
     axis, due_ms = _axis(view, now_ms), _due(view, now_ms, planned)
     for line in board(view, now_ms):
-        told = PlannedStep(line.name, "runbook")
+        in_plan = PlannedStep(line.name, "runbook")
         if line.step:
-            told = planned(view.states[RunId(line.run)], line.step)
+            in_plan = planned(view.states[RunId(line.run)], line.step)
         begin_ms = due_ms.get(line.step) if line.run == view.root_run else line.from_ms
         # The browser counts the time of what is under way.
-        yield Row(replace(line, took=""), told, _tone(line.colour), axis, begin_ms)
+        yield Row(replace(line, took=""), in_plan, _tone(line.colour), axis, begin_ms)
 
 
 def _due(
@@ -404,12 +404,16 @@ def _due(
     begins, ends = dict[str, int](), dict[str, int]()
     now_ms = now_ms // _MINUTE * _MINUTE
     for step in view.root.steps.values():  # a runbook names a step after those that it needs
-        told = planned(view.root, step.id)
-        before = max((ends.get(each, 0) for each in told.needs), default=0)
+        in_plan = planned(view.root, step.id)
+        before = max((ends.get(each, 0) for each in in_plan.needs), default=0)
         begin = step.began_ms
         if begin is None:
             begin = max(before, view.root.created_ms if step.status.is_done else now_ms)
-        end = step.ended_ms if step.status.is_done else max(begin + (told.expected_ms or 0), now_ms)
+        end = (
+            step.ended_ms
+            if step.status.is_done
+            else max(begin + (in_plan.expected_ms or 0), now_ms)
+        )
         begins[step.id], ends[step.id] = begin, begin if end is None else end
     return begins
 

@@ -72,8 +72,8 @@ class Site:
             path=re.sub("/in/.*", "/in/…", request.url.path),  # the link may still work
         )
         run = run or request.path_params.get("run", "")
-        told = {"title": title, "why": why, "hint": hint, "run": run}
-        return self.page("refused.html.j2", request, status, **told)
+        values = {"title": title, "why": why, "hint": hint, "run": run}
+        return self.page("refused.html.j2", request, status, **values)
 
 
 def attached(data: bytes, name: str) -> Response:

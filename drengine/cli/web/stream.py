@@ -31,9 +31,9 @@ from drengine.model.records import Record, RecordType
 
 _EVERY_SECONDS: Final = 0.25
 _UNCHANGED_SECONDS: Final = 5.0
-"""After so long the parts are computed again, since some change with the time alone."""
+"""After this time the parts are computed again, since some change with the time alone."""
 _KEPT_SECONDS: Final = 60.0
-"""So long a run is followed after its last page was closed."""
+"""How long a run is followed after its last page was closed."""
 _SILENCE_SECONDS: Final = 15.0
 _ENDS: Final = (RecordType.RUN_CANCELLED, RecordType.RUN_ROLLBACK)
 _T = TypeVar("_T")
@@ -270,7 +270,7 @@ class Feed:
         for run, found in list(self._runs.items()):
             try:
                 has_news = found.advance()
-            except Exception:  # noqa: BLE001 - the other pages go on; whoever opens it next is told
+            except Exception:  # noqa: BLE001 - other pages continue; this one shows it on reload
                 has_news = True
                 del self._runs[run]
             if has_news:

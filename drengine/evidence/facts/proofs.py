@@ -168,7 +168,7 @@ def databases_of(proofs: Sequence[Proof]) -> tuple[DatabaseFacts, ...]:
 
 
 def why_not_proved(proofs: Sequence[Proof]) -> tuple[Holds, str] | None:
-    """Return why the proofs cannot be asked for their content; None if they can."""
+    """Return why the results of the proofs cannot be used; None if they can."""
     if not proofs:
         return Holds.NOT_ASKED, "the runbook has no such step"
     if all(proof.is_left_out for proof in proofs):
@@ -276,13 +276,13 @@ def refresh_criteria(traces: Sequence[Trace]) -> tuple[Criterion, ...]:
     if barred := why_not_proved(proofs):
         return (Criterion(*statement, *barred),)
     found = (each for proof in proofs for each in proof.trace.findings.get("after", ()))
-    told = [each.message for each in found if each.rule in ("refreshed-keys", "live-keys")]
-    return (Criterion(*statement, Holds.YES, "; ".join(told)),)
+    messages = [each.message for each in found if each.rule in ("refreshed-keys", "live-keys")]
+    return (Criterion(*statement, Holds.YES, "; ".join(messages)),)
 
 
 _USERS: Final = "consumers"
 _NAMED: Final = 5
-"""A criterion's detail names so many; the tables have all."""
+"""The most names in a criterion's detail; the tables have all."""
 
 
 def _lost_copies(proofs: Sequence[Proof]) -> list[str]:

@@ -43,7 +43,7 @@ def results_of(facts: EvidenceFacts) -> tuple[Result, ...]:
     """Return what each action read back, those of the run itself before those of its children."""
     runs = sorted(facts.runs, key=lambda run: run.run != facts.run)
     found = ((run, step, _read_back(step)) for run in runs for step in run.steps)
-    return tuple(Result(step.title, _item(run), told) for run, step, told in found if told)
+    return tuple(Result(step.title, _item(run), read) for run, step, read in found if read)
 
 
 def shown_of(facts: EvidenceFacts) -> dict[str, object]:
@@ -53,7 +53,7 @@ def shown_of(facts: EvidenceFacts) -> dict[str, object]:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerRow:
-    """What became of something beside SQL Managed Instances that used a key."""
+    """What happened to a user of a key that is not a SQL Managed Instance."""
 
     name: str
     kind: str

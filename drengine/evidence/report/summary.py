@@ -234,7 +234,7 @@ _MOST_OF_CAUSE: Final = 400
 
 
 def _lives_on(facts: EvidenceFacts) -> bool:
-    """Whether the run went on with the HSM that there was: nothing was restored into it."""
+    """Whether the run used the existing HSM: nothing was restored into it."""
     source, made = (text(facts.inputs.get(name)) for name in ("source_hsm", "target_hsm"))
     steps = (step.action for run in facts.runs for step in run.steps)
     return source == made != "" and "hsm.restore" not in steps
@@ -467,15 +467,15 @@ def happened(facts: EvidenceFacts) -> tuple[Happening, ...]:
             continue  # one process drives a run and its children
         is_progress = each.kind == "warning" and _PROGRESS.match(each.text)
         what = each.kind, _PROGRESS.pattern if is_progress else each.text
-        mended = back if is_progress and _TOO_LATE not in each.text else ""
-        known, level = found.get(what), "low" if mended else level_of(each)
+        recovery = back if is_progress and _TOO_LATE not in each.text else ""
+        known, level = found.get(what), "low" if recovery else level_of(each)
         if known is None:
             where, text = _where(each, titles, names), _text(each)
             known = Happening(level, each.kind, where, each.at.at_ms, text, "", 0)
         found[what] = replace(
             known,
             severity=min(known.severity, level, key=LEVELS.index),
-            resolution=_RECORDS.sub("", each.resolution) or mended or known.resolution,
+            resolution=_RECORDS.sub("", each.resolution) or recovery or known.resolution,
             times=known.times + 1,
         )
     return tuple(sorted(found.values(), key=lambda each: LEVELS.index(each.severity)))

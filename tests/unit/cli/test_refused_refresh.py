@@ -15,7 +15,7 @@ from drengine.cli.runs.next_commands import _after_refusal
 @pytest.mark.parametrize(
     ("severity", "told"),
     [
-        ("block", "# not now, whoever approves. Plan again an hour later."),
+        ("block", "# not now, even with an approval. Plan again an hour later."),
         ("warn", "# then run it without --standing"),
         ("ok", "approval standing one two --until DATE --role security-officer"),
     ],

@@ -221,7 +221,7 @@ def approved_with_a_key_that_was_revoked(forger):
     forger.trust(lambda doc: doc["people"][0]["keys"][0].update(revoked="2026-01-01T00:00:00.000Z"))
 
 
-@case("17c", "not been valid since|not valid any more")
+@case("17c", "not been valid since|no longer valid")
 def approved_with_a_key_that_was_too_old(forger):
     forger.trust(
         lambda doc: doc["people"][0]["keys"][0].update(not_after="2026-01-01T00:00:00.000Z")
@@ -564,13 +564,13 @@ def void_before_it_passed(forger, kind, body):
     forger.resum()
 
 
-@case("38b", "a gate passed that had asked nobody|no row of the lifecycle", both=True)
+@case("38b", "a gate passed without a request|no row of the lifecycle", both=True)
 def a_gate_that_passed_after_its_approval_was_withdrawn_by_an_insider(forger):
     body = {"step": "approve-repoint", "why": "withdrawn by approver:alice: wrong key"}
     void_before_it_passed(forger, "gate.voided", body)
 
 
-@case("38c", "a gate passed that had asked nobody|no row of the lifecycle", both=True)
+@case("38c", "a gate passed without a request|no row of the lifecycle", both=True)
 def a_gate_that_passed_after_it_was_begun_anew_by_an_insider(forger):
     body = {"steps": ["approve-repoint"], "why": "rolled back"}
     void_before_it_passed(forger, "generation.ended", body)

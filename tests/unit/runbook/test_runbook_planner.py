@@ -332,9 +332,9 @@ async def test_irreversible_that_is_false_is_no_point_of_no_return(world: World)
         ([{"name": "a\x1b"}], "item 0 must be an object with a `name`"),
         ([{"name": "a" * 200}], "item 0 must be an object with a `name`"),
         (["a"], "item 0 must be an object"),
-        ([{"name": "a"}, {"name": "a"}], "items 'a' and 'a' cannot be told apart"),
-        ([{"name": "a b"}, {"name": "a/b"}], "items 'a b' and 'a/b' cannot be told apart"),
-        ([{"name": "A"}, {"name": "a"}], "items 'A' and 'a' cannot be told apart"),
+        ([{"name": "a"}, {"name": "a"}], "items 'a' and 'a' would get the same run id"),
+        ([{"name": "a b"}, {"name": "a/b"}], "items 'a b' and 'a/b' would get the same run id"),
+        ([{"name": "A"}, {"name": "a"}], "items 'A' and 'a' would get the same run id"),
     ],
 )
 async def test_items_that_cannot_be_children_are_refused(

@@ -1,1 +1,1 @@
-"""Tell people outside this program when a run needs them, failed or ended."""
+"""Notify people when a run needs them, has failed or has ended."""

@@ -158,7 +158,7 @@ def name_of(address: Address) -> str:
 
 
 def keys_of(address: Address) -> list[str]:
-    """Return by what records remember who was told: one key for each person of a mail."""
+    """Return the keys under which sent messages are recorded: one for each person of a mail."""
     targets = address.get("mail") or [address.get("webhook") or address["apprise"]]
     return [sha256_hex(target.encode())[:16] for target in targets]
 

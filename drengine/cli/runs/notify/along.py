@@ -44,7 +44,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState
 
 _TOGETHER_SECONDS: Final = 0.5
-"""What happens within this time is told in one notification."""
+"""Events within this time are sent as one notification."""
 
 _FIRST_PAUSE_SECONDS: Final = 2.0
 _LONGEST_PAUSE_SECONDS: Final = 300.0
@@ -90,7 +90,7 @@ def notifying(
 def notify_of_end(
     store: JournalStore, run: RunId, file: Path | None, warn: Callable[[str], None]
 ) -> None:
-    """Tell the end of a run that no process drives to those who have not got it yet."""
+    """Report the end of a run that no process drives to those who have not received it yet."""
     with notifying(store, run, file, SecretResolver(), warn, lambda: False):
         pass
 
@@ -159,20 +159,20 @@ class _Sending:
 
 @dataclass(slots=True)
 class _Recipient:
-    """An address, what it was told, and what is being sent to it.
+    """An address, the points that were sent to it, and the message that is being sent.
 
-    The people of a mail are one recipient as long as they have got the same.
+    The people of a mail are one recipient as long as they have received the same points.
     """
 
     address: Address
-    told: set[str]
+    reported: set[str]
     pauses: _Pauses = field(default_factory=_Pauses)
     sending: _Sending | None = None
     why: str = "no answer before the command ended"
 
 
 class Notifier:
-    """Tells the addresses of one run what its journal says, until it is closed."""
+    """Sends the news in one run's journal to its addresses, until it is closed."""
 
     def __init__(
         self,
@@ -195,14 +195,14 @@ class Notifier:
         self._thread.start()
 
     def follow(self, state: RunState, record: Record) -> None:
-        """Have the journal read if a record may be one to tell; return at once."""
+        """Have the journal read if a record may need a notification; return at once."""
         step = state.steps.get(str(record.body.get("step", "")))
         is_told = step is not None and (step.status.is_waiting or step.status.is_stuck)
         if is_told or record.type.startswith("run."):
             self._changed.set()
 
     def close(self, *, soon: bool = False) -> None:
-        """Wait a limited time until all was told; what was not is recorded.
+        """Wait a limited time for all messages to be sent, and record those that were not.
 
         Parameters:
             soon: whether the process was asked to end: then it waits only briefly.
@@ -215,7 +215,7 @@ class Notifier:
             self._warn("⚠ Not everyone may be notified: the journal could not be read in time")
 
     def _work(self) -> None:
-        # Not at once: until the run is opened, its journal tells how it rested before.
+        # Not at once: until the run is opened, its journal shows why it stopped before.
         due, pauses, was_closed = math.inf, _Pauses(), False
         while due < math.inf or not was_closed:
             self._sleep(min(due, self._ends_at))
@@ -244,7 +244,9 @@ class Notifier:
         for each in [*self._recipients]:
             self._note_result(each)
         due = math.inf
-        if view.states and any(ended_id(self._run) not in each.told for each in self._recipients):
+        if view.states and any(
+            ended_id(self._run) not in each.reported for each in self._recipients
+        ):
             news = self._ending or news_of(store, view)
             self._ending = news if news.ending else None  # a verdict takes long, and stays
             due = min(self._send_next(each, news, ends_at) for each in self._recipients)
@@ -258,7 +260,9 @@ class Notifier:
         if self._follower is None:
             names = [name for name in store.documents(self._run) if name.startswith(_RECORDS)]
             known = [store.get_document(self._run, name) for name in names]
-            self._recipients = [one for each in self._addresses for one in _as_told(each, known)]
+            self._recipients = [
+                one for each in self._addresses for one in _recipients_of(each, known)
+            ]
             self._follower = Follower(store, self._run)
         self._follower.store = store
         self._follower.advance()
@@ -266,7 +270,7 @@ class Notifier:
 
     def _send_next(self, to: _Recipient, news: News, ends_at: float) -> float:
         """Begin to send a recipient its next message, or give up; return when to look again."""
-        messages = list(news.messages(to.told))
+        messages = list(news.messages(to.reported))
         now = time.monotonic()
         if to.sending is None and not messages:
             return math.inf
@@ -289,7 +293,7 @@ class Notifier:
             self._settle(to, message, "")
             return
         if result.taken:  # they are delivered, and each try would send them another copy
-            others = _Recipient({**to.address, "mail": result.taken}, {*to.told})
+            others = _Recipient({**to.address, "mail": result.taken}, {*to.reported})
             self._recipients.append(others)
             self._settle(others, message, "")
             refused = [each for each in to.address["mail"] if each not in result.taken]
@@ -309,8 +313,8 @@ class Notifier:
             self._warn(f"⚠ Not notified: {name_of(to.address)}: {to.why}")
 
     def _settle(self, to: _Recipient, message: Message, why: str) -> None:
-        """Have it recorded that a message was sent, or why not; this process is done with it."""
-        to.told |= {*message.points}
+        """Record that a message was sent, or why not; this process does not try it again."""
+        to.reported |= {*message.points}
         document: JsonObject = {
             "to": name_of(to.address),
             "keys": keys_of(to.address),
@@ -324,16 +328,16 @@ class Notifier:
         self._unrecorded.append(document)
 
 
-def _as_told(address: Address, records: Sequence[JsonObject]) -> Iterator[_Recipient]:
+def _recipients_of(address: Address, records: Sequence[JsonObject]) -> Iterator[_Recipient]:
     """Yield the recipients of an address with what earlier processes sent them."""
     places: dict[frozenset[str], list[int]] = {}
     for place, key in enumerate(keys_of(address)):
         sent = (each for each in records if each["sent"] and key in each.get("keys", ()))
-        told = frozenset(point for each in sent for point in each["points"])
-        places.setdefault(told, []).append(place)
-    for told, same in places.items():
+        reported = frozenset(point for each in sent for point in each["points"])
+        places.setdefault(reported, []).append(place)
+    for reported, same in places.items():
         people = {"mail": [address["mail"][place] for place in same]} if "mail" in address else {}
-        yield _Recipient({**address, **people}, {*told})
+        yield _Recipient({**address, **people}, {*reported})
 
 
 def _environment() -> dict[str, str]:

@@ -1,6 +1,6 @@
-"""Write what people are told of a run: the same state gives the same messages.
+"""Write the notifications of a run: the same state gives the same messages.
 
-A message tells only what is so now. What was answered or repaired meanwhile is in none.
+A message reports only the current state, and leaves out what was answered or repaired meanwhile.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _SEVERAL: Final = {
     "needed": "decisions or deliveries are needed",
     "ended": "runs ended",
 }
-"""Kind of point -> what the title says of several, in the order in which they are told."""
+"""Kind of point -> what the title says of several, in the order in which they are sent."""
 
 
 class Point(NamedTuple):
@@ -58,7 +58,7 @@ class Message(NamedTuple):
     """One notification.
 
     Attributes:
-        points: the ids of what it tells.
+        points: the ids of the points that it reports.
         text: the body of a mail or chat message.
         event: the body of a webhook, a CloudEvent.
     """
@@ -70,7 +70,7 @@ class Message(NamedTuple):
 
 
 class News(NamedTuple):
-    """What there is to tell of a run now.
+    """What there is to report about a run now.
 
     Attributes:
         details: the lines below the points.
@@ -82,10 +82,10 @@ class News(NamedTuple):
     details: Sequence[str]
     ending: Ending | None = None
 
-    def messages(self, told: Collection[str]) -> Iterator[Message]:
-        """Yield the messages that tell it, without what was told before."""
+    def messages(self, reported: Collection[str]) -> Iterator[Message]:
+        """Yield the messages, without the points that were reported before."""
         for kind in _SEVERAL:
-            if found := [one for one in self.points if one.kind == kind and one.id not in told]:
+            if found := [one for one in self.points if one.kind == kind and one.id not in reported]:
                 yield _message(self, kind, found)
 
 
@@ -107,12 +107,12 @@ def news_of(store: JournalStore, view: RunView) -> News:
 
 
 def ended_id(run: str) -> str:
-    """Return the id of the point that tells the end of a run."""
+    """Return the id of the point that reports the end of a run."""
     return f"{run}/ended"
 
 
 def _rests(view: RunView) -> Iterator[Point]:
-    """Yield that a run rests although no step asks or failed, as for a secret that is missing."""
+    """Yield a point if a run stopped although no step asks or failed, as for a missing secret."""
     root = view.root
     rests = root.status is RunStatus.WAITING or (
         root.status is RunStatus.STOPPED and view.stopped_why != StopReason.INTERRUPTED
@@ -142,15 +142,15 @@ def _asked(
             command = next(answering(view, run, step), "")
             if not step.status.is_waiting or not command:
                 continue
-            told = planned(state, step.id)
+            in_plan = planned(state, step.id)
             roles = step.gate.roles if step.gate else ()
             names = dict.fromkeys(name for role in roles for name in people.get(role, ()))
             yield Point(
                 f"{run}/{step.id}/{_request(step)}",
                 "needed",
                 step_name(run, step.id),
-                f"{'Decision' if step.gate else 'Delivery'} needed: {told.title}",
-                " or ".join(roles) or told.who or "operator",
+                f"{'Decision' if step.gate else 'Delivery'} needed: {in_plan.title}",
+                " or ".join(roles) or in_plan.who or "operator",
                 tuple(names),
                 command,
             )

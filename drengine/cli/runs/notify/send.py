@@ -29,7 +29,7 @@ from urllib.parse import urlsplit
 Address = Mapping[str, Any]
 
 SECONDS: Final = 20
-"""How long one notification may take in all."""
+"""The time limit for sending one notification."""
 
 _SILENCE_SECONDS: Final = 10
 _SMTP_TLS: Final = 465
@@ -40,12 +40,12 @@ _NO_MARKUP: Final = str.maketrans("[]<>@", "()\u2039\u203a\uff20")
 
 
 class Result(NamedTuple):
-    """What came of a notification.
+    """The result of sending a notification.
 
     Attributes:
-        why: why it was not taken, empty if it was.
-        taken: the people for whom a mail server took it all the same.
-        is_final: whether the server refused the others for good.
+        why: why it was not accepted, empty if it was.
+        taken: the people for whom a mail server still accepted it.
+        is_final: whether the server refused the others permanently.
     """
 
     why: str = ""

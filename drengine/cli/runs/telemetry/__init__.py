@@ -1,1 +1,1 @@
-"""Tell a collector of OpenTelemetry what a run does."""
+"""Send a run's traces and metrics to an OpenTelemetry collector."""

@@ -89,7 +89,7 @@ def _process(_pid: int) -> _Process:
 
 
 class Teller:
-    """Tells a collector what the journals of one run say, until it is closed."""
+    """Sends the spans and metrics of one run's journals to a collector, until it is closed."""
 
     def __init__(
         self,
@@ -123,11 +123,11 @@ class Teller:
         self._thread.start()
 
     def follow(self, *_: object) -> None:
-        """Note that this process has the run: one that was refused it has nothing to tell."""
+        """Note that this process drives the run: one that did not get the run sends nothing."""
         self._has_heard = True
 
     def close(self, *, soon: bool = False) -> None:
-        """Wait a limited time until all was sent, and keep how far that came.
+        """Wait a limited time for everything to be sent, and store how far it got.
 
         Parameters:
             soon: whether the process was asked to end: then it waits only briefly.
@@ -175,7 +175,7 @@ class Teller:
                 self._send_metrics()
             except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
                 self._complain("traces and metrics", type(error).__name__)
-                # It may have lost records: the next process begins behind the last one sent.
+                # It may have lost records: the next process begins after the last one sent.
                 break
         for exporter in (self._spans, self._metrics):
             if exporter is not None:
@@ -240,7 +240,7 @@ class Teller:
         )
 
     def _complain(self, what: str, why: str = "") -> None:
-        """Say the first trouble, and no other."""
+        """Print only the first problem."""
         if self._first_line.acquire(blocking=False):
             answer = f"answered {self._status}" if self._status else "was not reached"
             why = why or f"the collector {answer}"

@@ -28,7 +28,7 @@ def telling(
     warn: Callable[[str], None],
     ends_soon: Callable[[], bool] = bool,
 ) -> Iterator[Callable[..., None] | None]:
-    """Tell a collector of a run; give what to call after a record was written, or None.
+    """Report a run to a collector; yield what to call after a record was written, or None.
 
     Parameters:
         before: the run as it was before this process wrote to it.
@@ -64,7 +64,7 @@ def endpoints(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def hindrance(environ: Mapping[str, str], *, lab: bool) -> str:
-    """Return the line that says why a named collector cannot be told, empty if it can."""
+    """Return the line that says why nothing can be sent to a named collector, else empty."""
     signals = endpoints(environ)
     if any(_setting(environ, signal, "PROTOCOL") not in ("", _PROTOCOL) for signal in signals):
         return (
@@ -74,7 +74,7 @@ def hindrance(environ: Mapping[str, str], *, lab: bool) -> str:
     hosts = [_host(url) for url in signals.values()]
     if not all(hosts):
         return f"{_OFF}: the OTLP endpoint is no address. Write it like http://localhost:4318."
-    # A variable of the shell is no wish for this run, and may name the collector of production.
+    # A variable of the shell was not set for this run, and may name the production collector.
     if lab and not all(map(is_local, hosts)):
         return f"{_OFF}: a lab stays on this machine. Name a collector on localhost."
     if signals and not _is_installed():

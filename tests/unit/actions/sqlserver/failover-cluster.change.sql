@@ -16,7 +16,7 @@
 --      Get-ClusterCheckpoint -ResourceName "SQL Server"
 --      Add-ClusterCheckpoint -ResourceName "SQL Server" -RegistryCheckpoint "SOFTWARE\Microsoft\SQL Server Cryptographic Provider"
 --    Then move the role to each node in turn, and run the check there, too.
--- 3. Run SQL01-PROD.check.sql, and hand in what it prints.
+-- 3. Run SQL01-PROD.check.sql, and submit its output.
 
 :on error exit
 USE master;

@@ -12,7 +12,7 @@
 --      :setvar EkmClientSecret "VALUE"
 --    Stop traces and Extended Events that record statements: the secret is in their text.
 -- 2. Fail the availability group over to a replica that is done, then restart this one.
--- 3. Run SQL01-PROD.check.sql, and hand in what it prints.
+-- 3. Run SQL01-PROD.check.sql, and submit its output.
 
 :on error exit
 USE master;
