@@ -7,7 +7,7 @@ from typing import Final
 
 from drengine.commands import command
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.rules.contract import BACKUPS, SAFETY, Rule, RuleContext, rule_of
 
 
@@ -63,34 +63,40 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (_unread(rule, seen, ctx),)
     only_target, only_source = seen["only_target"], seen["only_source"]
     if only_target and not seen["common"]:
-        text = f"{target} holds {len(only_target)} key versions, and shares none with {source}"
+        some = counted(len(only_target), "key version")
+        text = f"{target} holds {some}, and shares none with {source}"
         advice = "It is not the HSM from which that one was recovered: plan with the right one."
         return (block(rule, text, advice),)
     given_up = {str(name).lower() for name in ctx.inputs.get("give_up_keys") or ()}
     lost = [one for one in only_target if one[0].lower() not in given_up]
     findings: list[Finding] = []
     if lost:
-        text = f"the restore would destroy {len(lost)} key versions that only {target} has"
+        text = (
+            f"the restore would destroy {counted(len(lost), 'key version')} that only {target} has"
+        )
         findings.append(block(rule, f"{text}: {_shown(lost)}", _rescue(seen, lost)))
     if using := seen["protects"]:
         text = f"databases of {named(using)} are protected by keys that only {target} has"
         advice = "They cannot be given up: point these instances at another key first."
         findings.append(block(rule, text, advice))
     if dropped := [one for one in only_target if one not in lost]:
-        text = f"{len(dropped)} key versions that only {target} has will be lost: {_shown(dropped)}"
+        some = counted(len(dropped), "key version")
+        text = f"{some} that only {target} has will be lost: {_shown(dropped)}"
         findings.append(
             warn(rule, text, "The plan gives them up (give_up_keys). The backup keeps them.")
         )
     if changed := seen["changed"]:
-        text = f"{len(changed)} key versions are enabled or dated otherwise on {target}"
+        some = counted(len(changed), "key version is", "key versions are")
+        text = f"{some} enabled or dated otherwise on {target}"
         advice = f"They will be as on {source}. Where {target} is right, change them there first."
         findings.append(warn(rule, f"{text}: {_shown(changed)}", advice))
     if roles := seen["roles_only_target"]:
         who = named(sorted({principal for principal, _, _ in roles}))
-        text = f"{len(roles)} role assignments that only {target} has will be lost, of: {who}"
+        some = counted(len(roles), "role assignment")
+        text = f"{some} that only {target} has will be lost, of: {who}"
         advice = f"Give those that are still needed on {source} first: the backup has its roles."
         findings.append(warn(rule, text, advice))
-    text = f"{seen['common']} key versions are on both HSMs"
+    text = f"{counted(seen['common'], 'key version is', 'key versions are')} on both HSMs"
     if only_source:
         text += f"; {len(only_source)} more, only on {source} yet, come with the restore:"
         text += f" {_shown(only_source)}"
@@ -104,7 +110,9 @@ def keys_complete(facts: JsonObject, ctx: RuleContext) -> Findings:
     if seen["unread"]:
         return (_unread(rule, seen, ctx),)
     if left := seen["only_source"]:
-        text = f"{target} lacks {len(left)} key versions that {source} has: {_shown(left)}"
+        text = (
+            f"{target} lacks {counted(len(left), 'key version')} that {source} has: {_shown(left)}"
+        )
         advice = (
             "They were made after the backup. No instance was switched yet. Stop making keys, then"
             + command(

@@ -9,7 +9,7 @@ from drengine.commands import command
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import folder_form, is_folder_of
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, ok, warn
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.times import instant_ms
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
@@ -227,7 +227,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             block(
                 "H04",
                 f"folder {seen['folder']} is not what it was when the plan was made"
-                f" ({seen['blobs']} blobs now, {planned['blobs']} then)",
+                f" ({counted(seen['blobs'], 'blob')} now, {planned['blobs']} then)",
                 "Someone changed the backup. Find out who, then plan again.",
             ),
         )
@@ -237,12 +237,15 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (
             block(
                 "H04",
-                f"the backup holds {len(names)} external keys ({', '.join(names[:5])}): they cannot"
-                " be restored, and trying can leave the HSM degraded",
+                f"the backup holds {counted(len(names), 'external key')}"
+                f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
+                " leave the HSM degraded",
                 "Plan with a backup from before they were made, or ask Microsoft's support first.",
             ),
         )
-    out = [ok("H04", f"{seen['folder']}: {seen['blobs']} blobs, unchanged since the plan")]
+    out = [
+        ok("H04", f"{seen['folder']}: {counted(seen['blobs'], 'blob')}, unchanged since the plan")
+    ]
     if original := planned.get("copy_of"):
         text = f"{seen['folder']} has the names and sizes of the one in {original}: it is a copy"
         out.append(warn("H04", text, "What it holds is checked by the HSM when it is restored."))
@@ -259,7 +262,8 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     out += _broken_off(planned)
     out += _unlisted(ctx)
     if newer := planned.get("newer"):
-        text = f"{len(newer)} newer backups existed when the plan was made, latest {newer[-1]}"
+        some = counted(len(newer), "newer backup")
+        text = f"{some} existed when the plan was made, latest {newer[-1]}"
         out.append(warn("H04", text, "The plan names an older one: meant?"))
     return tuple(out)
 
@@ -328,12 +332,15 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (ok("H03", "the target holds no key"),)
     shown = ", ".join(names[:5])
     if allowed.lower() == str(ctx.inputs["target_hsm"]).lower():
-        text = f"the target holds {len(names)} keys ({shown}) that the restore will replace"
+        text = (
+            f"the target holds {counted(len(names), 'key')} ({shown}) that the restore will replace"
+        )
         return (warn("H03", text, "The operator named it in `overwrite`."),)
     return (
         block(
             "H03",
-            f"the target holds {len(names)} keys ({shown}); a full restore would replace them",
+            f"the target holds {counted(len(names), 'key')} ({shown}); a full restore would"
+            " replace them",
             "Is this the right HSM? If so, plan with the input `overwrite` set to its name.",
         ),
     )
@@ -371,7 +378,7 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     seen = facts["target-backup"]
     if not seen["blobs"]:
         return (block("H02", "storage has no backup of the target", "Resume from the backup."),)
-    return (ok("H02", f"{seen['folder']} holds {seen['blobs']} blobs"),)
+    return (ok("H02", f"{seen['folder']} holds {counted(seen['blobs'], 'blob')}"),)
 
 
 def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:

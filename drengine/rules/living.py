@@ -8,7 +8,7 @@ from typing import Final
 
 from drengine.commands import command
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.rules.contract import BACKUPS, DOCS, Rule, RuleContext, rule_of
 from drengine.rules.hsm import backup_fits
 
@@ -77,7 +77,8 @@ def _about_keys(seen: JsonObject) -> Iterator[Finding]:
             text += f". Before that restore there were {held} keys"
         yield warn(rule, text, "Plan with the last inventory from before the restore.")
         return
-    text = f"{len(back)} key versions come back, {seen['keys_then']} are there then"
+    some = counted(len(back), "key version comes", "key versions come")
+    text = f"{some} back, {seen['keys_then']} are there then"
     yield ok(rule, text if lost else f"no key version would be lost; {text}")
 
 

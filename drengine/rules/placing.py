@@ -10,7 +10,7 @@ from typing import Final
 from drengine.commands import command
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, ok, warn
 from drengine.model.times import utc_seconds
 from drengine.rules.contract import BACKUPS, DOCS, Rule, RuleContext, rule_of
 
@@ -303,7 +303,9 @@ def told_rights(seen: JsonObject, rule: str) -> Findings:
         findings.append(warn(rule, text, "az role assignment list --all --assignee PRINCIPAL"))
     if findings:
         return tuple(findings)
-    return (ok(rule, f"its roles allow {who} what this changes on {seen['scopes']} scopes"),)
+    return (
+        ok(rule, f"its roles allow {who} what this changes on {counted(seen['scopes'], 'scope')}"),
+    )
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -121,7 +121,8 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
     sick = seen["inaccessible"]
     if not sick:
         if cached := seen["cached"]:
-            text = f"{len(cached)} instances have only a cached key of the lost HSM"
+            some = counted(len(cached), "instance has", "instances have")
+            text = f"{some} only a cached key of the lost HSM"
             return (warn("T02", text, _KEEP_STILL),)
         return (ok("T02", "no database is inaccessible"),)
     text = f"{counted(len(sick), 'database is', 'databases are')} inaccessible"
@@ -174,7 +175,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
     for scope, count in (seen.get("crowded") or {}).items():
         place, most = ("the HSM", 50) if scope == "/" else (f"the key {scope[6:]}", 10)
         text = (
-            f"{place} would have {count} role assignments with those that the instances'"
+            f"{place} would have {counted(count, 'role assignment')} with those that the instances'"
             f" identities need, and {most} are allowed"
         )
         advice = "Remove those that no one needs after the restore, before the switch."

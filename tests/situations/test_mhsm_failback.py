@@ -58,7 +58,7 @@ def test_where_the_original_is_gone_a_new_hsm_takes_its_place_and_name(hold, mon
 def test_a_key_that_only_the_original_has_stops_the_run_before_anything_is_changed(hold):
     result, sent = hold(RUNBOOK, lambda lab: make_key(lab, ORIGINAL, "late"))
     reasons = " ".join(result.reasons)
-    assert "the restore would destroy 1 key versions that only contoso--hsm has: late/" in reasons
+    assert "the restore would destroy 1 key version that only contoso--hsm has: late/" in reasons
     assert "az keyvault key backup --hsm-name contoso--hsm -n late" in journals(result)
     assert not {"hsm.update", "hsm.restore"} & set(sent)
 
@@ -76,7 +76,7 @@ def test_a_key_that_is_made_behind_the_backup_stops_the_run_before_an_instance_i
         Thread(target=watch, args=(lab,), daemon=True).start()
 
     result, sent = hold(RUNBOOK, meanwhile)
-    assert "contoso--hsm lacks 1 key versions that contoso--hsm-dr has: late/" in " ".join(
+    assert "contoso--hsm lacks 1 key version that contoso--hsm-dr has: late/" in " ".join(
         result.reasons
     )
     assert "sql.protector.set" not in sent

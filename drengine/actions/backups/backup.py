@@ -44,7 +44,7 @@ from drengine.model.backup_folders import folder_form, folder_prefix, folder_tim
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import HsmResource, Operation, OperationStatus
-from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.run import NOT_NEEDED
 from drengine.model.times import utc_seconds
 
@@ -120,11 +120,11 @@ class BackUpHsm(OfOneHsm):
             why = f"folder {folder!r} holds no blob"
             return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
         size = sum(blob.size for blob in blobs)
-        found = ok("target-backup", f"{folder}: {len(blobs)} blobs, {size} bytes")
+        found = ok("target-backup", f"{folder}: {counted(len(blobs), 'blob')}, {size} bytes")
         # Evidence has had this count from the beginning, and its readers may rely on it.
-        counted = {"backups_of_target": len(await folders_since(ctx, 0))}
+        evidence = {"backups_of_target": len(await folders_since(ctx, 0))}
         taken_ms = _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms
-        return Verified((found,), {"folder": folder, "taken_ms": taken_ms}, counted)
+        return Verified((found,), {"folder": folder, "taken_ms": taken_ms}, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Keep the folder: nothing of ours deletes from the container of backups."""
@@ -265,7 +265,7 @@ class RestoreHsm(OfOneHsm):
         if names == expected and ctx.before.get("names", digest(names)) != digest(names):
             return Present({}, "its keys were others before, and are those of the inventory now")
         return Undecidable(
-            f"the target holds {len(names)} keys, it held {held} before the request, and"
+            f"the target holds {counted(len(names), 'key')}, it held {held} before the request, and"
             f" {recorded}: whether this run's restore made them is not known"
         )
 
@@ -340,7 +340,8 @@ class RestoreTarget(OfOwnTarget, RestoreHsm):
 def _without_inventory(keys: int) -> Finding:
     """Say what a restore has brought where nothing tells what it should have."""
     if keys:
-        text = f"{keys} keys are listed; no inventory tells whether these are all"
+        some = counted(keys, "key is", "keys are")
+        text = f"{some} listed; no inventory tells whether these are all"
         return ok("restored-keys", text)
     text = "the HSM holds no key after the restore: the backup seems to be of an empty HSM"
     return block("restored-keys", text, "Plan again with an older backup.")

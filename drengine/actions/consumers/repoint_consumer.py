@@ -28,7 +28,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import Consumer, Operation
 from drengine.model.consumers import SQL_SERVER, change_command, kind_of
-from drengine.model.findings import block, ok, warn
+from drengine.model.findings import block, counted, ok, warn
 from drengine.model.gather import gather
 from drengine.model.run import WORK_LEFT
 
@@ -61,7 +61,8 @@ class LinkServerKeys(Action):
         if known := await known_operation(ctx, self):
             return known
         missing = await _unlinked(ctx)
-        return Absent(f"{len(missing)} keys are not linked") if missing else Present({}, "linked")
+        some = counted(len(missing), "key is", "keys are")
+        return Absent(f"{some} not linked") if missing else Present({}, "linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Name the key that is to be linked: it is what must be listed afterwards."""
@@ -89,7 +90,7 @@ class LinkServerKeys(Action):
         if sent and sent.lower() not in rows:
             return Verified((block("K07", f"{server.name} does not list {sent} yet"),))
         missing = await _unlinked(ctx)
-        text = f"{server.name}: {len(missing)} keys are still to be linked"
+        text = f"{server.name}: {counted(len(missing), 'key is', 'keys are')} still to be linked"
         return Verified((ok("K07", text),), more=bool(missing))
 
     def manual(self, ctx: StepContext) -> str:
@@ -230,7 +231,7 @@ class Revalidate(Action):
         """Wait until every database is back: the more data, the longer it takes."""
         server = _consumer(ctx).name
         if down := await _inaccessible(ctx):
-            text = f"{server}: {len(down)} databases are inaccessible"
+            text = f"{server}: {counted(len(down), 'database is', 'databases are')} inaccessible"
             return Verified((block("databases", text),), again_ms=30_000)
         return Verified((ok("databases", f"{server}: no database is inaccessible"),))
 

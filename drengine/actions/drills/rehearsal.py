@@ -132,7 +132,8 @@ def _findings(rows: Sequence[Mapping[str, Any]]) -> tuple[Finding, ...]:
 
     if bad := of("missing", "different", "failed"):
         why = str(bad[0].get("why") or bad[0]["outcome"])
-        text = f"{len(bad)} keys of the source do not work on the copy: {names(bad)}: {why}"
+        some = counted(len(bad), "key of the source does", "keys of the source do")
+        text = f"{some} not work on the copy: {names(bad)}: {why}"
         findings.append(block(rule, text, "A recovery from this backup would lack them."))
     if young := of("newer than the backup"):
         some = counted(len(young), "key is", "keys are")

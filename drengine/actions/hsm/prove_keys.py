@@ -23,7 +23,7 @@ from drengine.commands import command
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import KeyVersion
-from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.gather import each
 from drengine.model.run import BY_PUBLIC_KEY
 
@@ -99,7 +99,8 @@ async def _by_use_only(ctx: StepContext, data: HsmData) -> Verified:
         return {**row, "public_key_equal": None, "canary": outcome, "why": why}
 
     rows = await each(prove, sorted(used), at_once=_AT_ONCE)
-    text = f"{len(keys)} key versions are there; no inventory tells whether these are all"
+    some = counted(len(keys), "key version is", "key versions are")
+    text = f"{some} there; no inventory tells whether these are all"
     findings = (warn("K06", text, "Take one now: drengine inventory"), *_use_findings(rows))
     evidence = {"keys": [_short(row) for row in rows], "without_inventory": True}
     return Verified(findings, evidence=evidence)
@@ -178,7 +179,10 @@ def _gone_findings(
     A backup that lacks every key is another one.
     """
     if gone:
-        text = f"{len(gone)} key versions of the inventory are not {looked_in(ctx)}: {_named(gone)}"
+        some = counted(
+            len(gone), "key version of the inventory is", "key versions of the inventory are"
+        )
+        text = f"{some} not {looked_in(ctx)}: {_named(gone)}"
         why = why_gone(ctx, "deleted", "made")
         if len(gone) < of:
             yield warn("K06", text, why)
@@ -201,7 +205,8 @@ def _extra_findings(extra: Sequence[tuple[str, str]], taken_at: str) -> Iterator
     """Name the keys that came back and that the inventory does not have."""
     if extra:
         names = named([f"{name}/{version[:8]}" for name, version in extra])
-        text = f"{len(extra)} key versions are not in the inventory of {taken_at}: {names}"
+        some = counted(len(extra), "key version is", "key versions are")
+        text = f"{some} not in the inventory of {taken_at}: {names}"
         yield warn(
             "K06", text, "They were made after it; nothing tells whether they are as before."
         )
@@ -227,12 +232,14 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
     rows = [row for row in rows if row["status"] != "missing"]
     present = [row for row in rows if row["status"] == "present"]
     if different := [row for row in rows if row["status"] == "different"]:
-        text = f"{len(different)} key versions have another public key: {_named(different)}"
+        some = counted(len(different), "key version has", "key versions have")
+        text = f"{some} another public key: {_named(different)}"
         advice = "It is another HSM's backup: plan again with the right one."
         findings.append(block("K06", text, advice))
     if changed := [row for row in rows if row.get("changed")]:
         what = sorted({text for row in changed for text in row["changed"]})
-        text = f"{len(changed)} key versions have other {', '.join(what)} than the inventory says"
+        some = counted(len(changed), "key version has", "key versions have")
+        text = f"{some} other {', '.join(what)} than the inventory says"
         advice = "They were changed between backup and inventory: set them again where it matters."
         findings.append(warn("attributes", f"{text}: {_named(changed)}", advice))
     findings += _use_findings(rows)
@@ -245,12 +252,14 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
 def _use_findings(rows: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
     """Yield which keys did not do their work, and which cannot show it."""
     if failed := [row for row in rows if row["canary"] == "failed"]:
-        text = f"{len(failed)} canaries failed: {_named(failed)}: {failed[0].get('why', '')}"
+        some = counted(len(failed), "canary", "canaries")
+        text = f"{some} failed: {_named(failed)}: {failed[0].get('why', '')}"
         advice = "They are not recovered: resume to try again, or plan with another backup."
         yield block("canaries", text, advice)
     unprovable = [row for row in rows if row["canary"] == "unprovable"]
     if unprovable:
-        text = f"{len(unprovable)} key versions cannot be proved by use: {_named(unprovable)}"
+        some = counted(len(unprovable), "key version")
+        text = f"{some} cannot be proved by use: {_named(unprovable)}"
         yield warn("canaries", text, "Their public keys were compared, where they have.")
 
 

@@ -17,7 +17,7 @@ from drengine.actions.hsm.prove_keys import looked_in, why_gone
 from drengine.commands import command
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
-from drengine.model.findings import named, ok, warn
+from drengine.model.findings import counted, named, ok, warn
 from drengine.model.ids import is_same_id
 
 _READER: Final = "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"
@@ -64,7 +64,8 @@ class ProveRoles(ReadAction):
             text += f": {_roles_named(missing)}"
             finding = warn("roles", text, why_gone(ctx, "taken away", "given"))
         elif extra:
-            text = f"{len(extra)} role assignments are not in the inventory: {_roles_named(extra)}"
+            some = counted(len(extra), "role assignment is", "role assignments are")
+            text = f"{some} not in the inventory: {_roles_named(extra)}"
             finding = warn("roles", text)
         else:
             text = f"all {len(expected)} role assignments are as in the inventory"
@@ -73,7 +74,8 @@ class ProveRoles(ReadAction):
             finding = ok("roles", text)
         findings = [finding]
         if left := len(recorded) - len(expected):
-            text = f"{left} role assignments of single keys are not compared: {why}"
+            verb = "is" if left == 1 else "are"
+            text = f"{counted(left, 'role assignment')} of single keys {verb} not compared: {why}"
             listed = command(
                 "az keyvault role assignment list --hsm-name {} --scope /keys/KEY", ctx.target.name
             )

@@ -39,7 +39,7 @@ from drengine.model.cloud import (
     OperationState,
     OperationStatus,
 )
-from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, ok, warn
 from drengine.model.runbook import RunClass
 
 if TYPE_CHECKING:
@@ -430,7 +430,9 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
     if proven.unsigned:
         findings.append(warn(_RULE, f"not signed: {', '.join(proven.unsigned)}"))
     if proven.remarks:
-        findings.append(warn(_RULE, f"{len(proven.remarks)} deviations: {proven.remarks[0]}"))
+        findings.append(
+            warn(_RULE, f"{counted(len(proven.remarks), 'deviation')}: {proven.remarks[0]}")
+        )
     facts = {
         "form": proven.form,
         "outcome": proven.outcome,

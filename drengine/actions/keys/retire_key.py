@@ -29,7 +29,7 @@ from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import Operation
-from drengine.model.findings import Findings, block, named, ok
+from drengine.model.findings import Findings, block, counted, named, ok
 from drengine.model.gather import AT_ONCE, each, send_each
 
 _LOOK_MS: Final = 300_000
@@ -138,7 +138,8 @@ class Link(Action):
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
         if left := await _rows(ctx, linked=False):
-            return (block("key-links", f"{len(left)} rows are not linked again yet"),)
+            text = f"{counted(len(left), 'row is', 'rows are')} not linked again yet"
+            return (block("key-links", text),)
         return (ok("key-links", "every row is linked again"),)
 
     def manual(self, ctx: StepContext) -> str:
@@ -206,7 +207,8 @@ class Enable(Action):
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
         if left := await ENABLE._left(ctx):  # noqa: SLF001 - the same class
-            return (block("key-state", f"{len(left)} versions are not enabled again yet"),)
+            text = f"{counted(len(left), 'version is', 'versions are')} not enabled again yet"
+            return (block("key-state", text),)
         return (ok("key-state", "every version is enabled again"),)
 
     def _command(self, ctx: StepContext, enabled: str) -> str:
@@ -261,8 +263,9 @@ class Check(ReadAction):
         linked = await _rows(ctx, linked=True)
         if lost := str(ctx.values["lost"] or ""):
             text = (
-                f"NOT RETIRED: {lost} lost its key meanwhile; {len(enabled)} versions are enabled"
-                f" again, {len(linked)} rows linked"
+                f"NOT RETIRED: {lost} lost its key meanwhile;"
+                f" {counted(len(enabled), 'version is', 'versions are')} enabled"
+                f" again, {counted(len(linked), 'row')} linked"
             )
             advice = (
                 "These databases heal by themselves within an hour. If one does not: drengine plan"
@@ -271,7 +274,8 @@ class Check(ReadAction):
             advice += command("drengine cancel {} --reason TEXT", ctx.root)
             return Verified((block("retired", text, advice),))
         if enabled or linked:
-            text = f"{len(enabled)} versions are enabled, {len(linked)} rows are linked"
+            text = f"{counted(len(enabled), 'version is', 'versions are')} enabled,"
+            text += f" {counted(len(linked), 'row is', 'rows are')} linked"
             advice = "Someone changed that meanwhile: find out who needs the key."
             return Verified((block("retired", text, advice),))
         versions = named(sorted(going.versions))

@@ -29,7 +29,7 @@ from drengine.errors import GuardError, Waiting
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus
-from drengine.model.findings import Finding, block, named, ok, warn
+from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.gather import each, gather
 from drengine.model.run import WORK_LEFT
 from drengine.model.times import instant_ms
@@ -68,9 +68,9 @@ def to_be_seeded(group: Mapping[str, Any], databases: Sequence[str]) -> Finding:
     known = group.get("failover_group") or {}
     name = str(known.get("name") or "the failover group")
     text = (
-        f"{len(databases)} databases of the secondary did not come back, as Azure documents it:"
-        f" {named(databases)}. Work for people: drop them there, create {name} again, and wait"
-        " for the seeding"
+        f"{counted(len(databases), 'database')} of the secondary did not come back, as Azure"
+        f" documents it: {named(databases)}. Work for people: drop them there, create {name}"
+        " again, and wait for the seeding"
     )
     return warn(
         "seeding",
@@ -93,7 +93,8 @@ class Reevaluate(Action):
         if known := await known_operation(ctx, self):
             return known
         sick = await _inaccessible(ctx)
-        return Absent(f"{len(sick)} instances hold some") if sick else Present({}, "none is")
+        holders = counted(len(sick), "instance holds", "instances hold")
+        return Absent(f"{holders} some") if sick else Present({}, "none is")
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Name the instance that is asked, another one each time, and whether it holds copies.

@@ -24,7 +24,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.cloud import Database, HsmResource, Instance
 from drengine.model.excerpts import excerpted
-from drengine.model.findings import ok
+from drengine.model.findings import counted, ok
 from drengine.model.gather import each, gather
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
@@ -189,7 +189,8 @@ class ReadAccess(ReadAction):
         facts, rows = await read_access(ctx)
         sick = sum(len(row["inaccessible"]) for row in rows)
         causes = [cause.text for cause in causes_of(facts)] if rows else []
-        text = f"{sick} databases of {len(rows)} instances are inaccessible"
+        some, verb = counted(sick, "database"), "is" if sick == 1 else "are"
+        text = f"{some} of {counted(len(rows), 'instance')} {verb} inaccessible"
         text = f"{text}: {'; '.join(causes[:3])}" if causes else text
         evidence = {"access": facts, "instances": rows}
         tags = [[path, own] for row in rows for path, own in row["tags"].items()]

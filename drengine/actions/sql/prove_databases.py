@@ -295,7 +295,8 @@ def _without_databases(names: Sequence[str]) -> Findings:
     if not names:
         return ()
     shown = named(sorted(names))
-    text = f"{len(names)} instances have no databases, nothing to prove of them: {shown}"
+    some = counted(len(names), "instance has", "instances have")
+    text = f"{some} no databases, nothing to prove of them: {shown}"
     return (warn("databases", text),)
 
 
@@ -312,11 +313,13 @@ def _not_in_plan(
     lost = [each for each in missing if is_among(each, given_up)]
     found = []
     if lost:
-        text = f"{len(lost)} instances are written off, and their databases with them:"
+        some = counted(len(lost), "instance is", "instances are")
+        text = f"{some} written off, and their databases with them:"
         text += f" {_names(lost)}. Reason: {ctx.inputs.get('write_off_reason')}"
         found.append(warn("databases", text, "Restore them to another instance where possible."))
     if gone := [each for each in missing if each not in lost]:
-        text = f"{len(gone)} instances of the inventory used no key of the source when the plan was"
+        some = counted(len(gone), "instance")
+        text = f"{some} of the inventory used no key of the source when the plan was"
         text += f" made, or were gone; their databases are not proved: {_names(gone)}"
         found.append(warn("databases", text, "Find out what became of them."))
     return tuple(found)

@@ -18,7 +18,7 @@ from drengine.errors import GuardError, Waiting
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Parameter
 from drengine.model.cloud import Operation, RoleAssignment
-from drengine.model.findings import block, named, ok
+from drengine.model.findings import block, counted, named, ok
 from drengine.model.gather import AT_ONCE, send_each
 from drengine.rules.key_access import Cause, Fix, causes_of
 
@@ -93,7 +93,10 @@ class RestoreAccess(Action):
         if late := [cause.id for cause in causes if cause.id in sent]:
             return Verified((block("key-access", f"not gone yet: {named(late)}"),), again_ms=5_000)
         if causes:
-            return Verified((ok("key-access", f"{len(causes)} causes are left"),), more=True)
+            return Verified(
+                (ok("key-access", f"{counted(len(causes), 'cause is', 'causes are')} left"),),
+                more=True,
+            )
         return Verified((ok("key-access", _nothing_left(ctx)),))
 
     def manual(self, ctx: StepContext) -> str:

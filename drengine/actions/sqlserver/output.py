@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Finding, Findings, block, named, ok, warn
+from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.text import decode_output
 
 RULE: Final = "sqlserver"
@@ -91,7 +91,7 @@ def _checked(rows: Sequence[list[str]], expects: JsonObject, errors: str) -> Ite
     yield ok(
         RULE,
         f"{expects['instance']} was restarted at {started}Z with {expects['identity']};"
-        f" {len(online)} encrypted databases are ONLINE",
+        f" {counted(len(online), 'encrypted database is', 'encrypted databases are')} ONLINE",
     )
     if not online:
         why = "no database of it is encrypted by a key of the provider: nothing shows its use"

@@ -33,7 +33,7 @@ from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Parameter, Repeat
 from drengine.model.cloud import Operation, Vault
-from drengine.model.findings import block, ok
+from drengine.model.findings import block, counted, ok
 
 _CONFLICT: Final = 409
 _OTHER_NAME: Final = (
@@ -213,7 +213,10 @@ class GrantKeys(PairAction):
         if (sent := ctx.before.get("grant")) in left:
             text = f"the right of {sent[1]} at {sent[0]} is not listed yet"
             return Verified((block("I04", text),), again_ms=5_000)
-        return Verified((ok("I04", f"{len(left)} rights are still to be given"),), more=True)
+        return Verified(
+            (ok("I04", f"{counted(len(left), 'right is', 'rights are')} still to be given"),),
+            more=True,
+        )
 
     async def _missing(self, ctx: StepContext) -> list[tuple[Vault, str]]:
         return [

@@ -37,7 +37,7 @@ from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import Operation, Protector, Vault
-from drengine.model.findings import block, ok
+from drengine.model.findings import block, counted, ok
 from drengine.model.gather import each, gather
 
 
@@ -156,8 +156,8 @@ class SetVaultProtector(PairAction):
         sick = await ctx.cloud.sql.inaccessible(instance)
         if sick:
             return Undecidable(
-                f"{len(sick)} databases of {short_name(instance)} are inaccessible, and SQL takes"
-                " no new protector then",
+                f"{short_name(instance)} has {counted(len(sick), 'inaccessible database')}, and SQL"
+                " takes no new protector then",
                 "Let them reach their present key again first.",
             )
         return Absent(f"the protector is {protector.key_name}")
@@ -255,7 +255,8 @@ class ProvePair(PairAction):
             return Verified((found,), evidence=evidence, again_ms=30_000)
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
         left = since + int(ctx.values.get("watch_ms") or 0) - ctx.now_ms
-        text = f"{len(rows)} databases are Online on the key of their region's vault"
+        some = counted(len(rows), "database is", "databases are")
+        text = f"{some} Online on the key of their region's vault"
         if left > 0:
             watched = block("soak", f"{text}; watching for {left // 1000} s more")
             again = max(min(left, 300_000), 1_000)

@@ -114,7 +114,7 @@ class PlayedPeople:
             except (GuardError, InputError):
                 if self._asks_still(family, run, step):
                     raise
-                return  # the run continued after `family` was read; its new request is answered next
+                return  # the run continued after `family` was read; its request is answered next
 
     def _asks_still(self, before: RunView, run: RunId, step: str) -> bool:
         now = read_family(self.store, run)

@@ -15,6 +15,7 @@ from drengine.cli.home import home_folder, open_clock
 from drengine.cli.runs.store import complete_run, find_run, open_store, run_argument
 from drengine.commands import command
 from drengine.errors import InputError
+from drengine.model.findings import counted
 
 _SCHEMA: Final = "drengine/corrective-actions/v1"
 
@@ -117,7 +118,7 @@ def none_command(*, run: str, by: str, note: str, output_format: str) -> int:
         raise InputError(f"run {found} is {facts.status}: review it after it has ended")
     if count := real_deviations(facts):
         raise InputError(
-            f"run {found} has {count} deviations; nothing was recorded",
+            f"run {found} has {counted(count, 'deviation')}; nothing was recorded",
             hint=command('drengine actions add "…" --owner NAME --run {}', found),
         )
     row = review_run(home_folder(), found, by, note, _now())

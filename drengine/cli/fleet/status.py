@@ -17,6 +17,7 @@ from drengine.cli.output import output_option
 from drengine.cli.runs.overview import Overview, Summary
 from drengine.cli.runs.store import open_store
 from drengine.commands import command
+from drengine.model.findings import counted
 
 _MOST_NEEDED: Final = 3
 
@@ -91,7 +92,7 @@ def _run_lines(board: Board, runs: Sequence[Summary], now_ms: int) -> Iterator[s
             waits = output.spell_ms(max(now_ms - each.since_ms, 0))
             yield f"    Needed: {each.who}, for {waits}: {output.one_line(each.title)}"
         if more := run.needed[_MOST_NEEDED:]:
-            yield f"    and for {len(more)} more steps"
+            yield f"    and for {counted(len(more), 'more step')}"
         if run.needed:
             yield f"    Next: {command('drengine status {}', run.run)}"
         if run.is_over:

@@ -10,6 +10,7 @@ import click
 from drengine.cli import output
 from drengine.cli.home import default_lab
 from drengine.errors import InputError
+from drengine.model.findings import counted
 
 home_option = click.option(
     "--home",
@@ -105,5 +106,5 @@ def clear_command(*, home: Path, output_format: str) -> int:
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     count = commands.clear_faults(home)
-    document, text = {"cleared": count}, f"{count} faults removed."
+    document, text = {"cleared": count}, f"{counted(count, 'fault')} removed."
     return output.result(output_format, "drengine/lab-faults-cleared/v1", document, text)

@@ -308,7 +308,9 @@ def _tracked(facts: EvidenceFacts, after: FollowUp) -> Shown:
         return _no(f"corrective actions are overdue: {late}")
     if after.of_run:
         left = sum(not each.is_done for each in after.of_run)
-        return _yes(f"{len(after.of_run)} corrective actions of this run tracked, {left} open")
+        return _yes(
+            f"{counted(len(after.of_run), 'corrective action')} of this run tracked, {left} open"
+        )
     found = real_deviations(facts)
     if found:
         return _no(f"{found} deviations call for corrective action; none is tracked")

@@ -430,7 +430,7 @@ _RECORDS: Final = re.compile(r" in record \d+")
 
 
 _TOO_LATE: Final = "past the auto-heal window"
-_PROGRESS: Final = re.compile(r"T02: \d+ (databases? \w+ inaccessible|instances have)")
+_PROGRESS: Final = re.compile(r"T02: \d+ (databases? \w+ inaccessible|instances? ha)")
 """The rule that reports at each step how many databases are still inaccessible."""
 
 _CHILD_STOPPED: Final = ": child run is "

@@ -199,4 +199,4 @@ def test_a_refused_list_of_a_single_keys_roles_stops_no_recovery():
         return []
 
     (warning,) = compared(role_assignments, [{"scope": "/keys/a", "role": "r", "principal": "p"}])
-    assert warning == "1 role assignments of single keys are not compared: no such scope"
+    assert warning == "1 role assignment of single keys is not compared: no such scope"

@@ -52,7 +52,7 @@ def refused(text: str) -> str:
 def test_an_output_counts_however_it_was_saved(encoding, end):
     found = check_output(printed().replace("\n", end).encode(encoding), EXPECTS)
     assert all_hold(found)
-    assert "1 encrypted databases are ONLINE" in found[0].message
+    assert "1 encrypted database is ONLINE" in found[0].message
     assert found[-1] == NEVER_RUN
 
 

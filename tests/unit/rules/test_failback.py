@@ -57,7 +57,7 @@ def test_keys_that_only_the_present_hsm_has_come_back():
 def test_a_key_that_only_the_original_has_is_refused_with_the_commands_that_save_it():
     found = kept(only_target=[LATE])
     assert not all_hold(found)
-    assert "would destroy 1 key versions that only original has: late/01234567" in found[0].message
+    assert "would destroy 1 key version that only original has: late/01234567" in found[0].message
     assert "az keyvault key restore --hsm-name present -f late.backup" in found[0].advice
 
 
@@ -87,7 +87,7 @@ def test_what_is_dated_otherwise_is_told():
 def test_who_loses_a_role_by_the_restore_is_told():
     found = kept(roles_only_target=[["sqlmi-c", "role", "/keys"]])
     assert (found[0].severity, all_hold(found)) == (Severity.WARN, True)
-    assert "1 role assignments that only original has will be lost, of: sqlmi-c" in found[0].message
+    assert "1 role assignment that only original has will be lost, of: sqlmi-c" in found[0].message
 
 
 @pytest.mark.parametrize("rule", [keys_kept, keys_complete])
@@ -99,7 +99,7 @@ def test_keys_that_can_not_be_compared_are_no_equal_keys(rule):
 def test_a_key_that_was_left_behind_stops_the_run():
     left = keys_complete({"key-difference": {**BOTH, "only_source": [LATE]}}, context(None))
     assert not all_hold(left)
-    assert "original lacks 1 key versions that present has: late/01234567" in left[0].message
+    assert "original lacks 1 key version that present has: late/01234567" in left[0].message
     assert all_hold(keys_complete({"key-difference": BOTH}, context(None)))
 
 
