@@ -10,10 +10,12 @@ import sys
 import time
 
 import pytest
+import requests
 from collector import SILENT, collecting
 
+from drengine.cli import main
 from drengine.cli.runs.telemetry import export, switch
-from drengine.cli.runs.telemetry.switch import for_lab, hindrance, telling
+from drengine.cli.runs.telemetry.switch import for_lab, hindrance, sending_telemetry
 from drengine.cli.runs.view import read_family
 from drengine.model.records import RecordType as R
 
@@ -63,7 +65,7 @@ def collector(monkeypatch):
 def driven(run, *records):
     """Write records as a process that drives the run would; return what it warned of."""
     warned = []
-    with telling(run.store, read_family(run.store, run.run), warned.append) as tell:
+    with sending_telemetry(run.store, read_family(run.store, run.run), warned.append) as tell:
         run.tell(*records)
         if tell and records:
             tell()
@@ -176,7 +178,7 @@ def test_a_process_that_did_not_get_the_run_sends_nothing(story, collector):
 def test_spans_are_sent_while_the_run_continues(story, collector, monkeypatch):
     monkeypatch.setattr(export, "_MOST_SPANS", 1)
     run = story()
-    with telling(run.store, read_family(run.store, run.run), pytest.fail) as tell:
+    with sending_telemetry(run.store, read_family(run.store, run.run), pytest.fail) as tell:
         run.tell(*SUCCEEDS)
         tell()
         until = time.monotonic() + 10
@@ -202,6 +204,48 @@ def test_a_failing_collector_costs_one_line_and_gets_the_spans_later(
     collector.status = 200
     assert driven(run, CANCELLED) == []
     assert names(collector) == ["GET", "step create-hsm", "run mhsm-full-recovery"]
+
+
+def test_spans_that_were_not_taken_at_the_end_are_sent_by_a_later_resume(story, collector):
+    run, collector.status = story(), 401
+    driven(run, CANCELLED)
+    collector.status = 200
+    for _ in range(2):
+        main.run(["resume", run.run])
+    assert names(collector) == ["run mhsm-full-recovery"]
+
+
+def test_spans_that_are_refused_as_bad_are_not_sent_again(story, collector):
+    run, collector.status = story(), 400
+    assert "answered 400" in driven(run, *SUCCEEDS)[0]
+    collector.status = 200
+    driven(run, CANCELLED)
+    assert names(collector) == ["run mhsm-full-recovery"]
+
+
+def test_metrics_have_the_form_that_azure_monitor_needs_if_the_variables_say_so(
+    story, collector, monkeypatch
+):
+    exponential = "base2_exponential_bucket_histogram"
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION", exponential)
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "HTTP/protobuf")
+    monkeypatch.setenv("OTEL_TRACES_EXPORTER", "console")
+    assert driven(story(), *SUCCEEDS) == []
+    [(_, point)] = collector.points("drengine.step.duration")
+    assert (type(point).__name__, collector.spans) == ("ExponentialHistogramDataPoint", [])
+
+
+def test_the_collectors_authority_comes_before_that_of_requests(collector, monkeypatch):
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", "company.pem")
+    session = export._Session()
+    session.verify, seen, send = "collector.pem", [], requests.adapters.HTTPAdapter.send
+    monkeypatch.setattr(
+        requests.adapters.HTTPAdapter,
+        "send",
+        lambda *given, **options: seen.append(options["verify"]) or send(*given, **options),
+    )
+    session.post(collector.url, b"nothing")
+    assert seen == ["collector.pem"]
 
 
 def cancelled_elsewhere(run, first="pass"):

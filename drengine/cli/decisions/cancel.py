@@ -16,7 +16,7 @@ from drengine.cli.runs.next_commands import adopting, after_signal
 from drengine.cli.runs.notify.along import notify_of_end
 from drengine.cli.runs.screen import handed_in_text, signal_json
 from drengine.cli.runs.store import find_run, open_store, owner_name, run_argument, run_or_latest
-from drengine.cli.runs.telemetry.switch import telling
+from drengine.cli.runs.telemetry.switch import sending_telemetry
 from drengine.cli.runs.view import Left, RunView, left_by, read_family
 from drengine.cli.this_host import user_name
 from drengine.commands import command
@@ -130,7 +130,7 @@ def _cancelled(store: JournalStore, run: RunId, reason: str, output_format: str)
         )
     actor = f"operator:{user_name()}"
     left = left_by(store, view, run)
-    with telling(store, view, output.talk) as tell:
+    with sending_telemetry(store, view, output.talk) as tell:
         dropped = cancel(store, run, owner_name(), actor, reason, open_clock())
         bring_up_to_date(store, run, state.copies_to)
         if tell is not None:  # no process will drive it again, and its span has only now ended

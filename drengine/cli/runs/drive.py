@@ -51,7 +51,7 @@ from drengine.cli.runs.screen import (
 )
 from drengine.cli.runs.store import find_run, note_store, open_store
 from drengine.cli.runs.take_standby import take_standby
-from drengine.cli.runs.telemetry.switch import telling
+from drengine.cli.runs.telemetry.switch import send_missing_spans, sending_telemetry
 from drengine.cli.runs.view import EXIT_OF, Ended, RunView, exit_of_evidence, left_by, read_family
 from drengine.cli.secrets import SecretResolver
 from drengine.cli.this_host import user_name
@@ -124,8 +124,7 @@ def start(path: Path, initiator: str | None, options: DriveOptions) -> int:
         note_run(store.home, plan.run_id, words)
         if store.exists(plan.run_id) and _is_over(store, plan.run_id):
             output.talk(f"Nothing was done: run {plan.run_id} of this plan has already ended.")
-            notify_of_end(store, plan.run_id, options.notify, output.talk)
-            return _report(store, plan.run_id, None, options)
+            return _report_earlier_end(store, plan.run_id, options)
         return _drive(store, plan, initiator or f"operator:{user_name()}", options)
 
 
@@ -147,8 +146,7 @@ def resume(named: str, options: DriveOptions, *, as_before: bool = False) -> int
             raise InputError(f"{run} is a child run", hint=command("drengine resume {}", root))
         if _is_over(store, run):
             output.talk(f"Nothing was done: run {run} has ended.")
-            notify_of_end(store, run, options.notify, output.talk)
-            return _report(store, run, None, options)
+            return _report_earlier_end(store, run, options)
         options = signing_in_as_before(store, run, options) if as_before else options
         note_run(store.home, run, ["resume", run])
         plan = read_plan(canonical(store.get_document(run, "plan")))
@@ -161,6 +159,12 @@ def signing_in_as_before(store: JournalStore, run: RunId, options: DriveOptions)
         return options
     auth: Any = store.get_document(run, _AUTH)["kind"]
     return replace(options, auth=auth)
+
+
+def _report_earlier_end(store: JournalStore, run: RunId, options: DriveOptions) -> int:
+    notify_of_end(store, run, options.notify, output.talk)
+    send_missing_spans(store, read_family(store, run), output.talk)
+    return _report(store, run, None, options)
 
 
 def _is_over(store: JournalStore, run: RunId) -> bool:
@@ -218,14 +222,16 @@ def drive_plan(
             store, plan.run_id, options.notify, secret, output.talk, stop.event.is_set
         ) as notifier,
         copying(copy, options.copy_to, output.talk, stop.event.is_set) as copies,
-        telling(store, family or RunView(plan.run_id), output.talk, stop.event.is_set) as tell,
+        sending_telemetry(
+            store, family or RunView(plan.run_id), output.talk, stop.event.is_set
+        ) as follow,
         progress_for(plan, family, quiet=options.as_json, stays=options.wait) as progress,
     ):
         listener = _to_all(
             (lambda _, record: copies.follow(record)) if copies else None,
             (lambda _, record: stamps.follow(record)) if stamps else None,
             notifier.follow if notifier else None,
-            tell,
+            follow,
             progress,
         )
         return run_in_loop(

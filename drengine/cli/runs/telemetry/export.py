@@ -44,6 +44,10 @@ _EVERY_SECONDS: Final = 5.0
 _LAST_SECONDS: Final = 3.0
 _SOON_SECONDS: Final = 1.0
 _MOST_SPANS: Final = 512
+_REFUSED: Final = 400
+_FOR_GOOD: Final = (400, 413)
+"""OTLP forbids sending again what got these answers; later spans must not wait for it."""
+
 _SENT: Final = "traced-"
 _SCOPE: Final = InstrumentationScope("drengine", __version__)
 
@@ -69,7 +73,13 @@ class _Process:
             "service.instance.id": str(uuid.uuid4()),
         }
         self.resource = Resource.create(own).merge(OTELResourceDetector().detect())
-        self.reader = InMemoryMetricReader()
+        # An exporter reads the variables that choose delta and exponential histograms; the
+        # library's own reader gets them from it in this way, too.
+        chosen = OTLPMetricExporter()
+        self.reader = InMemoryMetricReader(
+            chosen._preferred_temporality,  # noqa: SLF001
+            chosen._preferred_aggregation,  # noqa: SLF001
+        )
         provider = MeterProvider([self.reader], self.resource, shutdown_on_exit=False)
         meter = provider.get_meter(_SCOPE.name, _SCOPE.version)
         self.note: dict[str, Callable[[float, spans.Attributes], None]] = {
@@ -88,7 +98,16 @@ def _process(_pid: int) -> _Process:
     return _Process()
 
 
-class Teller:
+class _Session(requests.Session):
+    """Prefers the collector's own certificate authority to that of `REQUESTS_CA_BUNDLE`."""
+
+    def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        if isinstance(self.verify, str):
+            options["verify"] = self.verify
+        return super().send(request, **options)
+
+
+class Sender:
     """Sends the spans and metrics of one run's journals to a collector, until it is closed."""
 
     def __init__(
@@ -136,7 +155,8 @@ class Teller:
         self._thread.join(_SOON_SECONDS if soon else _LAST_SECONDS)
         self._is_closed = True
         if self._thread.is_alive():
-            self._complain("traces and metrics", "the collector did not take them in time")
+            late = "" if self._status >= _REFUSED else "the collector did not take them in time"
+            self._complain("traces and metrics", late)
         if sent := dict(self._sent):
             with suppress(DrError):  # then the next process sends them again, with the same ids
                 self._store.put_document(self._run, f"{_SENT}{digest(sent)[:16]}", sent)
@@ -154,7 +174,7 @@ class Teller:
         def note_status(answer: requests.Response, **_: Any) -> None:
             self._status = answer.status_code
 
-        session = requests.Session()
+        session = _Session()
         session.trust_env = not lab  # a lab's proxy and authority know no collector
         session.max_redirects = 0  # only the endpoint that was named gets anything
         session.hooks["response"].append(note_status)
@@ -205,7 +225,8 @@ class Teller:
             self._status = 0
             if self._spans.export(batch) is not SpanExportResult.SUCCESS:
                 self._complain("traces")
-                return
+                if self._status not in _FOR_GOOD:
+                    return
             self._sent.update(heads)
             for _ in heads:
                 self._waiting.popleft()

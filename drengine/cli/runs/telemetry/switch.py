@@ -22,7 +22,7 @@ _PROTOCOL: Final = "http/protobuf"
 
 
 @contextmanager
-def telling(
+def sending_telemetry(
     store: JournalStore,
     before: RunView,
     warn: Callable[[str], None],
@@ -33,22 +33,29 @@ def telling(
     Parameters:
         before: the run as it was before this process wrote to it.
     """
-    is_lab, teller = lab_folder() is not None, None
+    is_lab, sender = lab_folder() is not None, None
     if line := hindrance(os.environ, lab=is_lab):
         warn(line)
     elif signals := endpoints(os.environ):
         try:
-            from drengine.cli.runs.telemetry.export import Teller  # noqa: PLC0415 - loads the library
+            from drengine.cli.runs.telemetry.export import Sender  # noqa: PLC0415 - loads the library
 
-            teller = Teller(store, before, signals, warn, lab=is_lab)
+            sender = Sender(store, before, signals, warn, lab=is_lab)
         except Exception as error:  # noqa: BLE001 - whatever fails here, the recovery continues
             # Not its message, which may quote a variable with a secret.
             warn(f"{_OFF}: {type(error).__name__} in OpenTelemetry. Check the variables OTEL_*.")
     try:
-        yield teller.follow if teller else None
+        yield sender.follow if sender else None
     finally:
-        if teller is not None:
-            teller.close(soon=ends_soon())
+        if sender is not None:
+            sender.close(soon=ends_soon())
+
+
+def send_missing_spans(store: JournalStore, ended: RunView, warn: Callable[[str], None]) -> None:
+    """Send the spans of a run that has ended, as far as no collector has taken them."""
+    with sending_telemetry(store, ended, warn) as follow:
+        if follow is not None:
+            follow()
 
 
 def endpoints(environ: Mapping[str, str]) -> dict[str, str]:
@@ -59,17 +66,17 @@ def endpoints(environ: Mapping[str, str]) -> dict[str, str]:
         signal: url
         for signal in ("traces", "metrics")
         if (url := _setting(environ, signal, "ENDPOINT"))
-        and environ.get(f"OTEL_{signal.upper()}_EXPORTER", "").strip().lower() != "none"
+        and "otlp" in (environ.get(f"OTEL_{signal.upper()}_EXPORTER", "").strip().lower() or "otlp")
     }
 
 
 def hindrance(environ: Mapping[str, str], *, lab: bool) -> str:
     """Return the line that says why nothing can be sent to a named collector, else empty."""
     signals = endpoints(environ)
-    if any(_setting(environ, signal, "PROTOCOL") not in ("", _PROTOCOL) for signal in signals):
+    if {_setting(environ, signal, "PROTOCOL").lower() for signal in signals} - {"", _PROTOCOL}:
         return (
-            f"{_OFF}: only {_PROTOCOL} is spoken. Set OTEL_EXPORTER_OTLP_PROTOCOL to that, and the"
-            " endpoint to the collector's HTTP port (usually 4318)."
+            f"{_OFF}: only {_PROTOCOL} is supported. Set OTEL_EXPORTER_OTLP_PROTOCOL to that, and"
+            " the endpoint to the collector's HTTP port (usually 4318)."
         )
     hosts = [_host(url) for url in signals.values()]
     if not all(hosts):
