@@ -39,6 +39,7 @@ from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import HsmResource, find_named
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
+from drengine.model.known_inputs import as_names
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
 
@@ -419,7 +420,7 @@ _LACKING: Final = ("written_off", "elsewhere", "unread")
 
 async def observe_planned_groups(ctx: StepContext) -> dict[str, Any]:
     """Which instances are to take their protector from the target, as the plan found them."""
-    given_up = ctx.inputs.get("written_off_instances")
+    given_up = as_names(ctx.inputs.get("written_off_instances"))
     lost = {"instances": given_up, "reason": ctx.inputs.get("write_off_reason")}
     return {
         **({"written_off": lost} if given_up else {}),

@@ -15,6 +15,7 @@ _BOTH: Final = ("source_hsm", "target_hsm")
 _VERSIONS: Final = Needs(("key.retiring",))
 _RETIRING: Final = Needs(("target_hsm", "key.retiring"))
 _OWN: Final = (*_TARGET, "source_hsm")
+_COMPARES_SOURCE: Final = Needs(("source_hsm",), may_be_empty=("source_hsm",))
 _CONSUMERS: Final = Needs(("consumers.of",))
 _PAIR: Final = Needs(("keyvault.pair",))
 
@@ -45,7 +46,10 @@ NEEDS: Final[Mapping[str, Needs]] = {
     "action readiness.backup": Needs(("source_hsm", "container_url")),
     "action readiness.check_backup": Needs(("source_hsm", "container_url")),
     "action readiness.inventory": Needs(("source_hsm", "container_url")),
-    "action readiness.check": Needs(("source_hsm", "sd_file", "securitydomain.inspect")),
+    "action readiness.check": Needs(
+        ("source_hsm", "sd_file", "securitydomain.inspect", "expires", "warn_before"),
+        ("practise_every",),
+    ),
     "action sql.link_keys": Needs(at_times=_BOTH),
     "action sql.name_unlinked": Needs(("target_hsm",), ("source_hsm",)),
     "action sql.validate": Needs(at_times=_BOTH),
@@ -143,9 +147,9 @@ NEEDS: Final[Mapping[str, Needs]] = {
     "fact planned-consumers": Needs(("target_hsm", "consumers.of")),
     "fact consumer-keys": Needs((*_BOTH, "consumers.of")),
     "fact sqlservers": Needs(("source_hsm", "sqlserver.instances")),
-    "rule name-available": Needs(("source_hsm",)),
+    "rule name-available": _COMPARES_SOURCE,
     "rule target-not-protected": Needs(("target_hsm",)),
-    "rule target-is-ours": Needs(("source_hsm",)),
+    "rule target-is-ours": _COMPARES_SOURCE,
     "rule practice-names": Needs(_BOTH),
     "rule own-group": Needs(("resource_group",)),
     "rule H01": Needs(("securitydomain.inspect",)),

@@ -34,6 +34,7 @@ from drengine.actions.needs import NEEDS
 from drengine.actions.other_packages import load_others
 from drengine.actions.people_work import CHECKS, PEOPLE_WORK
 from drengine.actions.permissions import observe_failover_rights, observe_removal_rights
+from drengine.actions.reads import READ_IF_GIVEN
 from drengine.actions.regions import add_region, region_lost
 from drengine.actions.sql import (
     databases,
@@ -187,6 +188,7 @@ CATALOGUE: Final = Catalogue(
     roles=ROLES,
     facts_of={name: rule.needs for name, rule in REGISTRY.rules.items()},
     needs=NEEDS,
+    read_if_given=READ_IF_GIVEN,
     others=frozenset(OTHERS.actions),
     unusable=OTHERS.unusable,
 )

@@ -48,10 +48,15 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """The inputs and discoveries of a runbook that an action, fact or rule cannot do without."""
+    """The inputs and discoveries of a runbook that an action, fact or rule cannot do without.
+
+    Attributes:
+        may_be_empty: those of `always` that the runbook must have, but that need no value.
+    """
 
     always: tuple[str, ...] = ()
     at_times: tuple[str, ...] = ()
+    may_be_empty: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +124,7 @@ class Catalogue:
         roles: those that the shipped runbooks ask for; others may be named, too.
         facts_of: rule -> the facts that are read for it.
         needs: `action`, `fact` or `rule` and its name -> what it needs of the runbook.
+        read_if_given: an input or a discovery's source -> what reads it and can do without it.
         others: the actions of other packages. They check their effect themselves.
         unusable: what another package offers and cannot be used -> why.
     """
@@ -132,5 +138,6 @@ class Catalogue:
     roles: frozenset[str] = frozenset()
     facts_of: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     needs: Mapping[str, Needs] = field(default_factory=dict)
+    read_if_given: Mapping[str, frozenset[str]] = field(default_factory=dict)
     others: frozenset[str] = frozenset()
     unusable: Mapping[str, str] = field(default_factory=dict)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from drengine.errors import InputError
-from drengine.model.canonical import Json
+from drengine.model.canonical import Json, JsonObject
 from drengine.model.runbook import InputType
 
 
@@ -57,6 +57,13 @@ KNOWN_INPUTS: Final[Mapping[str, KnownInput]] = {
         ("group", "object", "the failover group or instance, as discovery found it"),
         ("custodians", "document", "certificates of the new custodians"),
         ("quorum", "int", "how many of the new custodians are needed"),
+        ("compromised", "bool", "whether someone may misuse the key that is retired"),
+        ("key_type", "string", "type of the new key in a pair of vaults"),
+        ("approved", "object", "what keeps instances from their key, approved for removal"),
+        ("register", "string", "folder of the custodians' register"),
+        ("practise_every", "duration", "how old a custodian's last proof of possession may be"),
+        ("expires", "string_list", "dates that cannot be read in Azure, as NAME=YYYY-MM-DD"),
+        ("warn_before", "duration", "how long before its end a key or secret is reported"),
     )
 }
 
@@ -77,6 +84,45 @@ KNOWN_DISCOVERIES: Final[Mapping[str, str]] = {
     "consumers.of": "consumers",
 }
 """Source -> the name under which its answer is read."""
+
+_TEXT: Final = "text"
+_FORMS: Final[Mapping[InputType, str]] = {
+    InputType.BOOL: "truth",
+    InputType.INT: "number",
+    InputType.DURATION: "number",
+    InputType.FILE: "file",
+    InputType.DOCUMENT: "file",
+    InputType.STRING_LIST: "texts",
+    InputType.OBJECT: "object",
+    InputType.OBJECT_LIST: "objects",
+}
+"""How values of a type look in a plan. The other types are texts."""
+
+_ALSO_AS_TEXT: Final = frozenset(
+    {"protected_names", "excluded_regions", "give_up_keys", "written_off_instances", "quorum"}
+)
+
+
+def can_be_read_as(known: str, kind: InputType) -> bool:
+    """Return whether what reads a known input understands a value of this type."""
+    form = _FORMS.get(kind, _TEXT)
+    is_alike = form == _FORMS.get(KNOWN_INPUTS[known].type, _TEXT)
+    return is_alike or (form == _TEXT and known in _ALSO_AS_TEXT)
+
+
+def as_names(value: Json) -> list[str]:
+    """Return the names in an input: a list of them, or a text with one, or several with commas."""
+    if isinstance(value, str):
+        return [name for each in value.split(",") if (name := each.strip())]
+    if isinstance(value, (list, tuple, Mapping)):
+        return [str(each) for each in value]
+    return [str(value)] if value else []
+
+
+def given_object(inputs: JsonObject, known: str) -> JsonObject:
+    """Return a known input that is an object; empty if the runbook uses the name for its own."""
+    value = inputs.get(known)
+    return value if isinstance(value, Mapping) else {}
 
 
 class KnownValues(dict[str, Json]):

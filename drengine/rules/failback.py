@@ -8,6 +8,7 @@ from typing import Final
 from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
+from drengine.model.known_inputs import as_names
 from drengine.rules.contract import BACKUPS, SAFETY, Rule, RuleContext, rule_of
 
 
@@ -67,7 +68,7 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{target} holds {some}, and shares none with {source}"
         advice = "It is not the HSM from which that one was recovered: plan with the right one."
         return (block(rule, text, advice),)
-    given_up = {str(name).lower() for name in ctx.inputs.get("give_up_keys") or ()}
+    given_up = {name.lower() for name in as_names(ctx.inputs.get("give_up_keys"))}
     lost = [one for one in only_target if one[0].lower() not in given_up]
     findings: list[Finding] = []
     if lost:

@@ -200,7 +200,7 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = "the file's bytes differ from the inventory's record, its custodians are the same"
         findings.append(warn(rule, text, "It may be a later download of the same domain."))
     have = ctx.inputs.get("custodians")
-    if have is not None:
+    if isinstance(have, (list, tuple, str)):  # thumbprints; a document is of the new custodians
         reachable = [x5t for x5t in given["custodians"] if x5t in have]
         if len(reachable) < given["required"]:
             text = (

@@ -9,6 +9,7 @@ from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.ids import region_key
+from drengine.model.known_inputs import as_names
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 
 _SOURCE: Final = f"{DOCS}key-vault/managed-hsm/multi-region-replication"
@@ -31,7 +32,7 @@ def _against(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
         text = f"{name} is extended to {others[0]}, and there can be one further region only"
         remove = command("az keyvault region remove --hsm-name {} --region {}", name, others[0])
         yield block(rule, text, f"To give that one up, which purges it at once: {remove}")
-    if region in map(region_key, map(str, ctx.inputs.get("excluded_regions") or ())):
+    if region in map(region_key, as_names(ctx.inputs.get("excluded_regions"))):
         text = f"Azure's documents say that no HSM can be extended to {region}"
         advice = (
             "Plan with another region; or, where they say otherwise now, with excluded_regions=[]"

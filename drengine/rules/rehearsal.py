@@ -9,6 +9,7 @@ from drengine.commands import command
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Findings, block, named, ok, warn
+from drengine.model.known_inputs import as_names
 from drengine.rules.contract import DOCS, SAFETY, Rule, RuleContext, rule_of
 
 
@@ -75,7 +76,7 @@ def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Neither HSM of a practice has a protected name, and they are two."""
     del facts
     names = [str(ctx.inputs["source_hsm"]).lower(), str(ctx.inputs["target_hsm"]).lower()]
-    protected = [hsm_name(str(name)).lower() for name in ctx.inputs.get("protected_names") or ()]
+    protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
     rule = "practice-names"
     if names[0] == names[1]:
         return (block(rule, f"both HSMs are called {names[0]}", "Plan again with two names."),)

@@ -8,6 +8,7 @@ from typing import Any, Final
 from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, counted, ok, warn
+from drengine.model.known_inputs import given_object
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 
@@ -46,7 +47,7 @@ def instances_run(facts: JsonObject, ctx: RuleContext) -> Findings:
     retirement of a key that is not compromised changes all of them in one step.
     """
     is_all = "retiring" in ctx.plan and bool(ctx.outputs or not ctx.inputs.get("compromised"))
-    say = block if is_all or ctx.inputs.get("group") else warn
+    say = block if is_all or given_object(ctx.inputs, "group") else warn
     found = tuple(
         say(
             "stopped",

@@ -38,7 +38,7 @@ from drengine.runbook.graph import (
     upstream,
 )
 from drengine.runbook.input_types import MistypedInput, looks_secret, require_unit, typed_value
-from drengine.runbook.needs import Lack, lacks
+from drengine.runbook.needs import Lack, lacks, misread
 from drengine.runbook.problems import Problems
 from drengine.runbook.schema import NAME, RunbookDoc, StepDoc, read_document
 from drengine.runbook.suggest import did_you_mean, shown
@@ -112,8 +112,29 @@ def _load(
         check_expressions(runbook, catalogue, above, problems)
     found = problems.in_order()
     if is_new and not found:
-        found = [*_missing_inputs(runbook, catalogue), *_blobs_for_any_key(runbook)]
+        found = [
+            *_misread_names(runbook, catalogue),
+            *_missing_inputs(runbook, catalogue),
+            *_blobs_for_any_key(runbook),
+        ]
     return runbook, found
+
+
+def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]:
+    """Return what has a known name and is something else, each for the first step that reads it.
+
+    A step with `when`, and an input that may have no value, are left to the planner.
+    """
+    empty = {
+        name: None
+        for name, spec in runbook.inputs.items()
+        if spec.default is None and (spec.optional or spec.has_default)
+    }
+    found: dict[tuple[int, int], RunbookError] = {}
+    for step in runbook.steps:
+        for error in misread(runbook, step, catalogue, empty) if step.when is None else ():
+            found.setdefault((error.line, error.column), error)
+    return [found[place] for place in sorted(found)]
 
 
 def _missing_inputs(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]:

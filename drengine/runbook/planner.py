@@ -16,7 +16,6 @@ from drengine.model.canonical import Json, JsonObject, plain
 from drengine.model.catalogue import Catalogue
 from drengine.model.gather import gather
 from drengine.model.ids import RunId, child_id
-from drengine.model.known_inputs import KNOWN_DISCOVERIES
 from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.runbook import Discovery, Foreach, Runbook, RunClass, Step, StepKind
 from drengine.runbook.check_expressions import discovery_order
@@ -24,7 +23,7 @@ from drengine.runbook.draft_plan import Branch
 from drengine.runbook.expressions import references_in, texts
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.inputs import ReadFile, resolve_inputs, typed_inputs
-from drengine.runbook.needs import lacks
+from drengine.runbook.needs import known_answers, lacks, misread, without_value
 from drengine.runbook.suggest import shown
 from drengine.runbook.summary import summarize
 
@@ -116,10 +115,7 @@ class _Planner:
         scope: dict[str, Json] = {"inputs": inputs, "run": {"class": str(self.run_class)}}
         branch = Branch(runbook, inputs, deferred, scope)
         await self._discover(branch)
-        for item in runbook.discovery:
-            branch.discovery.setdefault(
-                KNOWN_DISCOVERIES.get(item.source, item.name), branch.discovery[item.name]
-            )
+        branch.discovery.update(known_answers(runbook, branch.discovery))
         for step in runbook.steps:
             if branch.is_skipped(step):
                 branch.skipped.add(step.id)
@@ -131,10 +127,14 @@ class _Planner:
         return branch
 
     def _check_inputs(self, branch: Branch, step: Step) -> None:
-        """Refuse a step that lacks an input, or would work on another HSM than its facts."""
-        lacking = [lack for lack in lacks(branch.runbook, step, self.catalogue) if lack.is_certain]
-        if lacking and not branch.is_late(step.when):
-            raise lacking[0].to_error()
+        """Refuse a step that lacks or misreads an input, or works on another HSM than its facts."""
+        of = (branch.runbook, step, self.catalogue)
+        wrong = [*misread(*of, branch.inputs)]
+        if not branch.is_late(step.when):
+            wrong += [lack.to_error() for lack in lacks(*of) if lack.is_certain]
+            wrong += without_value(*of, branch.inputs, branch.discovery)
+        if wrong:
+            raise wrong[0]
         spec = self.catalogue.actions.get(step.action)
         for parameter in spec.parameters if spec else ():
             known, value = parameter.is_input, step.with_.get(parameter.name)

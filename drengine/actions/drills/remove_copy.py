@@ -55,6 +55,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.findings import block, ok, warn
 from drengine.model.ids import is_same_id, part_of_id
+from drengine.model.known_inputs import as_names
 from drengine.model.run import WORK_LEFT, Effect, StepState
 from drengine.model.times import instant_ms
 
@@ -67,7 +68,7 @@ _ACTIVATES: Final = ("securitydomain.upload", "practice.activate")
 def against_name(ctx: StepContext) -> Iterator[str]:
     """Yield why an HSM of this name is never deleted, no matter who created it."""
     name = ctx.target.name.lower()
-    protected = [hsm_name(str(each)).lower() for each in ctx.inputs.get("protected_names") or ()]
+    protected = [hsm_name(each).lower() for each in as_names(ctx.inputs.get("protected_names"))]
     inventory = (inventory_if_any(ctx).get("hsm") or {}).get("name")
     if name in (ctx.source.name.lower(), str(inventory).lower()):
         yield "it is the source"

@@ -31,6 +31,7 @@ from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.gather import each, gather
+from drengine.model.known_inputs import given_object
 from drengine.model.run import WORK_LEFT
 from drengine.model.times import instant_ms
 
@@ -143,7 +144,7 @@ class Reevaluate(Action):
         else:
             found = ok("T02", "no database is inaccessible for want of its key")
         # where people approved to give the key back, the run compares with before by itself
-        is_left = ctx.sends and _is_late(ctx) and not ctx.inputs.get("approved")
+        is_left = ctx.sends and _is_late(ctx) and not given_object(ctx.inputs, "approved")
         outputs = {WORK_LEFT: [_LOST_WHEN_LATE]} if is_left else {}
         return Verified((found, *await _lost_group(ctx)), outputs)
 

@@ -23,6 +23,7 @@ from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import Database, Operation, Protector
 from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.model.gather import each, gather
+from drengine.model.known_inputs import as_names
 from drengine.model.run import LEFT_OUT, WORK_LEFT
 
 _AT_ONCE: Final = 16
@@ -309,7 +310,7 @@ def _not_in_plan(
     planned = {member.id.lower() for member in members}
     known = [str(each["id"]) for each in inventory.get("instances") or ()]
     missing = sorted(each for each in known if each.lower() not in planned)
-    given_up = ctx.inputs.get("written_off_instances")
+    given_up = as_names(ctx.inputs.get("written_off_instances"))
     lost = [each for each in missing if is_among(each, given_up)]
     found = []
     if lost:

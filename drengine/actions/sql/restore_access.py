@@ -20,6 +20,7 @@ from drengine.model.catalogue import Parameter
 from drengine.model.cloud import Operation, RoleAssignment
 from drengine.model.findings import block, counted, named, ok
 from drengine.model.gather import AT_ONCE, send_each
+from drengine.model.known_inputs import given_object
 from drengine.rules.key_access import Cause, Fix, causes_of
 
 _LONGER_SECONDS: Final = 90 * 86_400
@@ -116,13 +117,13 @@ async def _causes(ctx: StepContext) -> Sequence[Cause]:
     """
     facts, _ = await read_access(ctx)
     causes = [cause for cause in causes_of(facts) if not cause.id.startswith("network:")]
-    if ctx.inputs.get("group"):
+    if given_object(ctx.inputs, "group"):
         return causes
     return [one for one in causes if one.fix is not Fix.PEOPLE or one.holds_all]
 
 
 def _nothing_left(ctx: StepContext) -> str:
-    if ctx.inputs.get("group"):
+    if given_object(ctx.inputs, "group"):
         return "nothing keeps these instances from their key"
     return "nothing is left that keeps all instances from their key, or that the run can remove"
 

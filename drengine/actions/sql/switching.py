@@ -31,6 +31,7 @@ from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Database, Instance, KeyLoss, KeyVersion
 from drengine.model.gather import each
+from drengine.model.known_inputs import as_names, given_object
 from drengine.model.times import instant_ms, utc_text
 
 _DAY_MS: Final = 86_400_000
@@ -41,13 +42,13 @@ _LONGEST_NAMES: Final = 94
 
 def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
     """Return the groups that are switched: one, all of the plan, or as the inventory has them."""
-    if group := ctx.inputs.get("group"):
+    if group := given_object(ctx.inputs, "group"):
         return [group]
     if "groups" in ctx.plan:
         return ctx.plan["groups"] or ()
     if not ctx.inputs.get("protects_sql"):
         return ()
-    given_up = ctx.inputs.get("written_off_instances")
+    given_up = as_names(ctx.inputs.get("written_off_instances"))
     return [
         {"name": one["name"], "members": [one]}
         for one in inventory_if_any(ctx).get("instances") or ()
@@ -57,7 +58,7 @@ def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
 
 def _of_plan(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
     """Return the groups whose identities are given roles; those of an inventory are only read."""
-    return switched_groups(ctx) if ctx.inputs.get("group") or "groups" in ctx.plan else ()
+    return switched_groups(ctx) if given_object(ctx.inputs, "group") or "groups" in ctx.plan else ()
 
 
 async def observe_switch(ctx: StepContext) -> dict[str, Any]:
@@ -71,7 +72,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
         row.update(_key_facts(ctx, keys, str(row["uri"]), is_there=is_there))
     inventory = inventory_if_any(ctx)
     recorded = {str(one["id"]).lower(): one for one in inventory.get("instances") or ()}
-    given_up = ctx.inputs.get("written_off_instances")
+    given_up = as_names(ctx.inputs.get("written_off_instances"))
     planned = {str(member["id"]).lower() for _, member in members}
     left_out = sorted(
         str(one["name"])
@@ -150,7 +151,7 @@ async def _instances(
 
 async def _live(ctx: StepContext, ids: Sequence[str]) -> Sequence[Instance | None]:
     """Return the instances as they are; one group of many is not worth the list of all."""
-    if ctx.inputs.get("group"):
+    if given_object(ctx.inputs, "group"):
         return await each(ctx.cloud.sql.get, ids)
     return await ctx.cloud.sql.instances()
 
@@ -291,7 +292,7 @@ async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
 def _on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the instances that have nothing but a cached key until they are switched."""
     is_lost = bool(ctx.inputs.get("location") or ctx.inputs.get("own_target"))
-    if ctx.inputs.get("group") or not is_lost:
+    if given_object(ctx.inputs, "group") or not is_lost:
         return []
     return sorted(
         str(member["name"])

@@ -25,6 +25,7 @@ from drengine.model.facts import (
     Reached,
     Verdict,
 )
+from drengine.model.known_inputs import as_names
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
@@ -173,11 +174,10 @@ _LIVED: Final = ("hsm.recover_deleted", "living.restore", "hsm.claim")
 
 def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
     """Return what people gave up in a run that continued: instances, and groups of them."""
-    written_off = facts.inputs.get("written_off_instances")
     cancelled = [each.item for each in facts.runs if each.item and each.status == "cancelled"]
-    lost = written_off if isinstance(written_off, list) else []
+    lost = as_names(facts.inputs.get("written_off_instances"))
     alone = texts(mapping(shown_of(facts).get("lost-region")).get("without_partner"))
-    return (*cancelled, *(str(name).rpartition("/")[2] for name in lost), *alone)
+    return (*cancelled, *(name.rpartition("/")[2] for name in lost), *alone)
 
 
 def _lost_data(facts: EvidenceFacts) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import json
+import re
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ import pytest
 from drengine.actions.action import Action, StepContext
 from drengine.actions.drills.practice import OnSource
 from drengine.actions.needs import NEEDS
+from drengine.actions.reads import READ_IF_GIVEN
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.model.catalogue import Needs
 from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS
@@ -99,8 +101,41 @@ def test_a_reader_says_what_it_cannot_do_without(reader: str) -> None:
     assert read - looked_for <= {*needs.always, *needs.at_times} <= read
 
 
+OF_ANY_TYPE = {
+    ("rule H01", "custodians"),
+    ("action hsm.configure_network", "public_access"),
+    ("action securitydomain.exchange_key", "public_access"),
+    ("action proof.databases", "write_off_reason"),
+    ("fact planned-groups", "write_off_reason"),
+}
+"""Reads that take another type without harm, and must: it worked in the release."""
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_reader_says_what_it_reads_if_it_is_given(reader: str) -> None:
+    needs = NEEDS.get(reader, Needs())
+    read, looked_for = read_by(READERS[reader])
+    rest = (read | looked_for) - {"", *needs.always, *needs.at_times}
+    said = {name for name, readers in READ_IF_GIVEN.items() if reader in readers}
+    assert said == {name for name in rest if (reader, name) not in OF_ANY_TYPE}
+
+
+def test_every_name_that_is_read_from_the_inputs_of_a_step_is_a_known_input() -> None:
+    package = Path(inspect.getfile(Action)).parents[1]
+    literal = re.compile(
+        r"""(?:inputs\[|inputs\.get\(|\(ctx\.inputs, )["'](\w+)["']|"(\w+)" in (?:ctx\.)?inputs"""
+    )
+    names = {
+        found[1] or found[2]
+        for folder in ("actions", "rules", "engine")
+        for file in (package / folder).rglob("*.py")
+        for found in literal.finditer(file.read_text())
+    }
+    assert {"target_hsm", "approved"} <= names <= KNOWN_INPUTS.keys()
+
+
 def test_nothing_else_is_said() -> None:
-    assert NEEDS.keys() <= READERS.keys()
+    assert set(NEEDS).union(*READ_IF_GIVEN.values()) <= READERS.keys()
 
 
 def test_nothing_needs_more_than_in_the_release_so_that_runbooks_of_then_still_work() -> None:

@@ -455,6 +455,16 @@ def test_protected_names_are_never_a_target():
         assert worst("target-not-protected", inventory(), inputs=protected) is Severity.BLOCK
 
 
+def test_a_protected_name_that_is_given_as_a_text_is_protected():
+    for names, severity in (
+        ("new", Severity.BLOCK),
+        ("a, NEW", Severity.BLOCK),
+        ("newer", Severity.OK),
+    ):
+        protected = {**CTX.inputs, "protected_names": names}
+        assert worst("target-not-protected", inventory(), inputs=protected) is severity
+
+
 def member(role_name: str, **more) -> dict:
     base = {
         "id": f"/mi/{role_name.lower()}",

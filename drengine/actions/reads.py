@@ -1,0 +1,116 @@
+"""Say which actions, facts and rules read an input or a discovery that they can do without.
+
+A runbook may use a known name for something of its own, unless one of its steps reads that name.
+`tests/unit/actions/test_needs.py` compares this table with the code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+
+def _by(*, actions: str = "", facts: str = "", rules: str = "") -> frozenset[str]:
+    kinds = {"action": actions, "fact": facts, "rule": rules}
+    return frozenset(f"{kind} {name}" for kind, names in kinds.items() for name in names.split())
+
+
+READ_IF_GIVEN: Final[Mapping[str, frozenset[str]]] = {
+    "admins": _by(rules="new-hsm"),
+    "autoheal_window": _by(actions="sql.reevaluate", rules="T02"),
+    "compromised": _by(
+        actions="key.disable key.enable key.link_again key.unlink",
+        rules="key-state key-unused old-logs stopped",
+    ),
+    "container_url": _by(facts="planned"),
+    "excluded_regions": _by(rules="extendable"),
+    "give_up_keys": _by(facts="key-difference refresh-changes", rules="keys-kept"),
+    "group": _by(facts="group group-keys group-roles group-state roles"),
+    "incident_at": _by(
+        actions="sql.lost_settings sql.reevaluate", facts="key-losses", rules="RPO T02 data-loss"
+    ),
+    "inventory": _by(
+        actions="hsm.create hsm.grant_identities hsm.recover_deleted hsm.restore living.restore"
+        " practice.create practice.delete practice.delete_backups practice.purge"
+        " proof.databases proof.keys readiness.check sql.key_access sql.lost_settings"
+        " sql.reevaluate sql.restore_access standby.go_back standby.refresh",
+        facts="earlier external-keys geography inventory key-access key-losses lost-access"
+        " network-before operator-rights policies standby standby-place stopped switch"
+        " unknown-roles",
+        rules="compared geography source-not-recoverable",
+    ),
+    "key_type": _by(rules="vault-pair"),
+    "location": _by(
+        actions="hsm.purge_copy practice.purge",
+        facts="geography key-losses operator-rights planned target-neighbours target-place",
+        rules="own-group region-lost source-not-recoverable",
+    ),
+    "operator_addresses": _by(rules="new-hsm"),
+    "overwrite": _by(rules="H03"),
+    "own_target": _by(
+        actions="hsm.backup hsm.configure_network hsm.create hsm.grant_identities hsm.grant_self"
+        " hsm.protect hsm.restore hsm.restore_check practice.activate practice.backup"
+        " practice.create practice.grant_self practice.make_keys readiness.backup"
+        " securitydomain.exchange_key securitydomain.upload",
+        facts="exchange-key key-losses unknown-roles",
+    ),
+    "protected_names": _by(
+        actions="backup.delete_copy hsm.delete_copy hsm.purge_copy practice.delete"
+        " practice.delete_backups practice.purge",
+        rules="practice-names target-not-protected",
+    ),
+    "protects_sql": _by(
+        actions="sql.key_access sql.restore_access",
+        facts="key-access key-losses lost-access operator-rights stopped switch",
+        rules="K09 compared",
+    ),
+    "public_access": _by(facts="network-before", rules="endpoints new-hsm"),
+    "register": _by(actions="readiness.check"),
+    "resource_group": _by(actions="people.work readiness.backup readiness.check", facts="planned"),
+    "rpo_ms": _by(rules="RPO"),
+    "sd_file": _by(rules="compared"),
+    "sku": _by(rules="compared"),
+    "soft_delete_days": _by(rules="new-hsm"),
+    "source_hsm": _by(
+        actions="living.check_backup living.restore proof.databases",
+        facts="geography planned",
+        rules="earlier-backup target-not-protected",
+    ),
+    "storage_identity": _by(
+        facts="abandoned-hsm operator-rights original-hsm planned storage-access storage-role"
+    ),
+    "storage_sas": _by(
+        actions="backup.delete_copy hsm.backup hsm.restore hsm.restore_check living.backup"
+        " living.check_backup living.restore practice.backup practice.delete_backups"
+        " readiness.backup readiness.check readiness.check_backup standby.backup"
+        " standby.check_backup standby.go_back standby.refresh",
+        facts="backup-folder planned storage-access storage-role target-backup",
+        rules="storage-identity",
+    ),
+    "target_hsm": _by(actions="readiness.backup readiness.check", facts="planned planned-groups"),
+    "written_off": _by(facts="switch", rules="source-not-recoverable"),
+    "written_off_instances": _by(
+        actions="proof.databases sql.key_access sql.restore_access",
+        facts="key-access key-losses lost-access operator-rights planned-groups stopped switch",
+    ),
+    "backup.resolve": _by(
+        actions="living.restore proof.keys proof.roles",
+        facts="backup-folder earlier planned switch target-backup",
+    ),
+    "hsm.abandoned": _by(facts="abandoned-hsm", rules="name-available"),
+    "hsm.deleted": _by(actions="hsm.recover_deleted", facts="deleted-hsm"),
+    "hsm.original": _by(facts="switch"),
+    "hsm.standby": _by(actions="standby.go_back standby.refresh"),
+    "inventory.inspect": _by(rules="H04 earlier-backup"),
+    "key.retiring": _by(rules="stopped"),
+    "keyvault.pair": _by(facts="group group-keys group-roles group-state roles"),
+    "securitydomain.inspect": _by(actions="readiness.inventory"),
+    "sqlmi.groups": _by(
+        actions="living.restore proof.databases proof.keys proof.roles sql.key_access"
+        " sql.restore_access",
+        facts="earlier key-access key-losses lost-access operator-rights planned-groups stopped"
+        " switch unknown-roles",
+        rules="consumer-keys consumers",
+    ),
+}
+"""An input, or the source of a discovery -> what reads it, beside those in `NEEDS`."""
