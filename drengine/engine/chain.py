@@ -1,4 +1,4 @@
-"""Open a run's chain of records, append to it, hand the run over, and cancel it.
+"""Open a run's chain of records, append to it, and hand the run over.
 
 Nothing else in the engine appends. A record changes the state only after its commit is durable.
 After a failed commit the process ends, because only a new process can find out whether the record
@@ -17,7 +17,7 @@ import drengine
 from drengine.clock import Clock
 from drengine.commands import command
 from drengine.engine.core.fold import apply, fold, preview
-from drengine.engine.core.signals import Accepted, Ignored, judge
+from drengine.engine.core.signals import Ignored
 from drengine.engine.environment import Environment
 from drengine.errors import HandedOver, InternalError, JournalDamaged, JournalError, Unwritable
 from drengine.journal.store import JournalStore
@@ -218,76 +218,6 @@ def take_back(
     head = {"run": state.run, "seq": state.head.seq, "sha256": state.head.sha256}
     body = {"owner": lease.owner, "token": lease.token, "chains": [head], "reason": reason}
     append(store, lease, state, draft(clock, R.RUN_IMPORTED, body, actor))
-
-
-def cancel(
-    store: JournalStore, run: RunId, owner: str, actor: str, reason: str, clock: Clock
-) -> list[Signal]:
-    """Cancel a run that no process drives, with its open children, and free its targets.
-
-    A signal in the inbox would wait until someone resumes a run that no one wants.
-
-    What the service works on continues there; no process follows it. What waited in the
-    inboxes is recorded as ignored and returned: nothing that a person sent is lost without a
-    trace.
-
-    Raises:
-        Locked: a living process drives it.
-        HandedOver: another host has it.
-    """
-    lease = store.acquire(run, owner)
-    try:
-        state = fold(store.read(run))
-        refuse_if_handed_over(state)
-        if state.must_clean_up:
-            raise JournalError(
-                f"cancelling {run}: it has to clean up first; nothing was done",
-                hint=command("drengine rollback {} --reason TEXT   # then drengine resume", run),
-            )
-        dropped: list[Signal] = []
-        for child in open_children(store, state):
-            dropped += cancel(store, child, owner, actor, reason, clock)
-        if not state.status.is_over:
-            waiting = store.peek_signals(run)
-            fresh = [signal for signal in waiting if signal.id not in state.signals]
-            for signal in fresh:
-                state = _last_read(store, lease, state, signal, clock)
-            append(store, lease, state, draft(clock, R.RUN_CANCELLED, {"reason": reason}, actor))
-            store.delete_signals(lease, [signal.id for signal in waiting])
-            store.set_status(lease, "cancelled", None)
-            dropped += (signal for signal in fresh if signal.kind != "note")
-        if "/" not in run:
-            store.release_claims(run)
-    finally:
-        store.release(lease)
-    return dropped
-
-
-def _last_read(
-    store: JournalStore, lease: Lease, state: RunState, signal: Signal, clock: Clock
-) -> RunState:
-    """Record a signal that no process will read, and return the state after the record.
-
-    Only a person's note still counts.
-    """
-    after = [state]
-
-    def record(body: JsonObject, actor: str) -> None:
-        after[0], _ = append(store, lease, state, draft(clock, R.NOTE, body, actor))
-
-    verdict = judge(signal, state, None) if signal.kind == "note" else None
-    if isinstance(verdict, Accepted):
-        record({**verdict.body, "signal": signal.id}, signal.actor)
-    else:
-        why = "the run was cancelled before a process read it"
-        note_ignored(record, signal, Ignored(why))
-    return after[0]
-
-
-def open_children(store: JournalStore, state: RunState) -> list[RunId]:
-    """Return the child runs that have a journal and are not over."""
-    children = [child for step in state.steps.values() for child in step.children.values()]
-    return [c.run for c in children if not c.status.is_over and store.exists(c.run)]
 
 
 def note_ignored(

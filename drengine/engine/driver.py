@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.tabletop import talked_through
-from drengine.engine.chain import ENGINE, Chain, cancel, open_children
+from drengine.engine.cancel import cancel, open_children
+from drengine.engine.chain import ENGINE, Chain
 from drengine.engine.context import ParentStep, RunContext, request_gate
 from drengine.engine.core.commands import (
     Append,
@@ -278,7 +279,7 @@ class _Driver:
             # They have come to rest, and no process drives them.
             env, reason = self._env, f"cancel of {self._chain.run}"
             for child in open_children(env.store, self._chain.state):
-                cancel(env.store, child, env.owner, ENGINE, reason, env.clock)
+                cancel(env.store, child, env.owner, ENGINE, reason, env.clock, approvers=env.judge)
         if self._chain.state.status.is_over:
             self._hear()  # later no process reads what came since the last check
         if self._chain.state.status.is_over and "/" not in self._chain.run:

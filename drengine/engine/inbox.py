@@ -19,6 +19,7 @@ from drengine.engine.core.signals import (
     Accepted,
     Checked,
     Ignored,
+    Verdict,
     allows_glass,
     in_reading_order,
     judge,
@@ -165,6 +166,15 @@ def check_stored_note(
     asked = asked_of_note(store, signal)
     terms = Terms(asked=asked, roles=(), break_glass=False, genesis=state.genesis, at_ms=at_ms)
     return _check_envelope(signal, approvers, terms)
+
+
+def judge_note(
+    signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
+) -> Verdict:
+    """Return what becomes of a note or a time of the incident where no process drives the run."""
+    if signal.kind != "note":
+        return judge(signal, state, None)
+    return judge(signal, state, None, check_stored_note(signal, state, store, approvers, at_ms))
 
 
 def asked_of_note(store: JournalStore, note: Signal) -> Asked:

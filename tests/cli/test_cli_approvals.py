@@ -9,10 +9,15 @@ import socket
 import subprocess
 import time
 from base64 import b64decode, b64encode
+from dataclasses import replace
 
 import pytest
 from gated import Place, Token
 
+from drengine.cli.decisions.approve import VALID_MS
+from drengine.cli.decisions.note import new_note
+from drengine.cli.decisions.sign import signed_decision, signer_of
+from drengine.engine.inbox import asked_of_note
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.records import RecordType as R
 from drengine.trust.dsse import pae
@@ -389,6 +394,44 @@ def test_a_decision_that_cannot_count_is_handed_in_and_is_no_success(
     place, signed, _ = away(*by(keys, name), *AWAY, *options)
     assert_not_counted(command("approval", "import", signed), word)
     assert_refused(place, word)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        ("--key", "erik.key"),
+        ("--key", "erik.key", "--reject"),
+        ("--key", "ada.key", "--at", "2026-01-01T00:00:00Z", "--valid", "5m"),
+    ],
+    ids=["an old key", "a stranger rejects", "expired"],
+)
+def test_a_waiting_decision_that_will_not_count_keeps_no_approval_out(
+    keys, command, away, monkeypatch, wrong
+):
+    monkeypatch.chdir(keys)
+    assert command("key", "init", "erik.key", "--passphrase", "env:PASS").code == 0
+    place, signed, _ = away("--as", "ada", "--passphrase", "env:PASS", *AWAY, *wrong)
+    assert command("approval", "import", signed).code == 8
+    for name in ("bruno", "ada"):
+        assert "drengine approve " in command("status").out
+        ended = command("approve", "--yes", "@latest", "agree", *by(keys, name), *AWAY)
+        assert (ended.code, "✓ approve" in ended.out) == (0, True), ended.err
+    place.absorb()
+    assert place.gate.approvers == ("approver:bruno", "approver:ada")
+
+
+def test_a_signed_note_that_waits_is_a_note_after_a_cancel(keys, command, open_gate):
+    place = open_gate()
+    store, run = place.store, place.chain.run
+    note = new_note(store, run, "approver:ada", "We give up", None)
+    blank = replace(note, body={"role": "", "reason": ""})
+    signer = signer_of(keys / "ada.key", "env:PASS", None, None, None)
+    signed = signed_decision(blank, asked_of_note(store, note), signer, VALID_MS)
+    store.put_signal(replace(signed, body={**signed.body, **note.body}))
+    place.chain.release()
+    assert command("cancel", run, "--reason", "hopeless").code == 0
+    notes = command("status", "-o", "json").document["notes"]
+    assert [(each["actor"], each["text"]) for each in notes] == [("approver:ada", "We give up")]
 
 
 def test_json_tells_whether_a_decision_will_count(keys, command, away):

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from drengine.clock import SystemClock
-from drengine.engine.chain import cancel
+from drengine.engine.cancel import cancel
 from drengine.engine.core.fold import fold
 from drengine.errors import JournalError
 from drengine.model.records import RecordType as R
@@ -70,7 +70,15 @@ def test_after_a_cancel_no_gate_is_offered_any_more(command, rehearsal):
 
 def test_a_run_that_must_clean_up_is_not_ended_without_it(rehearsal):
     with pytest.raises(JournalError, match="it has to clean up first"):
-        cancel(rehearsal.store, rehearsal.run, "me", "operator:me", "enough", SystemClock())
+        cancel(
+            rehearsal.store,
+            rehearsal.run,
+            "me",
+            "operator:me",
+            "enough",
+            SystemClock(),
+            approvers=None,
+        )
     assert not fold(rehearsal.store.read(rehearsal.run)).status.is_over
 
 

@@ -139,7 +139,7 @@ def test_other_times_of_the_incident_are_named_where_the_plan_names_its_beginnin
     )
     assert (ended.code, ended.err) == (0, "")
     *_, note = begun.store.read(begun.run)
-    named = {name: at for name, at in note.body.items() if name != "why"}
+    named = {name: at for name, at in note.body.items() if name not in ("why", "signal")}
     assert named == {"detected_at": "2026-12-01T01:20:00Z", "normal_at": "2026-12-01T09:00:00Z"}
     assert command("incident-time", begun.run).code == 2, "no time is named"
 
@@ -160,7 +160,8 @@ def test_times_are_refused_that_cannot_follow_each_other(story, command, late, o
     assert order in ended.err
 
 
-def test_a_run_that_is_driven_takes_the_time_from_its_inbox(story, command):
+def test_a_run_that_is_driven_takes_the_time_from_its_inbox(story, command, monkeypatch):
+    monkeypatch.setattr("drengine.cli.decisions.note._TRIES", 1)
     begun = story(inputs=UNNAMED).plans()
     lease = begun.store.acquire(begun.run, "the engine")
     assert command("incident-time", begun.run, "2026-12-01T03:00Z").code == 0

@@ -11,7 +11,7 @@ from drengine.cli.home import open_clock
 from drengine.cli.runs.incident import SEALED
 from drengine.cli.runs.progress import Lines
 from drengine.cli.runs.view import Follower
-from drengine.engine.chain import cancel
+from drengine.engine.cancel import cancel
 from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
 
@@ -130,7 +130,9 @@ def test_a_note_in_the_inbox_of_a_cancelled_run_is_recorded_as_a_note(story, com
     lease = begun.store.acquire(begun.run, "the engine")
     command("note", begun.run, "We give up", "--as", "dana")
     begun.store.release(lease)
-    dropped = cancel(begun.store, begun.run, "me", "operator:dana", "hopeless", open_clock())
+    dropped = cancel(
+        begun.store, begun.run, "me", "operator:dana", "hopeless", open_clock(), approvers=None
+    )
     status = command("status", begun.run, "-o", "json").document
     assert (dropped, status["uncounted"]) == ([], [])
     assert [each["text"] for each in status["notes"]] == ["We give up"]
@@ -151,3 +153,83 @@ def test_watch_shows_a_note_when_it_is_recorded(story, command, capsys):
     for state, record in follower.advance():
         lines.listen(state, record)
     assert capsys.readouterr().out.endswith("✎ run: noted by dana: The lights are off\n")
+
+
+@pytest.mark.parametrize(
+    ("name", "kept"),
+    [
+        ("Screenshot at 3.02.11\u202fAM.png", "Screenshot at 3.02.11\u202fAM.png"),
+        ("two\nlines\u202e.png", "two lines⟦U+202E⟧.png"),
+    ],
+)
+def test_an_attached_file_keeps_its_name_and_hides_nothing(story, command, tmp_path, name, kept):
+    begun = story().plans()
+    (tmp_path / name).write_bytes(b"a picture")
+    assert command("note", begun.run, "See this", "--attach", tmp_path / name).code == 0
+    *_, last = begun.store.read(begun.run)
+    assert last.body["file"] == kept
+
+
+DETECTED = ("--detected", "2026-12-01T01:20Z")
+
+
+def detected(told):
+    return [
+        each.body["detected_at"] for each in told.store.read(told.run) if "detected_at" in each.body
+    ]
+
+
+@pytest.mark.parametrize("end", ["begun", "finished"])
+def test_a_time_of_the_incident_is_recorded_behind_a_process_that_ends(
+    story, command, monkeypatch, end
+):
+    begun = story().plans().tell(*ENDS[end])
+    lease = begun.store.acquire(begun.run, "a process that is ending")
+    monkeypatch.setattr(note, "time", SimpleNamespace(sleep=lambda _: begun.store.release(lease)))
+    assert command("incident-time", begun.run, *DETECTED).code == 0
+    assert (detected(begun), begun.signals()) == (["2026-12-01T01:20:00Z"], [])
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_time_of_the_incident_must_fit_those_that_wait_in_the_inbox(story, command):
+    begun = story().plans()
+    lease = begun.store.acquire(begun.run, "a process that hangs")
+    command("incident-time", begun.run, *DETECTED)
+    ended = command("incident-time", begun.run, "--declared", "2026-12-01T01:10Z")
+    begun.store.release(lease)
+    assert (ended.code, "not in order" in ended.err) == (3, True)
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("how", ["cancel", "hand over"])
+def test_notes_and_times_that_wait_are_recorded_before_a_run_ends_here(
+    story, command, tmp_path, how
+):
+    begun = story().plans()
+    lease = begun.store.acquire(begun.run, "a process that dies")
+    command("note", begun.run, "We give up")
+    command("incident-time", begun.run, *DETECTED)
+    begun.store.release(lease)
+    if how == "cancel":
+        ended = command("cancel", begun.run, "--reason", "hopeless")
+    else:
+        ended = command("journal", "export", begun.run, "--hand-over", "--out", tmp_path / "r.tar")
+    assert (ended.code, ended.err, begun.signals()) == (0, "", [])
+    notes = command("status", "-o", "json").document["notes"]
+    assert ([each["text"] for each in notes], len(detected(begun))) == (["We give up"], 1)
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_note_that_waits_is_recorded_before_the_run_is_sealed(
+    story, command, tmp_path, monkeypatch
+):
+    begun = story().plans().tell(*ENDS["finished"])
+    lease = begun.store.acquire(begun.run, "a process that dies")
+    command("note", begun.run, "Payments are back")
+    begun.store.release(lease)
+    monkeypatch.setenv("PASS", "correct horse battery")
+    key = (tmp_path / "seal.key", "--passphrase", "env:PASS")
+    command("key", "init", *key)
+    command("evidence", "seal", begun.run, "--out", tmp_path / "bundle", "--key", *key)
+    *_, last = begun.store.read(begun.run)
+    assert (last.body["why"], begun.signals()) == ("Payments are back", [])

@@ -218,3 +218,11 @@ def test_what_is_tried_again_until_it_passes_is_told_once_and_then_now_and_then(
     assert len(lines) == 3, "that it began, the first failure, and one five minutes later"
     assert "create-hsm: cannot continue yet, tried again for 15m00s at most: reading" in lines[1]
     assert "for 10m00s at most" in lines[2]
+
+
+def test_records_keep_their_order_after_the_clock_was_set_back(story):
+    told = story().tell(*BEGUN)
+    told.now_ms -= 600_000
+    told.tell(POLLED, POLLED)
+    order = [record.seq for _, record in Follower(told.store, told.run).advance()]
+    assert order == list(range(len(BEGUN) + 3))

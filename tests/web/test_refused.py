@@ -37,7 +37,9 @@ class Client:
     def __init__(self, site: Site) -> None:
         self.site, self.app, self.cookie = site, create_app(site), ""
 
-    def ask(self, path: str, *, form: dict[str, str] | None = None, **headers: str) -> Answer:
+    def ask(
+        self, path: str, *, form: dict[str, str] | None = None, body: bytes = b"", **headers: str
+    ) -> Answer:
         sent = {"host": "localhost:8340", "cookie": f"{self.site.cookie}={self.cookie}"}
         if form is not None:
             sent |= {"origin": ADDRESS, "content-type": "application/x-www-form-urlencoded"}
@@ -54,7 +56,7 @@ class Client:
         told: list[dict] = []
 
         async def receive() -> dict:
-            return {"type": "http.request", "body": urlencode(form or {}).encode()}
+            return {"type": "http.request", "body": body or urlencode(form or {}).encode()}
 
         async def send(message: dict) -> None:
             told.append(message)
@@ -285,3 +287,19 @@ def test_a_part_that_is_no_decision_is_refused(client, home, wrong):
     assert client.ask(f"/runs/{RUN}/part", form=form | wrong).status == 400
     assert client.ask(f"/runs/{RUN}/part", form=form).status == 303
     assert Parts(home).decision(RUN, "declare", 1).decision == "approve"
+
+
+@pytest.mark.parametrize("name", ["", " ", "ada\nbruno", "ada\u202e", "a" * 101])
+def test_no_one_is_invited_under_a_name_that_cannot_be_shown(command, name):
+    ended = command("serve", "--invite", "bruno", "--invite", name, "--may-note")
+    assert (ended.code, ended.out, "a name is one line" in ended.err) == (3, "", True)
+
+
+@pytest.mark.parametrize("path", [f"/runs/{RUN}/notes", "/decide"])
+def test_a_page_takes_no_larger_file_than_the_commands(client, monkeypatch, path):
+    monkeypatch.setattr("drengine.cli.web.site.MAX_FILE_BYTES", 3)
+    client.sign_in("ada", may_note=True)
+    body = b'--b\r\nContent-Disposition: form-data; name="file"; filename="f"\r\n\r\nfour\r\n--b--'
+    kind = {"content-type": "multipart/form-data; boundary=b"}
+    answer = client.ask(path, form={}, body=body, **kind)
+    assert (answer.status, "at most 16 MiB" in answer.text) == (413, True)

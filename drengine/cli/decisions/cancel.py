@@ -11,6 +11,7 @@ from drengine.cli import output
 from drengine.cli.decisions.approve import confirm, reason_option
 from drengine.cli.decisions.signal import new_signal, report, submit
 from drengine.cli.home import open_clock
+from drengine.cli.runs.approvers import judge_at_cancel
 from drengine.cli.runs.copy_to import bring_up_to_date
 from drengine.cli.runs.next_commands import adopting, after_signal
 from drengine.cli.runs.notify.along import notify_of_end
@@ -20,7 +21,7 @@ from drengine.cli.runs.telemetry.switch import sending_telemetry
 from drengine.cli.runs.view import Left, RunView, left_by, read_family
 from drengine.cli.this_host import user_name
 from drengine.commands import command
-from drengine.engine.chain import cancel
+from drengine.engine.cancel import cancel
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
@@ -129,9 +130,9 @@ def _cancelled(store: JournalStore, run: RunId, reason: str, output_format: str)
             hint=command("drengine status {}", run),
         )
     actor = f"operator:{user_name()}"
-    left = left_by(store, view, run)
+    left, approvers = left_by(store, view, run), judge_at_cancel(store, run)
     with sending_telemetry(store, view, output.talk) as tell:
-        dropped = cancel(store, run, owner_name(), actor, reason, open_clock())
+        dropped = cancel(store, run, owner_name(), actor, reason, open_clock(), approvers=approvers)
         bring_up_to_date(store, run, state.copies_to)
         if tell is not None:  # no process will drive it again, and its span has only now ended
             tell()

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 import click
 
 from drengine.cli import output
 from drengine.cli.decisions.approve import reason_option
-from drengine.cli.decisions.note import append_note, locked_run
-from drengine.cli.decisions.signal import Sent, new_signal, report, submit
+from drengine.cli.decisions.note import record_note
+from drengine.cli.decisions.signal import new_signal, report
 from drengine.cli.home import open_clock
-from drengine.cli.runs.copy_to import refuse_behind
 from drengine.cli.runs.incident import SEALED, typed_incident
 from drengine.cli.runs.store import find_run, open_store, run_argument
 from drengine.cli.runs.view import RunView, read_family
 from drengine.cli.this_host import user_name
 from drengine.commands import command
-from drengine.engine.chain import refuse_if_handed_over
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
@@ -78,15 +75,7 @@ def incident_time_command(
         actor = f"operator:{name or user_name()}"
         message = ", ".join(f"{TIMES[each]} at {at}" for each, at in named.items())
         body = {**named, "why": reason or f"the incident: {message}"}
-        signal = new_signal(found, "incident", actor, body)
-        if view.owner is not None:
-            sent = submit(store, signal)
-        else:
-            with locked_run(store, found) as (lease, state):
-                refuse_if_handed_over(state)
-                refuse_behind(store, found, state.copies_to)
-                append_note(store, lease, actor, body)
-            sent = Sent(replace(signal, id=""), view)
+        sent = record_note(store, view, new_signal(found, "incident", actor, body))
     follow = command("drengine status {}", found)
     if view.root.status.is_over:
         follow = command("drengine report {} --out evidence-{}", found, found)
@@ -96,19 +85,15 @@ def incident_time_command(
 
 
 def _named_before(store: JournalStore, view: RunView) -> dict[str, str]:
-    """Return the times of the incident that a run's plan and journal have."""
+    """Return the times of the incident that a run's plan, journal and inbox have."""
     run, planned = view.root_run, view.root.genesis["inputs"].get("incident_at")
     created_at = store.get_document(run, "plan")["created_at"]
     # Where no one named the beginning, the plan has its own time there.
     named = planned and instant_ms(planned) != instant_ms(created_at)
     begun = {"incident_at": planned} if named else {}
-    return begun | {
-        name: str(record.body[name])
-        for record in store.read(run)
-        if record.type is RecordType.NOTE
-        for name in TIMES
-        if name in record.body
-    }
+    said = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
+    said += [signal.body for signal in view.inbox if signal.kind == "incident"]
+    return begun | {name: str(body[name]) for body in said for name in TIMES if name in body}
 
 
 def _refuse_disorder(run: RunId, named: Mapping[str, str]) -> None:

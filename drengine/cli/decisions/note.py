@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -14,25 +13,20 @@ import click
 from drengine.actions.deliveries import MAX_FILE_BYTES
 from drengine.cli import output
 from drengine.cli.decisions.signal import Sent, new_signal, report, submit
-from drengine.cli.home import open_clock
-from drengine.cli.runs.approvers import judge_of
-from drengine.cli.runs.copy_to import bring_up_to_date, refuse_behind
+from drengine.cli.runs.append_notes import append_notes
 from drengine.cli.runs.incident import SEALED
-from drengine.cli.runs.store import find_run, open_store, owner_name, run_argument
-from drengine.cli.runs.view import read_family
+from drengine.cli.runs.store import find_run, open_store, run_argument
+from drengine.cli.runs.view import RunView, read_family
 from drengine.cli.this_host import user_name
 from drengine.commands import command
-from drengine.engine.chain import note_ignored, refuse_if_handed_over
-from drengine.engine.core.fold import fold
-from drengine.engine.core.signals import Ignored, judge
-from drengine.engine.inbox import check_person_note, check_stored_note
+from drengine.engine.inbox import check_person_note
 from drengine.errors import InputError, Locked
+from drengine.evidence.text import visible
 from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.ids import RunId, root_of
-from drengine.model.records import Draft, Lease, RecordType, Signal
-from drengine.model.run import RunState
+from drengine.model.records import Signal
 
 
 @click.command("note")
@@ -81,12 +75,16 @@ def add_note(
     Raises:
         InputError: the run is sealed, or the note can't be kept as it is.
     """
-    view = read_family(store, run)
     signal = new_note(store, run, f"operator:{name}", text, file)
     if file is not None:
         store.put_object(file[1])
+    return record_note(store, read_family(store, run), signal)
+
+
+def record_note(store: JournalStore, view: RunView, signal: Signal) -> Sent:
+    """Record a note or a time of the incident, or submit it to the process that holds the run."""
     try:
-        _append(store, run, signal)
+        append_notes(store, signal.run, signal)
     except Locked:
         sent = submit(store, signal)
         if not see_recorded(store, signal):
@@ -106,7 +104,7 @@ def new_note(
     file_name, data = file or ("", b"")
     body: JsonObject = {"text": text.replace("\r\n", "\n").strip()}
     if file is not None:
-        shown = file_name if file_name.isprintable() else ""
+        shown = visible(file_name.replace("\t", " ").replace("\n", " "))
         body = {**body, "sha256": sha256_hex(data), "size": len(data), "file": shown}
     signal = new_signal(run, "note", actor, body)
     checked = check_person_note(signal, lambda _: data)
@@ -149,55 +147,7 @@ def see_recorded(store: JournalStore, note: Signal) -> bool:
         if all(each.id != note.id for each in store.peek_signals(note.run)):
             return True
         with suppress(Locked):
-            _append(store, note.run)
+            append_notes(store, note.run)
             return True
         time.sleep(_BETWEEN_TRIES_SECONDS)
     return False
-
-
-def _append(store: JournalStore, run: RunId, *new: Signal) -> None:
-    """Append the notes that wait in the inbox of a run, and then new ones.
-
-    Raises:
-        Locked: another process holds the run.
-    """
-    with locked_run(store, run) as (lease, state):
-        refuse_if_handed_over(state)
-        refuse_behind(store, run, state.copies_to)
-
-        def record(body: JsonObject, actor: str) -> None:
-            append_note(store, lease, actor, body)
-
-        notes = [*(each for each in store.peek_signals(run) if each.kind == "note"), *new]
-        for note in (each for each in notes if each.id not in state.signals):
-            approvers = judge_of(store, state) if "envelope" in note.body else None
-            checked = check_stored_note(note, state, store, approvers, open_clock().now_ms())
-            verdict = judge(note, state, None, checked)
-            if isinstance(verdict, Ignored):
-                note_ignored(record, note, verdict)
-            else:
-                record({**verdict.body, "signal": note.id}, note.actor)
-        store.delete_signals(lease, [each.id for each in notes])
-
-
-@contextmanager
-def locked_run(store: JournalStore, run: RunId) -> Iterator[tuple[Lease, RunState]]:
-    """Lock a run and give its state; update its copies if nothing failed, and unlock it.
-
-    Raises:
-        Locked: a process drives the run.
-    """
-    lease = store.acquire(run, owner_name())
-    try:
-        state = fold(store.read(run))
-        yield lease, state
-        bring_up_to_date(store, run, state.copies_to)
-    finally:
-        store.release(lease)
-
-
-def append_note(store: JournalStore, lease: Lease, actor: str, body: JsonObject) -> None:
-    """Append a note to the run that is locked."""
-    clock = open_clock()
-    times = (clock.now_ms(), clock.mono_ms(), clock.wall_ms())
-    store.append(lease, store.head(lease.run), [Draft(RecordType.NOTE, actor, body, *times)])

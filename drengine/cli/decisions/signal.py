@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.cli import output
 from drengine.cli.home import open_clock
-from drengine.cli.runs.approvers import another_key, judge_of
+from drengine.cli.runs.approvers import another_key, check_signed
 from drengine.cli.runs.next_commands import after_signal, next_commands
 from drengine.cli.runs.store import typed_command
 from drengine.cli.runs.view import RunView, read_family, runbook_of
@@ -24,17 +24,17 @@ from drengine.engine.core.signals import (
     Checked,
     Ignored,
     Reason,
+    Verdict,
     after,
     in_reading_order,
     judge,
 )
-from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
 from drengine.errors import DrError, GuardError, InputError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Signal
-from drengine.model.run import StepState
+from drengine.model.run import RunState, StepState
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,24 +82,18 @@ def why_ignored(store: JournalStore, view: RunView, signal: Signal) -> Ignored |
     """
     refuse_if_handed_over(view.root)
     state = view.states[signal.run]
-    runbook, checked = runbook_of(store, state), Checked()
-    if "envelope" in signal.body:
-        steps = runbook.steps if runbook else ()
-        step = next((each for each in steps if each.id == signal.body["step"]), None)
-        at_ms = open_clock().now_ms()
-        approvers = judge_of(store, state)
-        if signal.kind == "deliver":
-            checked = check_deliverer(signal, state, store, approvers, at_ms)
-        elif signal.kind == "note":
-            checked = check_stored_note(signal, state, store, approvers, at_ms)
-        else:
-            checked = check_signature(signal, state, step, approvers, at_ms)
-    checked = replace(checked, parent_rolls_back=view.rolls_back)
-    verdict, blocking = judge(signal, state, runbook, checked), None
+    runbook, at_ms = runbook_of(store, state), open_clock().now_ms()
+
+    def judged(state: RunState) -> tuple[Checked, Verdict]:
+        checked = check_signed(store, state, runbook, signal, at_ms)
+        checked = replace(checked, parent_rolls_back=view.rolls_back)
+        return checked, judge(signal, state, runbook, checked)
+
+    (checked, verdict), blocking = judged(state), None
     waiting = in_reading_order([*(each for each in view.inbox if each.run == signal.run), signal])
     for earlier in waiting[: waiting.index(signal)]:
-        state = after(state, runbook, earlier)
-        before, verdict = verdict, judge(signal, state, runbook, checked)
+        state = after(state, runbook, earlier, check_signed(store, state, runbook, earlier, at_ms))
+        before, (checked, verdict) = verdict, judged(state)
         if isinstance(before, Accepted) and isinstance(verdict, Ignored):
             blocking = earlier
     if isinstance(verdict, Accepted):

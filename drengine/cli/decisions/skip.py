@@ -12,10 +12,10 @@ from pathlib import Path
 import click
 
 from drengine.cli import output
-from drengine.cli.decisions.note import append_note, locked_run
 from drengine.cli.decisions.scripts import refuse_unfit
 from drengine.cli.decisions.signal import new_signal, report, step_of, submit
 from drengine.cli.home import open_clock
+from drengine.cli.runs.append_notes import append_note, locked_run
 from drengine.cli.runs.copy_to import refuse_behind
 from drengine.cli.runs.next_commands import after_signal, bare_resume
 from drengine.cli.runs.store import find_run, find_step, open_store, run_argument

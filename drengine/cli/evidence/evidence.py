@@ -21,6 +21,7 @@ from drengine.errors import DrError, InputError
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
+    from drengine.journal.store import JournalStore
     from drengine.model.canonical import JsonObject
     from drengine.model.ids import RunId
 
@@ -92,8 +93,9 @@ def seal_command(
     """Seal RUN's evidence into a signed bundle that an auditor can check alone.
 
     You can seal a run again at any time: the same journals give the same files, except for the
-    signature and time stamps. The run itself is not changed. If a document is missing that the
-    plan or a journal names, nothing is sealed, and the message says what to do.
+    signature and time stamps. The run itself is not changed, but notes that still wait are
+    recorded first. If a document is missing that the plan or a journal names, nothing is sealed,
+    and the message says what to do.
     """
     if bool(without) != bool((reason or "").strip()):
         raise click.UsageError("--without DIGEST and --reason TEXT go together.")
@@ -105,6 +107,7 @@ def seal_command(
     signer = key_signer(open_key(key, passphrase))
     with open_store(only_reads=True) as store:
         found = find_run(store, run, acts=True)
+        _record_notes(store, found)
         folder = seal(
             store,
             SealRequest(
@@ -128,6 +131,19 @@ def seal_command(
         output.say(f"✓ its manifest signed by the recovered HSM with {by}")
     output.say(command("Next: drengine verify {} --trust FOLDER", folder))
     return 0
+
+
+def _record_notes(store: JournalStore, run: RunId) -> None:
+    """Record the notes that a process left unread: a sealed run takes no more."""
+    from drengine.cli.runs.append_notes import record_waiting  # noqa: PLC0415 - on this path only
+
+    if SEALED in store.documents(run) or not store.peek_signals(run):
+        return
+    try:
+        with open_store() as writable:
+            record_waiting(writable, run)
+    except DrError as error:
+        output.talk(f"⚠ submitted notes may be missing in the bundle: {error.message}")
 
 
 def _remember(run: RunId) -> None:

@@ -16,9 +16,11 @@ from drengine.cli.fleet.open import open_fleet
 from drengine.cli.home import lab_folder, open_clock
 from drengine.cli.options import USUAL_AUTH
 from drengine.cli.output import talk
+from drengine.cli.runs.approvers import judge_at_cancel
 from drengine.cli.runs.drive import DriveOptions, Stop, drive_plan, signing_in_as_before
 from drengine.cli.runs.store import open_store, owner_name
-from drengine.engine.chain import ENGINE, cancel
+from drengine.engine.cancel import cancel
+from drengine.engine.chain import ENGINE
 from drengine.engine.core.commands import StopReason
 from drengine.engine.turn import Turn
 from drengine.errors import DrError, Locked, StoreFailed
@@ -57,7 +59,8 @@ def _continue(fleet: FleetDatabase, run: RunId) -> None:
     try:
         with open_store() as store:
             if store.head(run).seq == 0 and fleet.campaigns.is_stopped(run):
-                cancel(store, run, owner_name(), ENGINE, "its campaign was stopped", open_clock())
+                why, approvers = "its campaign was stopped", judge_at_cancel(store, run)
+                cancel(store, run, owner_name(), ENGINE, why, open_clock(), approvers=approvers)
             else:
                 _drive(store, run, taken.options)
     except DrError as error:

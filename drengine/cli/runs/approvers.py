@@ -13,8 +13,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.commands import command
+from drengine.engine.core.signals import Checked
 from drengine.engine.environment import Environment, Judge
-from drengine.errors import DrError, GuardError, InputFileError, JournalDamaged, UsageError
+from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
+from drengine.errors import (
+    DrError,
+    GuardError,
+    InputFileError,
+    JournalDamaged,
+    JournalError,
+    UsageError,
+)
 from drengine.files import read_text
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import parse_file
@@ -199,6 +208,31 @@ def judge_of(store: JournalStore, state: RunState) -> Judge | None:
     """Return what checks the signatures of a run's decisions, None if it has no register."""
     known = str(state.genesis.get("approvers", ""))
     return _judge_by(kept_register(store, root_of(state.run), known)) if known else None
+
+
+def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
+    """Return the same for a cancel, which a damaged register must not prevent."""
+    with suppress(JournalError):
+        if known := _recorded(store, run):
+            return _judge_by(kept_register(store, root_of(run), known))
+    return None
+
+
+def check_signed(
+    store: JournalStore, state: RunState, runbook: Runbook | None, signal: Signal, at_ms: int
+) -> Checked:
+    """Return what the engine would find in the signature of a signal, if it has one."""
+    if "envelope" not in signal.body:
+        return Checked()
+    approvers, name = judge_of(store, state), signal.body.get("step")
+    if signal.kind == "note":
+        return check_stored_note(signal, state, store, approvers, at_ms)
+    if name not in state.steps:
+        return Checked()  # the judge of signals refuses it
+    if signal.kind == "deliver":
+        return check_deliverer(signal, state, store, approvers, at_ms)
+    step = next((each for each in runbook.steps if each.id == name), None) if runbook else None
+    return check_signature(signal, state, step, approvers, at_ms)
 
 
 def _judge_by(register: Register) -> Judge:

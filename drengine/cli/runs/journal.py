@@ -46,6 +46,7 @@ def export_command(*, run: str, out: Path, hand_over: bool, to: str, output_form
     Without --hand-over this is only a copy, and this host can still continue the run. Another
     host then imports it only with --take-over.
     """
+    from drengine.cli.runs.append_notes import record_waiting  # noqa: PLC0415 - only here
     from drengine.engine import chain  # noqa: PLC0415 - only here
     from drengine.journal.export import check_export, export_run  # noqa: PLC0415 - only here
 
@@ -53,6 +54,7 @@ def export_command(*, run: str, out: Path, hand_over: bool, to: str, output_form
         found = find_run(store, run, acts=hand_over)
         check_export(found, out)
         if hand_over:
+            record_waiting(store, found)
             family = read_family(store, found)
             if left := len(family.inbox):
                 output.talk(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -65,6 +66,7 @@ class RunView:
         key_path: what the plan says of the way until databases have their key back.
         notes: what people noted, in the order of the records.
         has_workers: whether the workers of a fleet continue it.
+        badly_signed: ids of the answers in the inbox whose signature is wrong or has expired.
     """
 
     root_run: RunId
@@ -82,6 +84,7 @@ class RunView:
     key_path: Sequence[Mapping[str, Any]] = ()
     notes: list[Record] = field(default_factory=list)
     has_workers: bool = False
+    badly_signed: frozenset[str] = frozenset()
 
     def take(self, state: RunState, record: Record) -> None:
         """Note a record and the state after it."""
@@ -162,6 +165,7 @@ class RunView:
             signal
             for signal in self.inbox
             if (signal.run, signal.kind in kinds) == (run, True)
+            and signal.id not in self.badly_signed
             and signal.body.get("step") == step
             and signal.body.get("request_seq", asked) == asked
         ]
@@ -194,15 +198,33 @@ class Follower:
             if state is None and not self.store.exists(run):
                 continue
             if state is None or heads.get(run) != state.head.seq:
-                found += self._grow(run)
+                found.append(self._grow(run))
             steps = family.states[run].steps.values()
             runs += [child.run for step in steps for child in step.children.values()]
         family.inbox = [each for run in runs for each in self._waiting(run)]
         family.owner = self.store.living_owner(family.root_run)
         if family.planned is None and family.states:
             self._read_plan()
-        # Stable: the order within a chain stays, whatever its clock did.
-        return sorted(found, key=lambda pair: pair[1].at_ms)
+        family.badly_signed = frozenset(self._badly_signed())
+        # Merged, not sorted: the order within a chain stays, also where the clock was set back.
+        return list(heapq.merge(*found, key=lambda pair: pair[1].at_ms))
+
+    def _badly_signed(self) -> Iterator[str]:
+        """Yield the ids of waiting answers that will not count, unless a process reads them now."""
+        family = self.family
+        signed = [each for each in family.inbox if "envelope" in each.body and each.kind != "note"]
+        if not signed or family.owner is not None:
+            return
+        from drengine.cli.home import open_clock  # noqa: PLC0415 - on this path only
+        from drengine.cli.runs.approvers import check_signed  # noqa: PLC0415 - loads cryptography
+
+        with suppress(*_UNREADABLE):  # a run with a damaged register is shown all the same
+            at_ms = open_clock().now_ms()
+            for signal in signed:
+                state = family.states[signal.run]
+                runbook = runbook_of(self.store, state) if signal.body.get("break_glass") else None
+                if check_signed(self.store, state, runbook, signal, at_ms).refusal:
+                    yield signal.id
 
     def _read_plan(self) -> None:
         family = self.family

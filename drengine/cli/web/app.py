@@ -45,6 +45,7 @@ _MOST_OPEN: Final = 10
 """The most pages that a browser can follow at once; it follows only those that are in view."""
 _WHY: Final = {404: "There is no such page.", 413: "A file can have at most 16 MiB."}
 _LARGEST: Final = MAX_FILE_BYTES + (1 << 20)
+"""The longest request: a file, and the rest of its form."""
 
 
 def create_app(site: Site) -> ASGIApp:

@@ -35,7 +35,7 @@ from drengine.cli.runs.store import find_run, find_step
 from drengine.cli.runs.view import RunView, planned_in, read_family
 from drengine.cli.this_host import host_name
 from drengine.cli.web.facts import facts_of
-from drengine.cli.web.site import Site, attached, person_of
+from drengine.cli.web.site import Site, attached, person_of, uploaded
 from drengine.commands import command
 from drengine.engine.core.clean_up import ends_with_a_no
 from drengine.engine.inbox import asked_of, asked_of_note
@@ -159,7 +159,7 @@ class Desk:
         """Show exactly what a person is about to sign."""
         async with request.form(max_files=1, max_fields=10) as form:
             file = form.get("file")
-            data = await file.read() if isinstance(file, UploadFile) else b""
+            data = await uploaded(file) if isinstance(file, UploadFile) else b""
             typed = {name: str(value) for name, value in form.items() if value is not file}
         return await run_in_threadpool(self._prepare, typed, data)
 

@@ -26,7 +26,7 @@ from drengine.cli.runs.view import read_family
 from drengine.cli.web.decide import Desk, name_in_trust
 from drengine.cli.web.parts import Part, Parts
 from drengine.cli.web.run_page import TONES, work_id
-from drengine.cli.web.site import Site, attached, person_of
+from drengine.cli.web.site import Site, attached, person_of, uploaded
 from drengine.cli.web.stream import Feed
 from drengine.errors import DrError, InputError, JournalError
 from drengine.evidence.bundle.folder import read_sources
@@ -154,7 +154,7 @@ class Pages:
             given = form.get("file")
             file = None
             if isinstance(given, UploadFile) and given.filename:
-                file = given.filename, await given.read()
+                file = given.filename, await uploaded(given)
             typed = {name: str(value) for name, value in form.items() if value is not given}
         return await run_in_threadpool(self._note, request, typed, file)
 

@@ -22,10 +22,12 @@ from drengine.cli.this_host import user_name
 from drengine.cli.web.sign_in import OVER, SignIns
 from drengine.commands import command
 from drengine.errors import InputError
+from drengine.evidence.text import visible
 
 _PORT: Final = 8340
 _ADDRESS: Final = re.compile(r"https://[a-z0-9.-]+(:\d+)?|http://localhost(:\d+)?")
 _PAUSE_SECONDS: Final = 0.05
+_LONGEST_NAME: Final = 100
 
 
 @click.command("serve")
@@ -82,6 +84,8 @@ def serve_command(
     """
     from drengine.trust.passkeys import as_browsers_write  # noqa: PLC0415 - loads cryptography
 
+    for name in invited:
+        _check_name(name)
     people = SignIns(home_folder())
     for name in withdrawn:
         output.say(f"{name}: {people.withdraw(name)} links and sign-ins ended")
@@ -113,6 +117,17 @@ def serve_command(
             )
         serve(people, port, site, links)
     return 0
+
+
+def _check_name(name: str) -> None:
+    """Refuse a name that cannot stand beside a note in the journal and the report."""
+    is_one_line = visible(name) == name and not {"\n", "\t"} & {*name}
+    if not (name.strip() and is_one_line and len(name) <= _LONGEST_NAME):
+        raise InputError(
+            f"--invite {name[:40]!r}: a name is one line of 1 to {_LONGEST_NAME} visible"
+            " characters; no link was made",
+            hint='drengine serve --invite "Ada Lopez"',
+        )
 
 
 @contextmanager

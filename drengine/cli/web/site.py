@@ -10,9 +10,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from starlette.datastructures import UploadFile
+from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from drengine.actions.deliveries import MAX_FILE_BYTES
 from drengine.cli.runs.store import open_store
 from drengine.cli.web.sign_in import Person, SignIns
 from drengine.evidence.report.render import render_page
@@ -80,6 +83,18 @@ def attached(data: bytes, name: str) -> Response:
     """Return a file that a browser saves, and never shows."""
     headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(name, safe='')}"}
     return Response(data, media_type="application/octet-stream", headers=headers)
+
+
+async def uploaded(file: UploadFile) -> bytes:
+    """Return the content of a file in a form.
+
+    Raises:
+        HTTPException: it is larger than the commands accept.
+    """
+    data = await file.read()
+    if len(data) > MAX_FILE_BYTES:
+        raise HTTPException(413)
+    return data
 
 
 def person_of(request: Request) -> Person | None:

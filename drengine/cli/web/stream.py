@@ -86,7 +86,7 @@ class _OpenRun:
             if event := self._lines.event(state, record):
                 self._add(event, record)
         taken = self._drill.taken() if self._drill.are_open else None
-        seen = view.owner, [signal.id for signal in view.inbox], taken
+        seen = view.owner, [signal.id for signal in view.inbox], view.badly_signed, taken
         is_new = bool(found) or seen != self._seen
         self._seen = seen
         if is_new or time.monotonic() - self._read_at > _UNCHANGED_SECONDS:

@@ -80,6 +80,8 @@ class Checked:
 
 Verdict = Accepted | Ignored
 _NOTHING_FOUND: Final = Checked()
+NOTES: Final = ("note", "incident")
+"""Signals that decide nothing: they count after a run's end, too, and need no driver."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +114,7 @@ def judge(
         checked: what `engine/inbox` found in the files and signatures.
     """
     said = signal.body
-    if state.status.is_over and signal.kind != "note":
+    if state.status.is_over and signal.kind not in NOTES:
         return Ignored(f"run {state.run} is {state.status}")
     is_drill = state.run_class is RunClass.DRILL and state.genesis["cloud"]["lab"] is True
     if signal.actor.startswith("simulated:") and not is_drill:
@@ -180,12 +182,13 @@ _IN_ROLLBACK: Final = ("resolve", "withdraw")
 """Signals to a step that help while a run is being rolled back."""
 
 
-def after(state: RunState, runbook: Runbook | None, signal: Signal) -> RunState:
+def after(state: RunState, runbook: Runbook | None, signal: Signal, checked: Checked) -> RunState:
     """Return the state that a run will have once it has read a signal that waits for it.
 
-    The files and signatures of such a signal were checked before it was sent.
+    Parameters:
+        checked: what is found in its signature now: wrong ones wait, too, and good ones expire.
     """
-    verdict = judge(signal, state, runbook)
+    verdict = judge(signal, state, runbook, checked)
     if isinstance(verdict, Accepted):
         for kind, body in (*verdict.before, (verdict.type, verdict.body)):
             state = preview(state, Draft(kind, signal.actor, body, signal.at_ms, 0))

@@ -13,7 +13,8 @@ from memory_store import MemoryStore
 from small import FAN, ONE, RUN, SPEC, TEXT, Change, Small, told
 
 from drengine.actions.action import StepContext, Undecidable
-from drengine.engine.chain import Chain, cancel, hand_over
+from drengine.engine.cancel import cancel
+from drengine.engine.chain import Chain, hand_over
 from drengine.engine.core.commands import StopReason
 from drengine.engine.create_run import create_run
 from drengine.engine.inbox import absorb
@@ -171,7 +172,9 @@ def test_a_home_put_back_from_its_backup_sends_nothing_again(small, tmp_path):
 def test_a_cancel_where_nobody_drives_takes_effect_at_once(small):
     small.approve()
     small.store.claim(RUN, ["hsm:target"])
-    cancel(small.store, RUN, "host a", "operator:x", "no longer wanted", small.clock)
+    cancel(
+        small.store, RUN, "host a", "operator:x", "no longer wanted", small.clock, approvers=None
+    )
     assert small.kinds()[-1] is R.RUN_CANCELLED
     small.store.claim(RunId("r-ba9876543210"), ["hsm:target"])
     outcome = small.drive()
@@ -190,7 +193,7 @@ def test_a_cancel_loses_nothing_that_waits_in_the_inbox(small, monkeypatch):
         small.store.put_signal(
             Signal(name, RUN, "rollback", "operator:y", body, small.clock.now_ms())
         )
-    dropped = cancel(small.store, RUN, "host a", "operator:x", "over", small.clock)
+    dropped = cancel(small.store, RUN, "host a", "operator:x", "over", small.clock, approvers=None)
     assert [signal.id for signal in dropped][size:] == ["said", "long"]
     assert small.store.peek_signals(RUN) == []
     *_, said, short, last = small.store.read(RUN)
@@ -198,7 +201,9 @@ def test_a_cancel_loses_nothing_that_waits_in_the_inbox(small, monkeypatch):
     assert (said.body["ignored"], said.body["said"]) == ("rollback", {"reason": "wrong region"})
     assert (said.body["signal"], short.body["signal"]) == ("said", "long")
     assert "it fits into no record" in short.body["why"]
-    assert cancel(small.store, RUN, "host a", "operator:x", "again", small.clock) == []
+    assert (
+        cancel(small.store, RUN, "host a", "operator:x", "again", small.clock, approvers=None) == []
+    )
     assert last == list(small.store.read(RUN))[-1]
 
 

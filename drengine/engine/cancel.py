@@ -1,0 +1,103 @@
+"""Cancel a run that no process drives, and record what still waits in its inbox."""
+
+from __future__ import annotations
+
+from drengine.clock import Clock
+from drengine.commands import command
+from drengine.engine.chain import append, draft, note_ignored, refuse_if_handed_over
+from drengine.engine.core.fold import fold
+from drengine.engine.core.signals import NOTES, Accepted, Ignored, Verdict
+from drengine.engine.environment import Judge
+from drengine.engine.inbox import judge_note
+from drengine.errors import JournalError
+from drengine.journal.store import JournalStore
+from drengine.model.canonical import JsonObject
+from drengine.model.ids import RunId
+from drengine.model.records import Lease, Signal
+from drengine.model.records import RecordType as R
+from drengine.model.run import RunState
+
+
+def cancel(
+    store: JournalStore,
+    run: RunId,
+    owner: str,
+    actor: str,
+    reason: str,
+    clock: Clock,
+    *,
+    approvers: Judge | None,
+) -> list[Signal]:
+    """Cancel a run that no process drives, with its open children, and free its targets.
+
+    A signal in the inbox would wait until someone resumes a run that no one wants.
+
+    What the service works on continues there; no process follows it. Notes that waited in
+    the inboxes still count. All else is recorded as ignored and returned: nothing that a person
+    sent is lost without a trace.
+
+    Parameters:
+        approvers: checks signed notes; None if the run has no register of approvers.
+
+    Raises:
+        Locked: a living process drives it.
+        HandedOver: another host has it.
+    """
+    lease = store.acquire(run, owner)
+    try:
+        state = fold(store.read(run))
+        refuse_if_handed_over(state)
+        if state.must_clean_up:
+            raise JournalError(
+                f"cancelling {run}: it has to clean up first; nothing was done",
+                hint=command("drengine rollback {} --reason TEXT   # then drengine resume", run),
+            )
+        dropped: list[Signal] = []
+        for child in open_children(store, state):
+            dropped += cancel(store, child, owner, actor, reason, clock, approvers=approvers)
+        if not state.status.is_over:
+            waiting = store.peek_signals(run)
+            fresh = [signal for signal in waiting if signal.id not in state.signals]
+            for signal in fresh:
+                verdict: Verdict = Ignored("the run was cancelled before a process read it")
+                if signal.kind in NOTES:
+                    verdict = judge_note(signal, state, store, approvers, clock.now_ms())
+                if isinstance(verdict, Ignored):
+                    dropped.append(signal)
+                state = _last_read(store, lease, state, signal, verdict, clock=clock)
+            append(store, lease, state, draft(clock, R.RUN_CANCELLED, {"reason": reason}, actor))
+            store.delete_signals(lease, [signal.id for signal in waiting])
+            store.set_status(lease, "cancelled", None)
+        if "/" not in run:
+            store.release_claims(run)
+    finally:
+        store.release(lease)
+    return dropped
+
+
+def _last_read(
+    store: JournalStore,
+    lease: Lease,
+    state: RunState,
+    signal: Signal,
+    verdict: Verdict,
+    *,
+    clock: Clock,
+) -> RunState:
+    """Record a signal that no process will read, and return the state after the record."""
+    after = [state]
+
+    def record(body: JsonObject, actor: str) -> None:
+        after[0], _ = append(store, lease, state, draft(clock, R.NOTE, body, actor))
+
+    if isinstance(verdict, Accepted):
+        record({**verdict.body, "signal": signal.id}, signal.actor)
+    else:
+        note_ignored(record, signal, verdict)
+    return after[0]
+
+
+def open_children(store: JournalStore, state: RunState) -> list[RunId]:
+    """Return the child runs that have a journal and are not over."""
+    children = [child for step in state.steps.values() for child in step.children.values()]
+    return [c.run for c in children if not c.status.is_over and store.exists(c.run)]
