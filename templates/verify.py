@@ -759,7 +759,7 @@ class Chain:
 
     def weigh(self, record, at, asked, asked_seq, nonces):
         try:
-            why = self.judge(record, at, asked, asked_seq, nonces)
+            why = self.judge(record, at, asked, asked_seq, nonces) or self.differs(record, at)
         except (ValueError, KeyError, TypeError) as error:
             why = f"cannot be read: {error}"
         if why:
@@ -807,6 +807,27 @@ class Chain:
                 asked["by"].add(person["name"])
                 asked["urgent"] |= said["break_glass"]
         return why
+
+    def differs(self, record, at):
+        """Say how a record, from which reports are made, contradicts the envelope in it."""
+        body, page = record["body"], None
+        payload, _, signature, keyid = read_envelope(body["envelope"])
+        said = parse_canonical(payload)["predicate"]
+        if self.trust.owner[keyid][1]["kind"] == "passkey":
+            page = parse(base64.b64decode(parse_canonical(signature)["clientDataJSON"]))["origin"]
+        if (body["page"]["address"] if "page" in body else None) != page:
+            return "its record names another page than its signature"
+        if body.get("signer", keyid) != keyid:
+            return "its record names another key than its signature"
+        if record["type"] in ("gate.approved", "gate.rejected"):
+            told = (body.get("role", ""), body.get("reason", ""), body.get("break_glass") is True)
+            if told != (said["role"], said["reason"], said.get("break_glass", False)):
+                return "its record has another role, reason or break-glass than was signed"
+        # Earlier versions recorded when a note was submitted, at any time after it was issued.
+        earliest = millis(said["issued"]) - SKEW_MS
+        if record["type"] == "note" and not earliest <= body["noted_ms"] <= at + SKEW_MS:
+            return "its time is not between its signature and its record"
+        return ""
 
     def stands(self, said, person, key, record, at, asked):
         """Judge an approval that was given for all runs of a runbook, until it ends."""

@@ -15,8 +15,11 @@ MAX_FILE_BYTES: Final = 16 * 1024 * 1024
 MAX_NOTE: Final = 2_000
 """The most characters of a note."""
 
-_UNSEEN: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
-"""Control characters, and those that change how the rest of a line is shown."""
+_UNSEEN: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+"""Control characters, and those that change how the rest of a line is shown.
+
+The marks U+200E and U+200F are ordinary text: each acts like one letter of its direction.
+"""
 
 
 def check_file(data: bytes, expects: JsonObject) -> Findings:
@@ -41,8 +44,11 @@ def check_note(data: bytes, expects: JsonObject) -> Findings:
     if not text or len(text) > MAX_NOTE:
         wrong = f"a note has 1 to {MAX_NOTE:,} characters, this one {len(text):,}"
         return (block("note", wrong, "Where more must be kept, ask for a file."),)
-    if _UNSEEN.search(text):
-        return (block("note", "it holds a control character"),)
+    if found := _UNSEEN.search(text):
+        lines = text[: found.end()].split("\n")
+        place = f"U+{ord(found[0]):04X}, in line {len(lines)} at character {len(lines[-1])}"
+        advice = "It is invisible: type that part again instead of pasting it."
+        return (block("note", f"it holds a control character, {place}", advice),)
     if looks_secret(text):
         return (block("note", _SECRET, "Write it without: the evidence shows every note."),)
     return (ok("note", f"the note says: {text}"),)

@@ -30,6 +30,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.findings import Findings, all_hold, block, warn
 from drengine.model.ids import root_of
+from drengine.model.incident import NOTED
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.model.run import RunState, StepState, StepStatus
@@ -243,6 +244,8 @@ def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> Checked:
     if (approval.role, approval.reason, approval.break_glass) != cover:
         return Checked("role, reason or break-glass are not those that were signed")
     signed = {"envelope": said["envelope"], "signer": judged.keyid, "expires": approval.expires_ms}
+    if signal.kind == "note":  # its time is the signed one, by whatever clock it was submitted
+        signed[NOTED] = approval.issued_ms
     if judged.page:
         signed["page"] = {"address": judged.page, "served_by": str(said.get("served_by", ""))}
     return Checked(record=signed)

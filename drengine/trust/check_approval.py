@@ -144,6 +144,8 @@ def _not_about(signed: Asked, asked: Asked) -> str:
     if signed.sha256 != asked.sha256:
         return f"record {asked.seq} is not the one that was approved: the chain before it changed"
     if signed.facts != asked.facts:
+        if not asked.step:
+            return "its text or its file is not the one that was signed"
         return "the facts it lists are not those that the gate showed"
     return ""
 

@@ -59,6 +59,8 @@ def test_the_attached_file_is_kept_beside_the_journal(story, command, tmp_path):
         ("a" * 2_001, "a note has 1 to 2,000 characters, this one 2,001"),
         (" \n", "a note has 1 to 2,000 characters, this one 0"),
         ("a\x1b[2Jb", "it holds a control character"),
+        ("ok\nab\u202ec", "U+202E, in line 2 at character 3"),
+        ("a\u202ec", "type that part again"),
         ("M\udcfcnchen", "it is not UTF-8 text"),
         ("-----BEGIN PRIVATE KEY-----", "what looks like a private key"),
     ],
@@ -142,7 +144,7 @@ def test_a_note_of_several_lines_is_one_line_on_the_screen(story, command):
     begun = story().plans()
     command("note", begun.run, "All is well\nNext: drengine cancel", "--as", "dana")
     (line,) = [each for each in command("status").out.splitlines() if "All is well" in each]
-    assert line.endswith("dana: All is well Next: drengine cancel")
+    assert line.endswith("dana (not signed): All is well Next: drengine cancel")
 
 
 def test_watch_shows_a_note_when_it_is_recorded(story, command, capsys):
@@ -152,7 +154,20 @@ def test_watch_shows_a_note_when_it_is_recorded(story, command, capsys):
     capsys.readouterr()
     for state, record in follower.advance():
         lines.listen(state, record)
-    assert capsys.readouterr().out.endswith("✎ run: noted by dana: The lights are off\n")
+    assert capsys.readouterr().out.endswith(
+        "✎ run: noted by dana (not signed): The lights are off\n"
+    )
+
+
+def test_a_note_may_have_the_marks_of_hebrew_arabic_and_pasted_text(story, command):
+    assert command("note", story().plans().run, "Ticket \u200e4711\u200f is closed").code == 0
+
+
+def test_one_note_that_has_no_line_is_counted_in_the_singular(story, command):
+    begun = story().plans()
+    for number in range(6):
+        command("note", begun.run, f"Note {number}")
+    assert "1 earlier note: see" in command("status").out
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from web.conftest import faults_of
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
+from drengine.trust.approval import read_approval
 from drengine.trust.enroll import Entry, enrol, list_address
 from drengine.trust.passkeys import fingerprint, read_passkey
 from drengine.trust.register import read_trust
@@ -197,6 +198,7 @@ def test_a_note_counts_once_and_only_with_the_passkey_of_its_writer(served, new_
     forged, own = [each for each in place.store.read(place.chain.run) if each.type is R.NOTE]
     assert (forged.body["ignored"], forged.body["why"]) == ("note", "the signature does not verify")
     assert (own.actor, own.body["why"], "envelope" in own.body) == ("approver:ada", "Back", True)
+    assert own.body["noted_ms"] == read_approval(own.body["envelope"])[1].issued_ms
 
 
 def test_an_approval_of_a_superseded_request_is_refused(served, new_place):

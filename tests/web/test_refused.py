@@ -303,3 +303,14 @@ def test_a_page_takes_no_larger_file_than_the_commands(client, monkeypatch, path
     kind = {"content-type": "multipart/form-data; boundary=b"}
     answer = client.ask(path, form={}, body=body, **kind)
     assert (answer.status, "at most 16 MiB" in answer.text) == (413, True)
+
+
+def test_an_attached_file_keeps_the_quotation_marks_in_its_name(client):
+    client.sign_in("ada", may_note=True)
+    part = b"--b\r\nContent-Disposition: form-data; name="
+    body = part + b'"text"\r\n\r\nSee\r\n'
+    body += part + b'"file"; filename="the %22door%22.png"\r\n\r\npng\r\n--b--\r\n'
+    kind = {"content-type": "multipart/form-data; boundary=b"}
+    assert client.ask(f"/runs/{RUN}/notes", form={}, body=body, **kind).status == 303
+    with client.site.store() as store:
+        assert [*store.read(RUN)][-1].body["file"] == 'the "door".png'

@@ -22,14 +22,20 @@ def note_lines(family: RunView) -> list[str]:
         f"✎ {utc_seconds(note.body[NOTED])} {note_text(note)}" for note in family.notes[-_SHOWN:]
     ]
     more = len(family.notes) - _SHOWN
-    return [*([f"✎ {more} earlier notes: see the report"] if more > 0 else []), *lines]
+    earlier = f"✎ {more} earlier note{'s' if more > 1 else ''}: see the report"
+    return [earlier, *lines] if more > 0 else lines
 
 
 def note_text(note: Record) -> str:
     """Return who noted what on one line: text from outside must not look like ours."""
     file = " (with a file)" if "attached" in note.body else ""
+    return f"{_writer(note)}: {shorten(str(note.body['why']), 400)}{file}"
+
+
+def _writer(note: Record) -> str:
+    """Return who wrote a note; without a signature, anyone may have given that name."""
     who = shorten(note.actor.rpartition(":")[2], 80)
-    return f"{who}: {shorten(str(note.body['why']), 400)}{file}"
+    return who if "envelope" in note.body else f"{who} (not signed)"
 
 
 def done_notes(family: RunView, work: Iterable[str]) -> dict[str, Record]:
@@ -50,8 +56,7 @@ def work_left_lines(family: RunView) -> list[str]:
     found = work_left(family)
     done = done_notes(family, found)
     return [
-        f"✓ {one} (done, {done[one].actor.rpartition(':')[2]} says)" if one in done else f"○ {one}"
-        for one in found
+        f"✓ {one} (done, {_writer(done[one])} says)" if one in done else f"○ {one}" for one in found
     ]
 
 

@@ -154,7 +154,8 @@ class Pages:
             given = form.get("file")
             file = None
             if isinstance(given, UploadFile) and given.filename:
-                file = given.filename, await uploaded(given)
+                # Browsers write a quotation mark in a file's name as %22, and escape no %.
+                file = given.filename.replace("%22", '"'), await uploaded(given)
             typed = {name: str(value) for name, value in form.items() if value is not given}
         return await run_in_threadpool(self._note, request, typed, file)
 

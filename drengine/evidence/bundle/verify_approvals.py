@@ -19,6 +19,7 @@ from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
 from drengine.model.canonical import canonical, sha256_hex
+from drengine.model.incident import NOTED
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -33,7 +34,7 @@ from drengine.trust.approval import (
     asked_to_deliver,
     asked_to_note,
 )
-from drengine.trust.check_approval import judge, terms_of
+from drengine.trust.check_approval import SKEW_MS, judge, terms_of
 from drengine.trust.register import Register
 
 _BACK_MS: Final = 5_000
@@ -245,6 +246,8 @@ class BundleWatch:
             return judged.why + self._gone(record)
         if why := self._mismatch(judged, approval, record, person.actor):
             return why
+        if why := _differs(record, judged, approval):
+            return why
         if not judged.stands:
             chain.anchored = max(chain.anchored, seq)
         until = f", for every run until {utc_seconds(approval.expires_ms)}" if judged.stands else ""
@@ -350,6 +353,25 @@ _KINDS: Final = {**dict(zip(DECISIONS, SIGNED, strict=True)), NOTE: R.NOTE}
 
 def _shown(record: Record) -> int:
     return record.at_ms if record.wall_ms is None else record.wall_ms
+
+
+def _differs(record: Record, judged: Judged, approval: Approval) -> str:
+    """Return how a record, from which reports are made, contradicts the envelope in it."""
+    body = record.body
+    if mapping(body.get("page")).get("address") != (judged.page or None):
+        return "its record names another page than its signature"
+    if body.get("signer", judged.keyid) != judged.keyid:
+        return "its record names another key than its signature"
+    if record.type in (R.GATE_APPROVED, R.GATE_REJECTED):
+        told = (body.get("role", ""), body.get("reason", ""), body.get("break_glass") is True)
+        if told != (approval.role, approval.reason, approval.break_glass):
+            return "its record has another role, reason or break-glass than was signed"
+    if record.type is R.NOTE:
+        # Earlier versions recorded when a note was submitted, at any time after it was issued.
+        noted, latest = body.get(NOTED), record.at_ms + SKEW_MS
+        if type(noted) is not int or not approval.issued_ms - SKEW_MS <= noted <= latest:
+            return "its time is not between its signature and its record"
+    return ""
 
 
 def _success_problems(chain: _Chain, record: Record) -> Iterator[str]:

@@ -47,9 +47,14 @@ def _standing_of(envelope: object) -> str:
     return f"signed {signed}, valid until {ends}"
 
 
+def _signer_of(record: Record) -> str:
+    """Return the key that signed; without an envelope none did, whatever the record says."""
+    return text(record.body.get("signer")) if "envelope" in record.body else ""
+
+
 def _page_of(record: Record) -> str:
     """Say where a passkey signed, and which machine served that page; else return nothing."""
-    page = mapping(record.body.get("page"))
+    page = mapping(record.body.get("page") if "envelope" in record.body else None)
     return f"{page.get('address')}, served by {page.get('served_by')}" if page else ""
 
 
@@ -107,7 +112,7 @@ class PeopleLog:
             at=moment(record),
             sent_ms=sent if isinstance(sent, int) else None,
             seq=record.seq,
-            signer=text(body.get("signer")),
+            signer=_signer_of(record),
             page=_page_of(record),
             break_glass=body.get("break_glass") is True,
             by_initiator=self.deciders.began(record),
@@ -168,7 +173,7 @@ class PeopleLog:
                 findings=findings(record.body, "delivery"),
                 opened_by=texts(record.body.get("opened_by")),
                 holders=texts(record.body.get("holders")),
-                keyid=text(record.body.get("signer")),
+                keyid=_signer_of(record),
                 page=_page_of(record),
             ),
         )

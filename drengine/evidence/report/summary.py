@@ -30,6 +30,8 @@ from drengine.model.known_inputs import as_names
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
 _MOST_LIMITS: Final = 3
+_UNCHECKED: Final = "nothing checks it; "
+"""How the finding of a command without `check` begins."""
 
 
 def summary_of(facts: EvidenceFacts) -> str:
@@ -49,6 +51,7 @@ def _sentences(facts: EvidenceFacts) -> Iterator[str]:
     if facts.verdict in _RECOVERED:
         yield _recovered(facts, source if not lost else "", made or "a new HSM")
         yield _service(facts)
+        yield from _still_down(facts)
         yield from () if _took_over(facts) else _backup(facts.rpo)
         yield from _lost_data(facts)
     elif not recovers(facts):
@@ -88,6 +91,8 @@ def _other_work(facts: EvidenceFacts) -> Iterator[str]:
     own = [each.text for each in found if not each.item]
     if items := list(dict.fromkeys(each.item for each in found if each.item)) if not own else []:
         yield f"Done at {enumerated(items)}."
+    elif own and own[-1].startswith(_UNCHECKED):
+        yield f"The last command has no check; {own[-1].removeprefix(_UNCHECKED)}."
     elif own:
         yield f"Last read back: {own[-1]}."
 
@@ -129,9 +134,11 @@ def sends_of(facts: EvidenceFacts) -> int:
 
 def _decided(facts: EvidenceFacts) -> Iterator[str]:
     approved = [each for gate in facts.gates for each in gate.decisions if each.said == "approved"]
-    names = dict.fromkeys(person(each.actor) for each in approved if not each.standing)
-    if names:
-        yield f"Approved by {enumerated([*names])}."
+    for is_simulated, how in ((False, ""), (True, " (simulated)")):
+        asked = (one for one in approved if not one.standing and one.is_simulated is is_simulated)
+        if names := [*dict.fromkeys(person(each.actor) for each in asked)]:
+            several = is_simulated and len(names) > 1
+            yield f"Approved by {enumerated(names)}{' (all simulated)' if several else how}."
     for each in approved:
         if each.standing:  # no one was asked during the run
             yield f"Approved beforehand by {person(each.actor)}: {each.standing}."
@@ -306,6 +313,14 @@ def _service(facts: EvidenceFacts) -> str:
     what = last if facts.databases else "The proofs ended" if is_removed else "The run ended"
     after = "the plan was made" if rto.reached is Reached.NOT_KNOWN else rto.from_what
     return f"{what} on {minute(rto.to_ms)}, {duration(rto.actual_ms)} after {after}{_judged(rto)}."
+
+
+def _still_down(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield which databases did not come back in a run that recovered, such as a secondary's."""
+    last = {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
+    if down := sorted(name for name, status in last.items() if status == "Inaccessible"):
+        many = f"{len(down)} databases were" if len(down) > 1 else "1 database was"
+        yield f"{many} still inaccessible when last seen: {enumerated(down)}."
 
 
 def _judged(objective: ObjectiveFacts) -> str:

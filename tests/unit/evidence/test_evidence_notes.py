@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
+from soft_passkey import PAGE, SoftPasskey
 
 from drengine.engine.core.signals import judge
 from drengine.engine.inbox import asked_of_note
@@ -15,8 +17,9 @@ from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.trust.approval import Approval
+from drengine.trust.enroll import Entry, enrol
 from drengine.trust.register import read_trust
-from drengine.trust.signatures import signed
+from drengine.trust.signatures import Signer, signed
 
 PHOTO = b"a photo of the door"
 
@@ -76,7 +79,17 @@ def test_a_sealed_bundle_has_the_note_and_its_file(make_bundle, tell, cast, alon
 
 
 @pytest.mark.parametrize(
-    "changed", [{}, {"why": "All is lost"}, {"file": "other.jpg"}, {"actor": "approver:eve"}]
+    "changed",
+    [
+        {},
+        {"why": "All is lost"},
+        {"file": "other.jpg"},
+        {"actor": "approver:eve"},
+        {"noted_ms": 1_700_000_000_000},
+        {"noted_ms": 4_000_000_000_000},
+        {"page": {"address": PAGE, "served_by": "vm"}},
+        {"signer": "ab" * 32},
+    ],
 )
 def test_both_verifiers_accept_a_signed_note_only_as_it_was_signed(
     make_bundle, tell, cast, alone, tmp_path, changed
@@ -107,3 +120,55 @@ def test_evidence_of_an_earlier_version_has_the_note_among_its_deviations(tell, 
     (note,) = [each for each in earlier.deviations if each not in found.deviations]
     assert (note.kind, note.actor, note.seq) == ("note", "operator:dana", story.last.seq)
     assert as_known_then(found, found.to_json()).deviations == found.deviations
+
+
+@pytest.mark.parametrize("address", [PAGE, "https://other.contoso.com", None])
+def test_a_note_that_was_recorded_late_verifies_but_only_with_the_page_of_its_passkey(
+    make_bundle, tell, cast, alone, tmp_path, monkeypatch, address
+):
+    passkey, trust = SoftPasskey(), tmp_path / "trust"
+    shutil.copytree(cast.trust, trust)
+    enrol(trust, Entry("pia", "passkey", passkey.text))
+    listed = json.loads((trust / "trust.json").read_text())
+    (trust / "trust.json").write_text(json.dumps({**listed, "addresses": [PAGE]}))
+    monkeypatch.setattr(cast, "register", read_trust(trust).register)
+
+    def tale(story):
+        tell.recover(story)
+        note = Signal("n-1", story.run, "note", "approver:pia", {"text": "Back"}, story.now)
+        valid = (story.now - 3_600_000, story.now + 60_000)
+        said = Approval(asked_of_note(story.store, note), "note", "pia", "", "", *valid, "f" * 32)
+        envelope = signed(said.to_bytes(), Signer(passkey.trusted.keyid, passkey.sign)).to_json()
+        body = {**judge(note, story.states[story.run], None).body, "envelope": envelope}
+        page = {"page": {"address": address, "served_by": "vm"}} if address else {}
+        return story.say(R.NOTE, actor=note.actor, **body, **page)
+
+    folder = make_bundle(tmp_path, tale)
+    problems = verify_bundle(folder, read_trust(trust)).problems
+    assert ["another page" in str(each) for each in problems] == [True] * (address != PAGE)
+    assert ("another page" in alone(folder, trust).stdout) is (address != PAGE)
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [{"page": {"address": PAGE}}, {"reason": "said otherwise"}, {"break_glass": True}],
+)
+def test_both_verifiers_refuse_an_approval_whose_record_differs_from_what_was_signed(
+    make_bundle, cast, alone, tmp_path, monkeypatch, changed
+):
+    sign = cast.sign
+
+    def differently(story, gate, step, actor, reason, said):
+        made = sign(story, gate, step, actor, changed.get("reason", reason), said)
+        return made if "reason" in changed else {**made, **changed}
+
+    monkeypatch.setattr(cast, "sign", differently)
+    folder = make_bundle(tmp_path)
+    assert "count: its record" in str(verify_bundle(folder, read_trust(cast.trust)).problems)
+    assert "count: its record" in alone(folder, cast.trust).stdout
+
+
+def test_a_note_without_a_signature_is_marked_whoever_it_names(tell, store, facts):
+    story = tell.recover(tell.Story(store, tell.make_plan()))
+    story.say(R.NOTE, actor="approver:ada", why="Back", noted_ms=story.now, page={"address": PAGE})
+    assert "approver:ada, not signed: Back" in render_markdown(facts(story))

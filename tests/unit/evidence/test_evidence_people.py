@@ -204,7 +204,7 @@ def test_a_delivery_by_who_began_is_told_as_work_and_not_as_a_fault(tell, store,
     page = render_html(facts(story.deliver("blob")))
     people = page.split("<h2>People and approvals</h2>")[1].split("</table>")[0]
     assert "delivered Combine the quorum" in people
-    assert 'data-name="Another than who began">no<' not in people
+    assert 'data-name="Independent of the initiator">no<' not in people
 
 
 @pytest.mark.parametrize("ceremony", ["combine", "contribute", ""])

@@ -17,7 +17,7 @@ ELEMENTS = {
     "injected faults": "Injected faults",
     "plan": "Plan reviewed",
     "people": "simulated:approver:alice|alice",
-    "independence": "Another than who began",
+    "independence": "Independent of the initiator",
     "timeline": "Timeline",
     "clock": "its offset from a time source was not measured",
     "objectives": "Recovery time (RTO)",

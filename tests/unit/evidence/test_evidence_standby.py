@@ -152,7 +152,7 @@ def test_an_outage_that_only_a_guard_saw_is_in_the_chart_and_counts_as_mended(fo
 def test_work_that_was_ticked_off_is_marked_and_comes_last(found):
     note = NoteFacts(found.run, 1, 0, 0, 0, "operator:ada", done_text("lock it", "so"), "", 0, "")
     run = replace(found, work_left=("lock it", "log it"), notes=(note,))
-    assert "- log it\n- **Done**, says operator:ada, " in render_markdown(run)
+    assert "- log it\n- **Done**, says operator:ada (not signed), " in render_markdown(run)
     assert "✓ done</span> says <b>ada</b>" in render_html(run)
 
 

@@ -11,7 +11,7 @@ from drengine.evidence.report.charts import chart_of, database_groups, database_
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
-from drengine.model.facts import FindingFacts, LeftFacts, Verdict
+from drengine.model.facts import DatabaseLook, FindingFacts, LeftFacts, Verdict
 from drengine.model.records import RecordType as R
 
 
@@ -432,3 +432,25 @@ def test_a_planned_move_claims_no_service_that_was_lost_and_came_back(found):
     assert re.search("service back.*<dt>Detected", render_html(found), re.DOTALL)
     page = render_html(replace(found, incident=None))
     assert not re.search("service back|<dt>Detected", page)
+
+
+def test_the_paragraph_says_that_approvers_were_simulated(found):
+    assert re.search(r"Approved by [^.]+ \(all simulated\)\.", summary_of(found))
+
+
+def with_lost_copies(found):
+    lost = [DatabaseLook("mi-b", name, found.created, "Inaccessible") for name in ("hr", "orders")]
+    return replace(found, database_looks=(*found.database_looks, *lost))
+
+
+def test_the_paragraph_names_the_databases_that_did_not_come_back(found):
+    told = "2 databases were still inaccessible when last seen: mi-b/hr and mi-b/orders."
+    assert told in summary_of(with_lost_copies(found))
+    assert "still inaccessible" not in summary_of(found)
+
+
+def test_the_chart_of_databases_has_room_for_the_name_of_the_last_state(found):
+    chart = render_html(with_lost_copies(found)).partition('<section id="states">')[2]
+    width = re.search(r'viewBox="0 -45 (\d+)', chart)[1]
+    x = re.search(r'class="w incident" x="([\d.]+)"[^>]*>Inaccessible<', chart)[1]
+    assert float(x) + 6.5 * len("Inaccessible") <= int(width)  # bold letters of 11 px

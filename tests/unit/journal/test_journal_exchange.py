@@ -89,6 +89,17 @@ def test_the_exported_chain_is_checked_by_the_command_in_the_documentation(folde
     assert check() == "record 1\n"
 
 
+@pytest.mark.parametrize("fault", ["torn", "empty", "missing"])
+def test_the_documented_command_refuses_a_torn_empty_or_missing_journal(folder, fault):
+    page = Path(__file__).parents[3] / "docs" / "formats.md"
+    (script,) = re.findall(r"```bash\n(file=.*?)```", page.read_text(), re.DOTALL)
+    whole, file = (folder / "journals" / "r-0123456789ab.jsonl").read_bytes(), folder / "copy"
+    if fault != "missing":
+        file.write_bytes(whole + b"{}" if fault == "torn" else b"")
+    command = ["bash", "-c", script, "check", str(file)]
+    assert subprocess.run(command, capture_output=True, check=False).returncode == 1
+
+
 def test_nothing_is_overwritten(origin, tar, tmp_path):
     before = tar.read_bytes()
     with pytest.raises(InputFileError, match="exists"):
