@@ -248,6 +248,12 @@ def test_the_collectors_authority_comes_before_that_of_requests(collector, monke
     assert seen == ["collector.pem"]
 
 
+def test_an_endpoint_may_be_pasted_with_blanks(story, collector, monkeypatch):
+    monkeypatch.setenv(ENDPOINT, f" {collector.url}/ \r")
+    assert driven(story(), CANCELLED) == []
+    assert [path for path, *_ in collector.taken] == ["/v1/traces", "/v1/metrics"]
+
+
 def cancelled_elsewhere(run, first="pass"):
     """Cancel a run in a process of its own; return what that said, and whether it had the library."""
     script = (
@@ -293,6 +299,8 @@ def test_a_disabled_library_sends_and_says_nothing(story, collector, monkeypatch
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc", "only http/protobuf"),
         (ENDPOINT, "localhost:4318", "is no address"),
         (ENDPOINT, "http://[", "is no address"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", '"key=value"', "without quotes"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "Authorization: Bearer e30=", "name=value"),
     ],
 )
 def test_a_setting_that_cannot_work_costs_one_line(

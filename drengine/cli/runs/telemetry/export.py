@@ -11,7 +11,7 @@ import os
 import threading
 import uuid
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import Any, Final
@@ -114,7 +114,7 @@ class Sender:
         self,
         store: JournalStore,
         before: RunView,
-        signals: Collection[str],
+        endpoints: Mapping[str, str],
         warn: Callable[[str], None],
         *,
         lab: bool,
@@ -128,10 +128,10 @@ class Sender:
         self._traces: dict[str, Trace] = {}
         self._parents: dict[str, int] = {}
         self._spans = self._metrics = None
-        if "traces" in signals:
-            self._spans = OTLPSpanExporter(session=self._session(lab=lab))
-        if "metrics" in signals:
-            self._metrics = OTLPMetricExporter(session=self._session(lab=lab))
+        if url := endpoints.get("traces"):
+            self._spans = OTLPSpanExporter(url, session=self._session(lab=lab))
+        if url := endpoints.get("metrics"):
+            self._metrics = OTLPMetricExporter(url, session=self._session(lab=lab))
         self._status = 0
         self._has_heard = False
         self._first_line = threading.Lock()

@@ -6,6 +6,7 @@ Every run loads this module; only one with a collector loads the library.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
@@ -19,6 +20,7 @@ from drengine.journal.store import JournalStore
 
 _OFF: Final = "⚠ No traces or metrics are sent"
 _PROTOCOL: Final = "http/protobuf"
+_HEADER: Final = re.compile(r"\s*[\w.-]+\s*=")  # the library drops others without a word
 
 
 @contextmanager
@@ -65,7 +67,7 @@ def endpoints(environ: Mapping[str, str]) -> dict[str, str]:
     return {
         signal: url
         for signal in ("traces", "metrics")
-        if (url := _setting(environ, signal, "ENDPOINT"))
+        if (url := _endpoint(environ, signal))
         and "otlp" in (environ.get(f"OTEL_{signal.upper()}_EXPORTER", "").strip().lower() or "otlp")
     }
 
@@ -81,6 +83,9 @@ def hindrance(environ: Mapping[str, str], *, lab: bool) -> str:
     hosts = [_host(url) for url in signals.values()]
     if not all(hosts):
         return f"{_OFF}: the OTLP endpoint is no address. Write it like http://localhost:4318."
+    headers = ",".join(_setting(environ, signal, "HEADERS") for signal in signals).split(",")
+    if any(each.strip() and not _HEADER.match(each) for each in headers):
+        return f"{_OFF}: write the OTLP headers as name=value,name=value, without quotes."
     # A variable of the shell was not set for this run, and may name the production collector.
     if lab and not all(map(is_local, hosts)):
         return f"{_OFF}: a lab stays on this machine. Name a collector on localhost."
@@ -106,6 +111,13 @@ def for_lab(environ: Mapping[str, str]) -> dict[str, str]:
 def _setting(environ: Mapping[str, str], signal: str, name: str) -> str:
     own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_{name}")
     return (own or environ.get(f"OTEL_EXPORTER_OTLP_{name}", "")).strip()
+
+
+def _endpoint(environ: Mapping[str, str], signal: str) -> str:
+    """Return a signal's own endpoint as it is, or its path below the one for all signals."""
+    own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_ENDPOINT", "").strip()
+    base = environ.get("OTEL_EXPORTER_OTLP_ENDPOINT", "").strip()
+    return own or (base and f"{base.rstrip('/')}/v1/{signal}")
 
 
 def _host(url: str) -> str:
