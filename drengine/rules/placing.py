@@ -225,7 +225,7 @@ def possible_options(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = f"Find it: az ad user show --id {quote(str(admin))} --query id -o tsv"
             findings.append(block(rule, text, advice))
     findings += _unfit_addresses(ctx)
-    return tuple(findings) or (ok(rule, "its retention and administrators can be asked for"),)
+    return tuple(findings) or (ok(rule, "Azure accepts its retention and administrators"),)
 
 
 def _unfit_addresses(ctx: RuleContext) -> Iterator[Finding]:
@@ -304,7 +304,7 @@ def told_rights(seen: JsonObject, rule: str) -> Findings:
     if findings:
         return tuple(findings)
     return (
-        ok(rule, f"its roles allow {who} what this changes on {counted(seen['scopes'], 'scope')}"),
+        ok(rule, f"{who} has the rights that this needs, on {counted(seen['scopes'], 'scope')}"),
     )
 
 

@@ -313,7 +313,7 @@ def test_a_setting_that_cannot_work_costs_one_line(
 
 @pytest.mark.usefixtures("collector")
 def test_a_library_that_raises_costs_one_line_without_its_words(story, monkeypatch):
-    monkeypatch.setattr(export, "OTLPSpanExporter", lambda **_: int("private"))
+    monkeypatch.setattr(export, "OTLPSpanExporter", lambda *_, **__: int("private"))
     [line] = driven(story(), CANCELLED)
     assert ("ValueError" in line, "private" in line) == (True, False)
 

@@ -87,7 +87,10 @@ def request_command(*, run: str, step: str, out: Path, output_format: str) -> in
     doc = {"schema": REQUEST_SCHEMA, "shown": shown, "asked": asked.to_json()}
     text = json.dumps(doc, indent=2, sort_keys=True, ensure_ascii=False)
     write_new(out, f"{text}\n".encode(), "the approval request", make_folder=True)
-    follow = command("drengine approval sign {} --as NAME --key FILE --out FILE", out)
+    role = ["--role", anyone.role] if anyone.role else []
+    follow = command(
+        "drengine approval sign {} --key FILE --out FILE {}", out, ["--as", "NAME", *role]
+    )
     facts = {"file": str(out), "run": found, "step": step, "digest": asked.digest}
     return _done(f"{out}", facts, "on the machine with the key", follow, output_format)
 

@@ -189,4 +189,5 @@ def _signer(envelope: Envelope | None, asked: Asked | None, by: str, trust: Path
     person, key = signer
     if person.name != by:
         raise GuardError(f"it names {by}, but {person.name} signed it")
-    return f"by {person.name}, with the {key.kind} key {key.keyid}"
+    kind = key.kind if key.kind.endswith("key") else f"{key.kind} key"
+    return f"by {person.name}, with the {kind} {key.keyid}"

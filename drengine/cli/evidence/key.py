@@ -191,7 +191,7 @@ def trust_command(
     """Add NAME's key to the trust FOLDER, which is created if needed.
 
     Without a key, the roles and accounts of an existing person are changed. A run keeps the
-    register it was started with, so changes only affect later plans. One exception: a revoked
+    approvers it was started with, so changes only affect later plans. One exception: a revoked
     key makes all decisions invalid that it signed after the time of --revoked.
     """
     if removed is not None:

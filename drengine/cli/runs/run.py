@@ -88,8 +88,8 @@ def run_command(
     Ctrl-C stops the run cleanly and shows how to continue. A closed terminal or pipe does not
     stop it: 'drengine watch' shows it in another terminal.
 
-    Exit codes: 0 recovered, 10 recovered but an objective was missed, 4 a step failed, 5
-    waiting for a person, 8 refused and nothing sent, 12 an outcome is unknown.
+    Exit codes: 0 recovered, 10 finished but late or not recovered (the last lines say which), 4 a
+    step failed, 5 waiting for a person, 8 refused and nothing sent, 12 an outcome is unknown.
     """
     from drengine.cli.runs.drive import DriveOptions, start  # noqa: PLC0415 - loads Azure's libraries
 

@@ -77,7 +77,8 @@ def serve_command(
       drengine serve --withdraw "Ada Lopez"
 
     A link works once, within a day. The browser that used it stays signed in until a day after
-    the run's end. With a link, people only read. To decide and to note, they need a passkey.
+    the run's end. With a link, people only read. To decide they need a passkey; to write notes a
+    passkey, or a link that was made with --may-note.
 
     Only this machine can reach the pages. 'drengine explain serve' shows how to let other
     machines reach them.
