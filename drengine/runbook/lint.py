@@ -13,7 +13,7 @@ from drengine.model.runbook import Position, Runbook, Step, StepKind
 from drengine.runbook.check_expressions import walk_texts
 from drengine.runbook.expression_syntax import Call, Node, Reference, parse_template, walk
 from drengine.runbook.expressions import references_in
-from drengine.runbook.needs import lacks
+from drengine.runbook.needs import could_mean, lacks
 
 _READ_AT_GATES: Final = frozenset({"folder", "group"})
 """What facts take from the `with` of a gate."""
@@ -42,7 +42,7 @@ class Advice:
 
 def lint(runbook: Runbook, catalogue: Catalogue) -> list[Advice]:
     """Return advice on `runbook`, from top to bottom."""
-    found = [*_of_runbook(runbook), *_unused(runbook)]
+    found = [*_of_runbook(runbook), *_unused(runbook, catalogue)]
     for step in runbook.steps:
         found += _of_text(step)
         found += _of_duration(step, catalogue)
@@ -73,11 +73,13 @@ def _of_runbook(runbook: Runbook) -> Iterator[Advice]:
             yield Advice("group-of-one", message, step.position)
 
 
-def _unused(runbook: Runbook) -> Iterator[Advice]:
+def _unused(runbook: Runbook, catalogue: Catalogue) -> Iterator[Advice]:
     used = {path[:2] for value in _values(runbook) for path in references_in(value)}
     for name, spec in runbook.inputs.items():
         if ("inputs", name) not in used and (spec.means or name) not in KNOWN_INPUTS:
             message = f"nothing uses input '{name}'"
+            if known := could_mean(runbook, spec, catalogue):
+                message += f"; steps would read it with `means: {'` or `means: '.join(known)}`"
             yield Advice("unused-input", message, spec.position)
         if not spec.description:
             message = f"input '{name}' has no description; it is shown where the input is missing"

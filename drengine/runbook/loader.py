@@ -38,7 +38,7 @@ from drengine.runbook.graph import (
     upstream,
 )
 from drengine.runbook.input_types import MistypedInput, looks_secret, require_unit, typed_value
-from drengine.runbook.needs import Lack, lacks, misread
+from drengine.runbook.needs import Lack, lacks, misread, other_targets
 from drengine.runbook.problems import Problems
 from drengine.runbook.schema import NAME, RunbookDoc, StepDoc, read_document
 from drengine.runbook.suggest import did_you_mean, shown
@@ -132,8 +132,10 @@ def _misread_names(runbook: Runbook, catalogue: Catalogue) -> list[RunbookError]
     }
     found: dict[tuple[int, int], RunbookError] = {}
     for step in runbook.steps:
-        for error in misread(runbook, step, catalogue, empty) if step.when is None else ():
-            found.setdefault((error.line, error.column), error)
+        if step.when is None:
+            of = (runbook, step, catalogue)
+            for error in (*misread(*of, empty), *other_targets(*of)):
+                found.setdefault((error.line, error.column), error)
     return [found[place] for place in sorted(found)]
 
 

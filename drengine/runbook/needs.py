@@ -10,7 +10,7 @@ from drengine.errors import RunbookError
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.catalogue import WORK, WORK_ACTION, Catalogue, Needs
 from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS, can_be_read_as
-from drengine.model.runbook import Position, Runbook, Step
+from drengine.model.runbook import InputSpec, Position, Runbook, Step
 from drengine.runbook.check_whole import error_at
 
 
@@ -93,6 +93,32 @@ def misread(
                 f" reads it as '{source}', for {reader}",
                 "Rename the discovery.",
             )
+
+
+def other_targets(runbook: Runbook, step: Step, catalogue: Catalogue) -> Iterator[RunbookError]:
+    """Yield where a step adds to an input that facts and rules check as it is."""
+    spec = catalogue.actions.get(step.action)
+    for parameter in spec.parameters if spec else ():
+        name = parameter.is_input and runbook.name_of(parameter.is_input)
+        value, plain = step.with_.get(parameter.name), f"${{inputs.{name}}}"
+        if name and isinstance(value, str) and plain in value and value != plain:
+            yield error_at(
+                step.position,
+                f"`with.{parameter.name}` of step '{step.id}' differs from input '{name}', which"
+                " facts and rules check",
+                f"Write {plain} there, and give the whole name as that input.",
+            )
+
+
+def could_mean(runbook: Runbook, spec: InputSpec, catalogue: Catalogue) -> list[str]:
+    """Return the known inputs of an input's type that steps would read, and the runbook lacks."""
+    return [
+        name
+        for name, known in KNOWN_INPUTS.items()
+        if known.type == spec.type
+        and not runbook.name_of(name)
+        and any(_reader_of(name, step, catalogue) for step in runbook.steps)
+    ]
 
 
 def without_value(

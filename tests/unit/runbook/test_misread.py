@@ -140,3 +140,19 @@ def test_a_discovery_with_the_name_of_another_source_is_refused_where_a_step_rea
     (problem,) = problems(book("facts: [planned]", domain("backup", "x")))
     assert "but step 'go' reads it as 'backup.resolve'" in problem
     assert problems(book("ask: Go", domain("backup", "x"))) == []
+
+
+def test_a_step_that_adds_to_the_name_of_the_target_is_refused_by_validate():
+    text = book("roles: [owner], ask: Go", location="{type: location}") + (
+        "  - {id: create, needs: [go], action: hsm.create, guards: {after: [hsm-provisioned]},"
+        ' with: {name: "${inputs.target_hsm}-dr", resource_group: rg, location: westeurope,'
+        " purge_protection: false}}\n"
+    )
+    assert any("differs from input 'target_hsm'" in each for each in problems(text))
+    assert not any("differs" in each for each in problems(text.replace("-dr", "")))
+
+
+def test_lint_says_what_an_unused_input_could_mean():
+    text = book("roles: [owner], ask: Go, facts: [inventory]", liste="{type: document}")
+    advice = [each.message for each in lint(load_runbook(text, "r", CATALOGUE), CATALOGUE)]
+    assert "nothing uses input 'liste'; steps would read it with `means: inventory`" in advice
