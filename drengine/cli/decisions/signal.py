@@ -121,6 +121,7 @@ def _blocked(view: RunView, signal: Signal, blocking: Signal, ignored: Ignored) 
         f"{_name(blocking)} by {output.shorten(blocking.actor, 80)} was already submitted and is"
         " not read yet"
     )
+    is_repeated = (blocking.kind, blocking.actor) == (signal.kind, signal.actor)
     if ignored.reason is Reason.NO_CHANGE and "step" not in signal.body:
         return Ignored(why, Reason.NO_CHANGE)
     reason = Reason.NOT_ALLOWED if blocking.kind in _ONE_ANSWER else Reason.WRONG_STATE
@@ -128,7 +129,9 @@ def _blocked(view: RunView, signal: Signal, blocking: Signal, ignored: Ignored) 
     if view.owner is None:
         pause = command("drengine pause {}", view.root_run)
         then = f"reads it. If it was a mistake, first: {pause}   (then nothing new is sent)"
-    return Ignored(f"{why}; after it, {ignored.why}", reason, f"{after_signal(view)}   # {then}")
+    if not (is_repeated and ignored.reason is Reason.NO_CHANGE):
+        why += f"; after it, {ignored.why}"
+    return Ignored(why, reason, f"{after_signal(view)}   # {then}")
 
 
 _ONE_ANSWER: Final = ("resolve", "mark", "skip", "withdraw")

@@ -95,6 +95,14 @@ class _Case:
     st: StepState
 
     def in_status(self, *expected: S) -> Ignored:
+        """Return that the step is not where the signal applies, or never will be."""
+        kind, name = self.step.kind if self.step else None, self.st.id
+        if kind in _PEOPLE and S.PENDING in expected:
+            return Ignored(_people_only(name).why)
+        if kind and S.AWAITING_APPROVAL in expected and kind is not StepKind.GATE:
+            return Ignored(f"step {name} is not a gate: no one approves or rejects it")
+        if kind is StepKind.GATE and S.AWAITING_DELIVERY in expected:
+            return Ignored(f"step {name} is a gate: it takes an approval, not a delivery")
         listed = " or ".join(f"'{status}'" for status in expected)
         return Ignored(
             f"step {self.st.id} is '{self.st.status}'; this is possible only if it is {listed}"

@@ -124,3 +124,17 @@ def test_nothing_is_attached_to_a_delivery_after_the_file():
 def test_a_pause_of_a_paused_run_changes_nothing():
     assert isinstance(judged(run_of(), "pause"), Accepted)
     assert_ignored(judged(run_of(PAUSE), "pause"), Reason.NO_CHANGE, "is paused already")
+
+
+@pytest.mark.parametrize(
+    ("kind", "step", "why"),
+    [
+        ("skip", "agree", "can be neither skipped nor done manually"),
+        ("mark", "blob", "can be neither skipped nor done manually"),
+        ("approve", "look", "step look is not a gate"),
+        ("deliver", "agree", "step agree is a gate"),
+    ],
+)
+def test_a_signal_that_never_fits_a_step_names_no_status_to_wait_for(kind, step, why):
+    verdict = judged(run_of(GATE_ASKED, BLOB_ASKED), kind, step=step)
+    assert_ignored(verdict, Reason.WRONG_STATE, why)
