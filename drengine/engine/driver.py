@@ -46,6 +46,12 @@ _FIRST_LOOK_SECONDS = 0.02
 
 _MOST_DOUBLINGS = 16
 
+_CHILD_LOOKS, _CHILD_LOOK_SECONDS = 10, 2.0
+"""A child run that waits for no person looks so much less often, and at least this often.
+
+There are hundreds of them, each look is a query, and the inbox is read before every send anyway.
+"""
+
 _STOP_GRACE_SECONDS = 1.5
 """After a signal to stop, what is under way may still end; then it is left to the resume."""
 
@@ -244,8 +250,10 @@ class _Driver:
 
     def _inbox_seconds(self) -> float:
         """Return how long the inbox may wait: an answer that comes at once is taken at once."""
-        most = self._env.inbox_ms / 1000
-        waits = self._chain.state.status is RunStatus.WAITING
+        most, state = self._env.inbox_ms / 1000, self._chain.state
+        waits = state.status is RunStatus.WAITING
+        if self._parent and not (waits or any(st.status.is_waiting for st in state.steps.values())):
+            return max(most, min(most * _CHILD_LOOKS, _CHILD_LOOK_SECONDS))
         grown = min(self._looks // 8, _MOST_DOUBLINGS)  # a run may wait for days
         return min(most, _FIRST_LOOK_SECONDS * 2**grown) if waits else most
 

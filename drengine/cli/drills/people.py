@@ -62,7 +62,8 @@ class PlayedPeople:
 
     def answer(self, family: RunView) -> None:
         """Approve and deliver what is asked now."""
-        import_module("drengine.cli.runbooks.library")  # while the run begins: no one waits yet
+        for name in ("drengine.cli.runbooks.library", "drengine.actions.registry"):
+            import_module(name)  # while the run begins: no one waits yet
         for run, state in list(family.states.items()):
             for step in state.steps.values():
                 if step.status is S.AWAITING_APPROVAL and step.gate:
