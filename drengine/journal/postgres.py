@@ -39,17 +39,23 @@ LAB_SCHEMA: Final = "drengine_lab_"
 MAX_OBJECT_BYTES: Final = 256 * 1024 * 1024
 """The largest object: PostgreSQL moves a value through memory as a whole, several times."""
 
-_APPEND: Final = """
+# $1, $2: the run's number and token; $3, $4: the head that is expected; $5, $6: the new one.
+_MOVE_HEAD: Final = f"""
   WITH run AS (
-    UPDATE runs SET head_seq = ?, head_sha256 = ?
-    WHERE number = ? AND token = ? AND head_seq = ? AND head_sha256 = ?
-      AND session IN (SELECT session FROM living)
-      AND (?, ?) = (SELECT place, sha256(line) FROM records
-                    WHERE place < ? ORDER BY place DESC LIMIT 1)
-    RETURNING 1)
-  INSERT INTO records
-    SELECT place, line FROM run, unnest(?::bigint[], ?::bytea[]) AS new(place, line)
-"""
+    UPDATE runs SET head_seq = $5, head_sha256 = $6
+    WHERE number = $1::bigint AND token = $2 AND head_seq = $3 AND head_sha256 = $4
+      AND (SELECT true FROM living WHERE session = runs.session)
+      AND (($1::bigint << {PLACE_BITS}) + $3, decode($4, 'hex')) = (
+        SELECT place, sha256(line) FROM records WHERE place < ($1::bigint + 1) << {PLACE_BITS}
+        ORDER BY place DESC LIMIT 1)
+    RETURNING (number << {PLACE_BITS}) + $3 AS last)
+  INSERT INTO records SELECT
+"""  # noqa: S608 - a constant
+_APPEND_MANY: Final = (
+    f"{_MOVE_HEAD} last + n, line FROM run, unnest($7::bytea[]) WITH ORDINALITY new(line, n)"
+)
+# Nearly every append has one record, and an array costs as much as all the rest.
+_APPEND_ONE: Final = f"{_MOVE_HEAD} last + 1, $7 FROM run"
 _LEASE: Final = (
     "SELECT token, session IS NOT NULL AND session IN (SELECT session FROM living)"
     " FROM runs WHERE run = ?"
@@ -223,12 +229,9 @@ class PostgresStore(JournalStore):
         failpoints.reach("journal.before_write")
         with self._database.reading(f"appending to run {lease.run}") as db:
             number, token = self._leases.get(lease.run, (0, 0))
-            begin = number << PLACE_BITS
-            places = [begin + record.seq for record in records]
-            was = expect.seq, expect.sha256, begin + expect.seq, bytes.fromhex(expect.sha256)
-            values = end.seq, end.sha256, number, lease.token, *was, begin + (1 << PLACE_BITS)
-            is_held = token == lease.token
-            if not (is_held and lines and db.execute(_APPEND, (*values, places, lines)).rowcount):
+            sql, new = (_APPEND_ONE, lines[0]) if len(lines) == 1 else (_APPEND_MANY, lines)
+            values = number, token, expect.seq, expect.sha256, end.seq, end.sha256, new
+            if not (token == lease.token and lines and db.write(sql, values)):
                 self._check_end(db, lease, expect, is_empty=not lines)
         failpoints.reach("journal.after_sync")
         return records

@@ -135,10 +135,15 @@ def _is_loopback(name: str) -> bool:
 class _Sql:
     """The connection as `journal/tables` uses it: with `?` in the place of values."""
 
-    __slots__ = ("_db",)
+    __slots__ = ("_cursor", "_db")
 
     def __init__(self, db: psycopg.Connection[Any]) -> None:
         self._db = db
+        self._cursor = psycopg.RawCursor(db)
+
+    def write(self, sql: str, values: Sequence[Any]) -> int:
+        """Run a frequent statement with `$1` for its first value; return how many rows it wrote."""
+        return self._cursor.execute(sql, values).rowcount
 
     def execute(self, sql: str, values: Sequence[Any] = (), /) -> Rows:
         return cast("Rows", self._db.execute(_with_places(sql), values, binary=True))
