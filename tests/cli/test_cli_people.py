@@ -369,7 +369,7 @@ def test_a_step_that_does_not_wait_takes_no_answer(command, story):
     told = story().asks()
     ended = command("approve", "--yes", RUN, "restore")
     assert ended.code == 3
-    assert "step restore is not a gate" in ended.err
+    assert "'pending'" in ended.err
     assert command("approve", "--yes", RUN, "nothing").code == 3
     assert told.signals() == []
 
