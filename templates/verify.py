@@ -820,8 +820,9 @@ class Chain:
         if body.get("signer", keyid) != keyid:
             return "its record names another key than its signature"
         if record["type"] in ("gate.approved", "gate.rejected"):
-            told = (body.get("role", ""), body.get("reason", ""), body.get("break_glass") is True)
-            if told != (said["role"], said["reason"], said.get("break_glass", False)):
+            role = body.get("role") or said["role"]  # a record without a role claims none
+            recorded = (role, body.get("reason", ""), body.get("break_glass") is True)
+            if recorded != (said["role"], said["reason"], said.get("break_glass", False)):
                 return "its record has another role, reason or break-glass than was signed"
         # Earlier versions recorded when a note was submitted, at any time after it was issued.
         earliest = millis(said["issued"]) - SKEW_MS

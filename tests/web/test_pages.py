@@ -53,7 +53,7 @@ def test_what_people_type_stays_text(served, browser):
     served.sign_in(browser, f"ada {MARKUP}", "--may-note")
     note = browser.find_element(By.ID, "text")
     note.send_keys(f"seen {MARKUP}", Keys.TAB, Keys.TAB, Keys.ENTER)  # by keyboard alone
-    wait_for(browser, "#timeline", f"ada {MARKUP}: seen {MARKUP}")
+    wait_for(browser, "#timeline", f"ada {MARKUP} (not signed): seen {MARKUP}")
     browser.find_element(By.CSS_SELECTOR, ".tick a").send_keys(Keys.ENTER)
     wait_for(browser, "h1", "Tick off this work")
     browser.find_element(By.ID, "text").send_keys(MARKUP, Keys.TAB, Keys.TAB, Keys.ENTER)

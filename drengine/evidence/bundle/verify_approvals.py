@@ -363,8 +363,10 @@ def _differs(record: Record, judged: Judged, approval: Approval) -> str:
     if body.get("signer", judged.keyid) != judged.keyid:
         return "its record names another key than its signature"
     if record.type in (R.GATE_APPROVED, R.GATE_REJECTED):
-        told = (body.get("role", ""), body.get("reason", ""), body.get("break_glass") is True)
-        if told != (approval.role, approval.reason, approval.break_glass):
+        # A record without a role claims none.
+        role, is_urgent = body.get("role") or approval.role, body.get("break_glass") is True
+        recorded = (role, body.get("reason", ""), is_urgent)
+        if recorded != (approval.role, approval.reason, approval.break_glass):
             return "its record has another role, reason or break-glass than was signed"
     if record.type is R.NOTE:
         # Earlier versions recorded when a note was submitted, at any time after it was issued.

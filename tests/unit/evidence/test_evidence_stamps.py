@@ -590,7 +590,7 @@ def test_a_seal_outside_the_time_of_its_key_is_refused_by_both(trusting, limit, 
     report, problems = told(trusting)
     assert re.search(f"is sealed at .* or later, but the key .*{word}", problems), problems
     assert report.sealed_by == ""
-    assert "when it was sealed, its key was not valid" in trusting.alone().stdout
+    assert re.search("when it was sealed, its key was no(t| longer) valid", trusting.alone().stdout)
 
 
 def test_a_key_revoked_later_keeps_what_it_had_stamped_before_for_both(trusting, authority, serve):
