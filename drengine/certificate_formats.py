@@ -8,12 +8,14 @@ import re
 import warnings
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 
 from drengine.text import utf8_bytes
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 _SEQUENCE: Final = b"\x30"
 _TEXT_AND_PEM: Final = re.compile(rb"[\t\n\r\x20-\xff]*?-----BEGIN ")
@@ -41,6 +43,8 @@ def certificates_in(data: bytes) -> Sequence[x509.Certificate]:
 # Microsoft's own authority labels a whole PKCS#7 as a certificate: a block's content
 # decides what it is, never its label.
 def _in_block(block: bytes) -> Sequence[x509.Certificate]:
+    from cryptography import x509  # noqa: PLC0415 - slow, and many commands read only keys
+
     der = base64.b64decode(block)
     if found := _in_der(der):
         return found
@@ -74,6 +78,8 @@ def last_of_chain(found: Sequence[x509.Certificate]) -> x509.Certificate | None:
 
 
 def _in_der(data: bytes) -> Sequence[x509.Certificate]:
+    from cryptography import x509  # noqa: PLC0415 - as above
+
     # An attested certificate of an HSM holds a whole chain in PEM: the beginning decides the
     # form, never what is inside.
     with suppress(ValueError, x509.InvalidVersion):

@@ -14,7 +14,7 @@ import re
 import unicodedata
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
@@ -28,10 +28,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
     load_pem_private_key,
     load_ssh_private_key,
-    pkcs12,
 )
 
 from drengine.certificate_formats import certificates_in, is_der, unwrap_base64
+from drengine.quick_dataclass import dataclass
 from drengine.text import BYTE_ORDER_MARK, utf8_bytes
 
 if TYPE_CHECKING:
@@ -199,6 +199,8 @@ def _unlock_old(found: re.Match[bytes], passphrase: bytes) -> bytes:
 
 
 def _from_pfx(data: bytes, passphrase: bytes | None) -> OpenedKey:
+    from cryptography.hazmat.primitives.serialization import pkcs12  # noqa: PLC0415 - slow, rare
+
     try:
         key, certificate, _ = pkcs12.load_key_and_certificates(data, passphrase)
     except ValueError:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import cached_property
 from typing import Any, ClassVar, Protocol
 
@@ -25,6 +25,7 @@ from drengine.model.ids import RunId
 from drengine.model.run import RunState, StepState
 from drengine.model.runbook import RunClass
 from drengine.model.secret import Secret
+from drengine.quick_dataclass import dataclass
 from drengine.rules.contract import Rule, RuleContext
 
 

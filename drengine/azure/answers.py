@@ -10,7 +10,6 @@ import json
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from html.entities import html5
@@ -18,6 +17,7 @@ from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
 
 from drengine.azure.endpoints import host_of
+from drengine.quick_dataclass import dataclass
 
 MAX_RETRY_AFTER_SECONDS: Final = 600.0
 """However long a service asks for, a wait is not longer than this before it is asked again."""
@@ -43,6 +43,9 @@ _SECRETS: Final = (
 )
 """The part of a match after its first group is hidden."""
 
+_HARMLESS: Final = re.compile(r"(?!.*eyJ)[A-Za-z0-9-]{0,100}")
+"""Ids and codes, which every answer has: none of the patterns above can match in them."""
+
 _ESCAPE: Final = re.compile(
     r"%([0-9A-Fa-f]{2})|\\{1,32}u00([0-9A-Fa-f]{2})|\\{1,32}x([0-9A-Fa-f]{2})|&#[xX]0*([0-9A-Fa-f]{1,2});"
     r"|&#0*([0-9]{1,3});|&([A-Za-z]{2,8});|\\{1,32}([\"'/&=])"
@@ -54,6 +57,8 @@ Spans = list[tuple[int, int]]
 
 def redacted(text: str) -> str:
     """Return `text` on one line, shortened, with everything masked that looks like a secret."""
+    if _HARMLESS.fullmatch(text):
+        return text
     text = text[:_MAX_READ]
     hidden = [
         (spans[found.end(1)][0], spans[found.end() - 1][1])

@@ -16,7 +16,6 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar
@@ -35,6 +34,7 @@ from drengine.commands import command
 from drengine.errors import AzureError, InputError, LabMismatch, NotAuthorized, Throttled
 from drengine.model.plan import CloudIdentity
 from drengine.model.secret import Secret
+from drengine.quick_dataclass import dataclass
 
 if TYPE_CHECKING:
     from azure.core.credentials import SupportsTokenInfo
@@ -137,7 +137,7 @@ class Session:
     lab: bool
     credential: CachedCredential
     transport: SharedTransport
-    patience: Patience = Patience()  # noqa: RUF009 (frozen)
+    patience: Patience = Patience()
 
     def pipeline(self) -> Pipeline:
         """Return what adapters read and send through."""

@@ -12,7 +12,6 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final, Protocol, TypeVar
 
@@ -39,6 +38,7 @@ from drengine.azure.transport import SharedTransport
 from drengine.azure.versions import version_hint
 from drengine.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
 from drengine.model.cloud import is_by_policy
+from drengine.quick_dataclass import dataclass
 
 T = TypeVar("T")
 
@@ -126,7 +126,7 @@ class Pipeline:
         transport: SharedTransport,
         credential: Credential,
         endpoints: Endpoints,
-        patience: Patience = Patience(),
+        patience: Patience = Patience(),  # noqa: B008 - frozen
     ) -> None:
         self.transport = transport
         self.credential = credential

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
@@ -38,6 +38,7 @@ from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
 from drengine.model.run import GateState, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step, StepKind
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.expressions import resolve
 
 _REPEATED: Final = (Repeat.READ, Repeat.BY_NAME, Repeat.HARMLESS)

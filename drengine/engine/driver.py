@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.tabletop import talked_through
@@ -38,6 +38,7 @@ from drengine.model.ids import RunId, child_id
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.expressions import resolve
 from drengine.runbook.inputs import bind_child_inputs
 
@@ -276,7 +277,7 @@ class _Driver:
         waits = state.status is RunStatus.WAITING
         if self._parent and not (waits or any(st.status.is_waiting for st in state.steps.values())):
             return max(most, min(most * _CHILD_LOOKS, _CHILD_LOOK_SECONDS))
-        grown = min(self._looks // 8, _MOST_DOUBLINGS)  # a run may wait for days
+        grown = min(self._looks // 32, _MOST_DOUBLINGS)  # a run may wait for days
         return min(most, _FIRST_LOOK_SECONDS * 2**grown) if waits else most
 
     async def _cancel_tasks(self, names: list[str]) -> None:

@@ -9,7 +9,7 @@ this host may still change the target HSM.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import (
@@ -62,6 +62,7 @@ from drengine.model.ids import RunId
 from drengine.model.records import RecordType as R
 from drengine.model.run import AbsentBy, Effect, StepState, StepStatus
 from drengine.model.runbook import Step
+from drengine.quick_dataclass import dataclass
 
 _CLIENT_ERRORS = range(400, 500)
 _REQUEST_TIMEOUT = 408

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Final
 
 from drengine.model.ids import GUID, STEP_ID
 from drengine.model.runbook import RunClass
 from drengine.model.times import typed_ms
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.problems import Problems
 from drengine.runbook.suggest import did_you_mean, shown

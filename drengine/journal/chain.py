@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import tee
 from typing import Final
 
@@ -17,6 +16,7 @@ from drengine.journal import codec
 from drengine.model.canonical import MAX_DEPTH, canonical, plain
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import GENESIS_PREV, Draft, Head, Record, RecordType, Signal
+from drengine.quick_dataclass import dataclass
 
 DOCUMENT_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,79}")
 BEFORE_GENESIS: Final = Head(-1, GENESIS_PREV)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -26,6 +25,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId, root_of, run_file_name, run_of_file
 from drengine.model.records import RecordType as R
+from drengine.quick_dataclass import dataclass
 
 WHEN: Final = frozenset(
     {

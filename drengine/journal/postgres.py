@@ -13,7 +13,7 @@ import socket
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,6 +30,7 @@ from drengine.journal.tables import PLACE_BITS, Connection
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId
 from drengine.model.records import Draft, Head, Lease, Record
+from drengine.quick_dataclass import dataclass
 
 SESSION_SECONDS: Final = 30.0
 """A session ends so long after it was renewed last."""

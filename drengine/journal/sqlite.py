@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 
 from drengine import failpoints
@@ -23,6 +22,7 @@ from drengine.journal.store import JournalStore
 from drengine.journal.tables import Connection
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Head, Lease, Record
+from drengine.quick_dataclass import dataclass
 
 
 @dataclass(slots=True)

@@ -16,7 +16,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from drengine.lab.http_messages import Response
-from drengine.lab.tls import CURVE
+
+CURVE: Final = "prime256v1"
+"""For key exchange: a handshake with it takes a quarter of the time that the default one takes."""
 
 _KEPT_SECONDS: Final = 60.0
 """Much shorter than the server waits for the next request."""

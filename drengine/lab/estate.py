@@ -26,7 +26,7 @@ from drengine.lab.arm import scope as arm_scope
 from drengine.lab.arm import subscription as arm_subscription
 from drengine.lab.blob import domain as blob
 from drengine.lab.consumers import estate as consumers
-from drengine.lab.home import LabHome, LabIdentity
+from drengine.lab.home import LabHome, LabIdentity, write_private
 from drengine.lab.hsm import keystore, operations, roles, state
 from drengine.lab.hsm.domain import new_domain, wrap_domain
 from drengine.lab.hsm.network import CONNECTION, ZONES
@@ -35,7 +35,7 @@ from drengine.lab.spec import EstateSpec, KeySpec
 from drengine.lab.sql import estate as sql_estate
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
-from drengine.lab.tls import certificate_builder, private_bytes, write_private
+from drengine.lab.tls import certificate_builder, private_bytes
 
 CUSTODIAN_BITS: Final = 2048
 KEY_SPACING_MS: Final = 60_000

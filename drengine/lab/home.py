@@ -24,7 +24,6 @@ from typing import Any
 
 from drengine.commands import command
 from drengine.errors import InputFileError
-from drengine.lab.tls import write_private
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,3 +112,10 @@ class LabHome:
             return True
         os.close(descriptor)
         return False
+
+
+def write_private(file: Path, content: bytes) -> None:
+    """Write a file that only its owner may read, replacing what was there."""
+    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    with os.fdopen(descriptor, "wb") as stream:
+        stream.write(content)

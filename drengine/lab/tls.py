@@ -8,7 +8,6 @@ Certificates carry what `VERIFY_X509_STRICT` asks for.
 from __future__ import annotations
 
 import datetime as dt
-import os
 import ssl
 import threading
 from pathlib import Path
@@ -21,10 +20,11 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from drengine.lab.client import CURVE
+from drengine.lab.home import write_private
+
 CA_DAYS: Final = 3650
 LEAF_DAYS: Final = 397
-CURVE: Final = "prime256v1"
-"""For key exchange: a handshake with it takes a quarter of the time that the default one takes."""
 
 
 class TrustAnchor:
@@ -99,13 +99,6 @@ class TrustAnchor:
 def private_bytes(key: PrivateKeyTypes, encoding: Encoding = Encoding.PEM) -> bytes:
     """Return the key as unencrypted PKCS#8."""
     return key.private_bytes(encoding, PrivateFormat.PKCS8, NoEncryption())
-
-
-def write_private(file: Path, content: bytes) -> None:
-    """Write a file that only its owner may read, replacing what was there."""
-    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as stream:
-        stream.write(content)
 
 
 def certificate_builder(

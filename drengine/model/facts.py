@@ -8,12 +8,14 @@ a lab.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from enum import StrEnum
 from typing import Final
 
 from drengine.model.canonical import SCALARS, Json, JsonObject, plain
 from drengine.model.incident import NoteFacts, TimeFacts
+from drengine.model.verdict import Holds, Reached, Verdict
+from drengine.quick_dataclass import dataclass
 
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 
@@ -22,46 +24,6 @@ MEASURE: Final = 2
 """The rules by which times are measured now. By the first ones a recovery lasted until the watch
 over the databases had ended, the time of the plan was taken for that of the incident where no one
 named one, and hours in which no process ran were work of the engine."""
-
-
-class Verdict(StrEnum):
-    """What a run amounts to."""
-
-    RECOVERED = "recovered"
-    OBJECTIVE_MISSED = "recovered, objective missed"
-    NOT_FINISHED = "not finished"
-    NOT_RECOVERED = "not recovered"
-    FINISHED = "finished"
-    """The runbook recovers nothing (new custodians, say), and came to its end."""
-    FINISHED_LATE = "finished, objective missed"
-    NOT_DONE = "not done"
-    """The same runbook, but it was given up, or a criterion does not hold."""
-
-
-class Holds(StrEnum):
-    """Whether a criterion is met."""
-
-    YES = "holds"
-    NO = "does not hold"
-    NOT_SHOWN = "not shown"  # the runbook has the proof, the journal has not
-    NOT_ASKED = "not part of this run"
-
-    @property
-    def counts_against(self) -> bool:
-        """Whether a run with it did not recover."""
-        return self in (Holds.NO, Holds.NOT_SHOWN)
-
-
-class Reached(StrEnum):
-    """Whether an objective was reached."""
-
-    MET = "met"
-    MISSED = "missed"
-    NOT_YET = "not yet"  # the run continues
-    NOT_MEASURED = "not measured"
-    NOT_SHOWN = "not shown"  # nothing came back that a time could be taken of
-    NOT_KNOWN = "not known"  # no one named the time of the incident: it took longer than measured
-    NO_TARGET = "no target set"
 
 
 class Share(StrEnum):
@@ -522,7 +484,8 @@ class EvidenceFacts:
         times: those of the incident that are known, in the order in which they come.
         objectives_by: who set the objectives, as the person who planned it says.
         key_lost_ms: when the first database lost its key, by the activity log of the instances.
-        notes, keys_gone: what people noted, in order; key versions that a younger backup lacks.
+        notes: what people noted, in order.
+        keys_gone: key versions of the inventory that a younger backup lacks.
     """
 
     run: str

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
+
+from drengine.quick_dataclass import dataclass
 
 TIMES: Final[Mapping[str, str]] = {
     "incident_at": "began",

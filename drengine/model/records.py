@@ -6,13 +6,13 @@ the status of a step.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 import msgspec
 
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
+from drengine.quick_dataclass import dataclass
 
 GENESIS_PREV = "0" * 64
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Any, Final
 
@@ -12,6 +12,7 @@ from drengine.model.cloud import Operation
 from drengine.model.ids import RunId
 from drengine.model.records import Head
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 
 
 class StepStatus(StrEnum):

@@ -7,7 +7,7 @@ the disaster and not during it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from graphlib import TopologicalSorter
 from typing import Final
 
@@ -18,6 +18,7 @@ from drengine.model.gather import gather
 from drengine.model.ids import RunId, child_id
 from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.runbook import Discovery, Foreach, Runbook, RunClass, Step, StepKind
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.check_expressions import discovery_order
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.expressions import references_in, texts

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import field
+from typing import TYPE_CHECKING, Final
 
 from drengine.errors import RunbookError
 from drengine.model.runbook import Position
-from drengine.runbook.yaml import Path, Tree
+from drengine.quick_dataclass import dataclass
+
+if TYPE_CHECKING:
+    from drengine.runbook.yaml import Path, Tree
 
 MAX_PROBLEMS: Final = 100
 

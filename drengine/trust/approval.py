@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.model.canonical import Json, JsonObject, canonical, digest
 from drengine.model.times import utc_ms, utc_text
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approvers import Approver
 from drengine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_envelope
 

@@ -7,11 +7,11 @@ counts for nothing else. A gate that shows a warning asks a person all the same.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject, canonical
 from drengine.model.times import utc_ms, utc_text
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approval import Approval, Terms
 from drengine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_envelope
 

@@ -10,9 +10,10 @@ from drengine.cli.runs.drive import _facts
 from drengine.cli.runs.screen import in_flight_lines, undone_lines
 from drengine.cli.runs.view import Ended, read_family
 from drengine.evidence.facts import collect
-from drengine.model.facts import ObjectiveFacts, Reached, Verdict
+from drengine.model.facts import ObjectiveFacts
 from drengine.model.ids import RunId
 from drengine.model.records import RecordType as R
+from drengine.model.verdict import Reached, Verdict
 
 RUN = "r-0123456789ab"
 HOUR = 3_600_000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -21,6 +20,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.consumers import kind_of
 from drengine.model.gather import each
+from drengine.quick_dataclass import dataclass
 
 PRIMARY, SECONDARY = "Primary", "Secondary"
 _ROLES: Final = (PRIMARY.lower(), SECONDARY.lower())

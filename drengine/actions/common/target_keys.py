@@ -8,7 +8,7 @@ it now.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from drengine.actions.action import StepContext
@@ -17,6 +17,7 @@ from drengine.errors import GuardError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import SQL_KEY_BITS, KeyVersion
 from drengine.model.gather import each
+from drengine.quick_dataclass import dataclass
 
 NOT_THERE: Final = "is not on the target"
 

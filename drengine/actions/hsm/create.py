@@ -5,7 +5,6 @@ from __future__ import annotations
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.actions.action import (
@@ -44,6 +43,7 @@ from drengine.model.cloud import HsmResource, NewHsm, Operation, RoleAssignment,
 from drengine.model.findings import Findings, block, counted, ok
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.times import instant_ms
+from drengine.quick_dataclass import dataclass
 
 CRYPTO_SERVICE_USER: Final = "33413926-3206-4cdd-b39a-83574fe37a17"
 """Managed HSM Crypto Service Encryption User: what an instance's identity needs."""

@@ -7,7 +7,6 @@ deletion can be taken back, and is, if a database is lost meanwhile.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -31,6 +30,7 @@ from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import Operation
 from drengine.model.findings import Findings, block, counted, named, ok
 from drengine.model.gather import AT_ONCE, each, send_each
+from drengine.quick_dataclass import dataclass
 
 _LOOK_MS: Final = 300_000
 """How often watched databases are read. They heal by themselves for 30 minutes."""

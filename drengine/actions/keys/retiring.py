@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import Observer, StepContext
@@ -27,6 +27,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.gather import each, gather
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.quick_dataclass import dataclass
 from drengine.text import decode_output
 
 ALL: Final = "all"

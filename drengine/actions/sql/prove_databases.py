@@ -7,7 +7,6 @@ listed.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -25,6 +24,7 @@ from drengine.model.findings import Finding, Findings, block, counted, named, ok
 from drengine.model.gather import each, gather
 from drengine.model.known_inputs import as_names
 from drengine.model.run import LEFT_OUT, WORK_LEFT
+from drengine.quick_dataclass import dataclass
 
 _AT_ONCE: Final = 16
 

@@ -7,11 +7,12 @@ with two shares is one custodian.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from drengine.ceremony.documents.register import Enrolment, Proof, Register
 from drengine.ceremony.documents.request import Invited, in_common
+from drengine.quick_dataclass import dataclass
 
 DAY_MS: Final = 24 * 3_600_000
 SAME_PERSON: Final = "same person"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from drengine.ceremony.crypto.certificates import subject_of, thumbprint_of
@@ -18,6 +17,7 @@ from drengine.ceremony.documents.request import (
     parse_request,
 )
 from drengine.errors import CeremonyError, InputFileError, QuorumError
+from drengine.quick_dataclass import dataclass
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import Register

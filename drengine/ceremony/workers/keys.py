@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -21,6 +21,7 @@ from drengine.commands import command
 from drengine.errors import CeremonyError, InputFileError, ShareError
 from drengine.files import read_file, read_up_to
 from drengine.private_key_formats import KeyRefused, OpenedKey, open_private_key
+from drengine.quick_dataclass import dataclass
 
 if TYPE_CHECKING:
     from pathlib import Path

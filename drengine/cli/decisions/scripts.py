@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from drengine.cli import output
@@ -15,6 +14,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.run import StepState
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from drengine.errors import GuardError, InputFileError
 from drengine.files import read_text
 from drengine.model.canonical import canonical, digest, parse_file, parse_strict, plain
 from drengine.model.times import utc_seconds, utc_text
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approval import (
     DELIVER,
     NOTE,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.cli import output
@@ -35,6 +35,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Signal
 from drengine.model.run import RunState, StepState
+from drengine.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

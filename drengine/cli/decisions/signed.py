@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
 from drengine.cli.decisions.note import refuse_if_sealed, see_recorded
@@ -14,6 +13,7 @@ from drengine.errors import JournalError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Signal
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approval import DELIVER, NOTE, Approval
 from drengine.trust.dsse import Envelope
 from drengine.trust.register import Register

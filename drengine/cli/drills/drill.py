@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -33,12 +33,14 @@ from drengine.errors import StepFailed, UsageError, VerificationError
 from drengine.evidence.facts.missed_objectives import missed_of
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec
-from drengine.model.facts import EvidenceFacts, Verdict
+from drengine.model.facts import EvidenceFacts
 from drengine.model.ids import RunId, run_id_of
 from drengine.model.records import Record
 from drengine.model.run import RunState
 from drengine.model.run import StepStatus as S
 from drengine.model.times import utc_text
+from drengine.model.verdict import Verdict
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.suggest import did_you_mean
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import key_signer

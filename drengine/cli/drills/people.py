@@ -7,7 +7,7 @@ made for one drill; the trust folder next to the evidence keeps the public halve
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -22,6 +22,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.run import StepState
 from drengine.model.run import StepStatus as S
+from drengine.quick_dataclass import dataclass
 from drengine.trust.enroll import Entry, enrol
 from drengine.trust.keys import PrivateKey, make_key, public_pem
 from drengine.trust.signatures import Signer, key_signer

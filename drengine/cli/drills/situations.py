@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from drengine.clock import LabClock
 from drengine.lab.spec import ConsumerSpec, EstateSpec, GroupSpec, InstanceSpec, KeySpec, VaultSpec
 from drengine.model.times import utc_text
+from drengine.quick_dataclass import dataclass
 
 Values = Mapping[str, Any]
 """What the lab offers, named as the inputs of `mhsm-full-recovery` are."""

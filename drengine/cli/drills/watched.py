@@ -9,7 +9,7 @@ import time
 import webbrowser
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +23,7 @@ from drengine.commands import command
 from drengine.errors import StepFailed
 from drengine.model.ids import RunId
 from drengine.model.run import StepState
+from drengine.quick_dataclass import dataclass
 
 SPEED: Final = 120.0
 """Virtual seconds per second while only the cloud works, so that people can follow it."""

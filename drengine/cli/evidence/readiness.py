@@ -30,9 +30,10 @@ from drengine.evidence.text import utc
 from drengine.files import replace_file
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
-from drengine.model.facts import EvidenceFacts, Verdict
+from drengine.model.facts import EvidenceFacts
 from drengine.model.ids import root_of
 from drengine.model.run import RunStatus, StepStatus
+from drengine.model.verdict import Verdict
 
 _TO_DO: Final = 10
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from drengine.actions.common.target import used_keys
@@ -18,6 +17,7 @@ from drengine.model.findings import counted, named
 from drengine.model.gather import each, gather
 from drengine.model.standby import StandbyState, standby_of, standbys_for
 from drengine.model.times import instant_ms
+from drengine.quick_dataclass import dataclass
 
 _TO_DO: Final = 10
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any
 
 from drengine.cli.fleet.campaign_report import state_of
 from drengine.cli.runs.overview import Summary
 from drengine.fleet.campaign_tables import current
 from drengine.model.ids import RunId
+from drengine.quick_dataclass import dataclass
 
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase, FleetRun, Worker

@@ -14,11 +14,11 @@ from drengine.evidence.text import utc
 from drengine.fleet.campaign_tables import Held, Started, current
 from drengine.fleet.schedule import Drill
 from drengine.journal.store import JournalStore
-from drengine.model.facts import Verdict
 from drengine.model.ids import RunId
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
 from drengine.model.times import typed_ms, utc_text
+from drengine.model.verdict import Verdict
 
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase

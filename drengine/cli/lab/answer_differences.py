@@ -10,12 +10,13 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
 
 from drengine.azure.clean_answer import NUMBER
 from drengine.azure.endpoints import CLOUDS, Endpoints
+from drengine.quick_dataclass import dataclass
 
 Answer: TypeAlias = Mapping[str, Any]
 Recording: TypeAlias = Sequence[Answer]

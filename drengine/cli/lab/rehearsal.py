@@ -6,18 +6,19 @@ import json
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from drengine.cli import command_prefix
 from drengine.cli.home import default_lab
-from drengine.cli.runs.store import has_runs, open_store
 from drengine.commands import command
 from drengine.errors import JournalError
 from drengine.files import replace_file
 from drengine.lab.home import LabHome
 from drengine.model.ids import region_key
-from drengine.model.run import RunStatus
 from drengine.model.times import utc_text
+
+if TYPE_CHECKING:
+    from drengine.model.run import RunStatus
 
 
 def exec_prefix(home: Path) -> str:
@@ -118,6 +119,9 @@ def _lab_command(home: Path, name: str) -> str:
 
 
 def _runs(home: Path) -> list[RunStatus]:
+    from drengine.cli.runs.store import has_runs, open_store  # noqa: PLC0415 - not for 'lab exec'
+    from drengine.model.run import RunStatus  # noqa: PLC0415 - as above
+
     if not has_runs(home / "drengine"):
         return []
     # The lab is up whatever is wrong with a database: the first command that needs it says what.

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
+
+from drengine.quick_dataclass import dataclass
 
 _LONGEST_BACKUP_MS: Final = 3_600_000
 _COMPARED: Final = 4

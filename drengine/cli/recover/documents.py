@@ -7,7 +7,7 @@ import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +26,7 @@ from drengine.model.cloud import Consumer
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import RunStatus
 from drengine.model.times import instant_ms
+from drengine.quick_dataclass import dataclass
 
 _DEPTH: Final = 3
 _MOST_FILES: Final = 10_000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine import __version__
@@ -12,6 +11,7 @@ from drengine.model.canonical import Json, JsonObject
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import InputType, RunClass
 from drengine.model.times import utc_text
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.planner import make_plan
 
 _NOTICED_MS: Final = 600_000

@@ -6,7 +6,7 @@ What a person named wins. Then count earlier runs, files and Azure; what is left
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from drengine.cli import output
@@ -25,6 +25,7 @@ from drengine.model.ids import RunId, part_of_id
 from drengine.model.runbook import Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.quick_dataclass import dataclass
 
 ReadSurroundings = Callable[[str, Sequence[str]], Surroundings]
 """Returns what Azure has for a container and the identities of the lost HSM."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -60,6 +59,7 @@ from drengine.model.findings import named
 from drengine.model.ids import RunId, region_key
 from drengine.model.runbook import Runbook, RunClass
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.quick_dataclass import dataclass
 
 T = TypeVar("T")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from drengine.errors import InputError
 from drengine.model.canonical import Json
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import named
+from drengine.quick_dataclass import dataclass
 from drengine.text import unquoted
 
 CheckInputs = Callable[[Mapping[str, Json]], None]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
@@ -18,6 +18,7 @@ from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
 from drengine.model.plan import CloudIdentity
 from drengine.model.times import utc_text
+from drengine.quick_dataclass import dataclass
 
 T = TypeVar("T")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from drengine.actions.common.target import RUN_TAG
 from drengine.model.cloud import Consumer, DeletedHsm, HsmDeletion, HsmResource, find_named
@@ -12,6 +12,7 @@ from drengine.model.findings import counted, named
 from drengine.model.ids import region_key
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
+from drengine.quick_dataclass import dataclass
 
 UNDELETE = "mhsm-recover-deleted"
 TAKE_OVER = "mhsm-standby-takeover"

@@ -7,7 +7,6 @@ ones.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +14,7 @@ from drengine.errors import InputFileError
 from drengine.model.canonical import sha256_hex
 from drengine.model.catalogue import Catalogue
 from drengine.model.runbook import Runbook
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.loader import load_runbook
 from drengine.runbook.suggest import did_you_mean
 from drengine.shipped_files import runbook_folder

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +11,7 @@ import click
 
 from drengine.cli import output
 from drengine.errors import RunbookError
+from drengine.quick_dataclass import dataclass
 from drengine.shipped_files import runbook_folder
 
 _MARK: Final = b"drengine/v1"

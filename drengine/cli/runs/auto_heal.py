@@ -7,13 +7,13 @@ point-in-time history and the retention policies are lost.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.cli.output import spell_ms
 from drengine.cli.runs.view import RunView
 from drengine.model.canonical import JsonObject
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.quick_dataclass import dataclass
 from drengine.rules.sql import KEY_LOST
 
 KEEP_STILL: Final = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +34,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, sha256_hex
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.secret import USER_DELEGATION
+from drengine.quick_dataclass import dataclass
 
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
 MAX_INPUT_BYTES: Final = 256 * 1024 * 1024

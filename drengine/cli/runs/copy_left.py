@@ -5,12 +5,12 @@ A readiness check can ask the same of every run of a home.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.cli.output import spell_ms, styled
 from drengine.commands import command
 from drengine.model.run import RunState
+from drengine.quick_dataclass import dataclass
 
 _PURGES: Final = {"practice.purge": "source_hsm", "hsm.purge_copy": "target_hsm"}
 """What purges an HSM of the run -> the input that names it; the first one goes first."""

@@ -11,7 +11,7 @@ import asyncio
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -72,6 +72,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState, RunStatus
 from drengine.model.runbook import RunClass
 from drengine.package_digest import tool_facts
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.plan_file import read_plan
 
 if TYPE_CHECKING:
@@ -86,11 +87,12 @@ UNSIGNED: Final = (
 _AUTH: Final = "auth"
 """The document next to a run that says how it signs in, where that is not the usual way."""
 
-_FOR_THE_END: Final = (
+_FOR_LATER: Final = (
+    "cryptography.x509",
     "drengine.evidence.facts.collect",
     "drengine.evidence.facts.missed_objectives",
 )
-"""What `exit_of_evidence` needs when a run has ended."""
+"""Modules for the security domain and for the verdict, loaded while Azure is waited for."""
 
 _TERMINATED: Final = 143
 _INTERRUPTED: Final = 130
@@ -318,7 +320,7 @@ async def _drive_in_loop(
         only_reads=is_tabletop,
         inputs=plan.root.inputs,
         record_answers=options.record_answers,
-        loads=_FOR_THE_END,
+        loads=_FOR_LATER,
         subscription=options.subscription,
     ) as session:
         check_identity(plan.cloud, session.where)

@@ -13,7 +13,6 @@ import signal
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +20,7 @@ from drengine.actions.commands import Call, Ended
 from drengine.errors import StepFailed
 from drengine.evidence.text import visible
 from drengine.model.canonical import sha256_hex
+from drengine.quick_dataclass import dataclass
 
 MAX_OUTPUT: Final = 64 * 1024
 """So many bytes are kept of each stream: the last ones."""

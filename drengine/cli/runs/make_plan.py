@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -38,6 +38,7 @@ from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.model.runbook import MOST, InputType, Runbook, RunClass
 from drengine.model.times import utc_text
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.durations import format_duration
 from drengine.runbook.inputs import with_own_names
 from drengine.runbook.planner import make_plan

@@ -5,27 +5,26 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.cli.runs.copy_left import copy_left
 from drengine.cli.runs.next_commands import answering
 from drengine.cli.runs.screen import run_word, stuck
 from drengine.cli.runs.view import (
-    Ended,
     Follower,
     RunView,
-    exit_of_evidence,
     planned_in,
     read_family,
     step_name,
+    verdict_of,
 )
-from drengine.errors import DrError, JournalDamaged
+from drengine.errors import JournalDamaged
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import RunStatus
+from drengine.quick_dataclass import dataclass
 
 _OVER: Final = frozenset(str(status) for status in RunStatus if status.is_over)
 _FRESH_SECONDS: Final = 15.0
@@ -132,7 +131,7 @@ class Overview:
         follower.store = store
         follower.advance()
         view = follower.family
-        symbol, word, colour = word_with_verdict(view, verdict_of(store, view))
+        symbol, word, colour = run_word(view, verdict_of(store, view))
         return replace(
             listed,
             status=str(view.root.status),
@@ -152,23 +151,8 @@ class Overview:
             return replace(listed, word=_NOT_JUDGED)
         self._to_judge -= 1
         view = read_family(store, listed.run)
-        symbol, word, colour = word_with_verdict(view, verdict_of(store, view))
+        symbol, word, colour = run_word(view, verdict_of(store, view))
         return replace(listed, symbol=symbol, word=word, colour=colour)
-
-
-def verdict_of(store: JournalStore, view: RunView) -> Ended | None:
-    """Return what the evidence says of a run; None before its end, or if it can't be read."""
-    if view.root.status.is_over:
-        with suppress(DrError, KeyError, TypeError, ValueError):
-            return exit_of_evidence(store, view)
-    return None
-
-
-def word_with_verdict(view: RunView, ended: Ended | None) -> tuple[str, str, str]:
-    """Return symbol, word and colour of a run: it may take all its steps and still fail."""
-    if ended is not None and ended.code and view.root.status is RunStatus.FINISHED:
-        return ("⚠", ended.verdict, "yellow") if ended.missed else ("✗", ended.verdict, "red")
-    return run_word(view)
 
 
 def _urgency(run: Summary) -> tuple[bool, ...]:

@@ -7,7 +7,6 @@ stays on one line, so that it cannot look like a line of drengine.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.cli.output import banner, clock_ms, one_line, shorten, spell_ms, styled
@@ -16,7 +15,7 @@ from drengine.cli.runs.copy_left import copy_lines
 from drengine.cli.runs.next_commands import next_commands
 from drengine.cli.runs.notes import note_lines, notes_json, work_left, work_left_lines
 from drengine.cli.runs.symbols import RUN_SYMBOLS, STEP_SYMBOLS, UNDO_SYMBOLS
-from drengine.cli.runs.view import RunView, step_name
+from drengine.cli.runs.view import Ended, RunView, step_name
 from drengine.commands import command
 from drengine.engine.core.retry import trouble_of
 from drengine.model.canonical import JsonObject
@@ -35,6 +34,7 @@ from drengine.model.run import (
 )
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 
 _GIVEN_UP: Final = (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
 _GOING_WELL: Final = ({"✓"}, {"●"})
@@ -67,9 +67,10 @@ class Line:
     to_ms: int | None = None
 
 
-def render(family: RunView, now_ms: int, width: int) -> list[str]:
-    """Return the whole screen with the commands that come next."""
-    return [*screen(family, now_ms, width), "", *ending(family)]
+def render(family: RunView, now_ms: int, width: int, ended: Ended | None = None) -> list[str]:
+    """Return the whole screen with the verdict, if there is one, and the next commands."""
+    board_lines = screen(family, now_ms, width, ended=ended)
+    return [*board_lines, "", *(ended.verdict_lines() if ended else ()), *ending(family)]
 
 
 def ending(family: RunView) -> list[str]:
@@ -96,7 +97,9 @@ def notices(family: RunView) -> list[str]:
     ]
 
 
-def screen(family: RunView, now_ms: int, width: int, height: int | None = None) -> list[str]:
+def screen(
+    family: RunView, now_ms: int, width: int, height: int | None = None, ended: Ended | None = None
+) -> list[str]:
     """Return the header and a line for each step.
 
     Parameters:
@@ -104,7 +107,7 @@ def screen(family: RunView, now_ms: int, width: int, height: int | None = None) 
         height: lines at hand; where the steps need more, those of least news share one.
     """
     back = heal_lines(expected(family, now_ms))
-    head = [*_header(family, now_ms), *copy_lines(family.root, now_ms), *back, ""]
+    head = [*_header(family, now_ms, ended), *copy_lines(family.root, now_ms), *back, ""]
     lines = list(board(family, now_ms))
     if height is not None:
         lines = folded(lines, height - len(head))
@@ -125,30 +128,35 @@ def folded(lines: list[Line], most: int) -> list[Line]:
     return lines
 
 
-def _header(family: RunView, now_ms: int) -> tuple[str, str]:
+def _header(family: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str]:
     state = family.root
-    symbol, word, colour = run_word(family)
+    symbol, word, colour = run_word(family, ended)
     end = state.finished_ms or now_ms
     elapsed = end - family.started_ms()
     words = banner(str(state.run_class), lab=family.lab)
     virtual = " virtual" if family.lab else ""
     parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed)}{virtual}"]
     if state.run_class is not RunClass.TABLETOP and not is_given_up(family):
-        is_finished = state.status is RunStatus.FINISHED
         rto_ms = state.genesis["objectives"].get("rto_ms")
-        parts.append(_objective(rto_ms, elapsed, is_finished=is_finished))
+        if ended is not None and ended.recovery_ms is not None:
+            parts.append(_objective(rto_ms, ended.recovery_ms, is_finished=False))
+        else:
+            is_finished = state.status is RunStatus.FINISHED
+            parts.append(_objective(rto_ms, elapsed, is_finished=is_finished))
     head = f"{words}  {state.run}  {state.genesis['title']}"
     return head, "  ".join(part for part in parts if part)
 
 
-def run_word(family: RunView) -> tuple[str, str, str]:
-    """Return symbol, word and colour of the state that a run is in."""
+def run_word(family: RunView, ended: Ended | None = None) -> tuple[str, str, str]:
+    """Return symbol, word and colour of a run: it may take all its steps and still fail."""
     status = family.root.status
     if family.root.handed_to:
         return "⇢", f"handed over to {family.root.handed_to}", "yellow"
     if family.is_alone:
         word = rollback_word(family) or "left alone"
         return "⚠", f"{word}: no process drives it", "yellow"
+    if status is RunStatus.FINISHED and ended is not None and ended.code:
+        return ("⚠", ended.verdict, "yellow") if ended.missed else ("✗", ended.verdict, "red")
     if status is RunStatus.FINISHED and any(_with_left_out(family)):
         return "⚠", "finished without what people gave up", "yellow"
     symbol, word, colour = RUN_SYMBOLS[status]

@@ -26,6 +26,7 @@ from drengine.cli.runs.view import (
     limits_in,
     read_family,
     rest_of_family,
+    verdict_of,
 )
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.fold import fold
@@ -46,6 +47,8 @@ _OVER: Final = [str(status) for status in RunStatus if status.is_over]
 def status_command(*, run: str, every: bool, output_format: str) -> int:
     """Show RUN: its steps, what it waits for, the time used of the RTO, and the next command.
 
+    A finished run is shown with the verdict of its evidence.
+
     RUN is an id, its first characters, or @latest (the default).
     """
     if not has_runs():
@@ -63,12 +66,12 @@ def status_command(*, run: str, every: bool, output_format: str) -> int:
             return _list(store, output_format)
         family = read_family(store, find_run(store, run))
         now_ms = open_clock().now_ms()
+        ended = verdict_of(store, family) if family.root.status is RunStatus.FINISHED else None
         if output_format == "json":
-            return output.emit(
-                "drengine/status/v1", _with_all_rows(store, family_json(family, now_ms))
-            )
+            facts = {**family_json(family, now_ms), "verdict": ended and ended.verdict}
+            return output.emit("drengine/status/v1", _with_all_rows(store, facts))
     width = _WIDE if output.is_plain(sys.stdout) else shutil.get_terminal_size().columns
-    for line in render(family, now_ms, width):
+    for line in render(family, now_ms, width, ended):
         output.say(line)
     if family.owner:
         output.say(f"Driven by {family.owner}")
@@ -129,9 +132,8 @@ def _ended(follower: Follower, code: int) -> int:
     if family.root.status is RunStatus.FINISHED:
         ended = exit_of_evidence(follower.store, family)
         code = ended.code
-        output.say(f"Verdict: {ended.verdict}")
-        for line in ended.lines():
-            output.say(f"  {line}")
+        for line in ended.verdict_lines():
+            output.say(line)
     for line in ending(family):
         output.say(line)
     return code

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -24,6 +24,7 @@ from drengine.model.run import Effect, RunState, RunStatus, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, Step
 from drengine.model.times import instant_ms
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.critical_path import who_does
 
 if TYPE_CHECKING:
@@ -507,12 +508,16 @@ class Ended(NamedTuple):
         """Return the reasons of the verdict; of a missed objective with what took the time."""
         return [*self.reasons, *(line for each in self.missed for line in each.lines())]
 
+    def verdict_lines(self) -> list[str]:
+        """Return the verdict with its reasons."""
+        return [f"Verdict: {self.verdict}", *(f"  {line}" for line in self.lines())]
+
 
 def exit_of_evidence(store: JournalStore, family: RunView) -> Ended:
     """Return the exit code of a finished run, and the verdict of its evidence."""
     from drengine.evidence.facts.collect import collect  # noqa: PLC0415 - only at the end
     from drengine.evidence.facts.missed_objectives import missed_of  # noqa: PLC0415 - only at the end
-    from drengine.model.facts import Verdict  # noqa: PLC0415 - only at the end
+    from drengine.model.verdict import Verdict  # noqa: PLC0415 - only at the end
 
     journals: dict[str, Iterator[Record]] = {run: store.read(run) for run in family.states}
     facts = collect(store.get_document(family.root.run, "plan"), journals, load=store.get_object)
@@ -522,3 +527,11 @@ def exit_of_evidence(store: JournalStore, family: RunView) -> Ended:
     missed = missed_of(facts) if is_late else ()
     reasons = () if met or is_late else facts.verdict_reasons
     return Ended(code, verdict, missed, reasons, facts.rto.actual_ms)
+
+
+def verdict_of(store: JournalStore, view: RunView) -> Ended | None:
+    """Return what the evidence says of a run; None before its end, or if it can't be read."""
+    if view.root.status.is_over:
+        with suppress(DrError, KeyError, TypeError, ValueError):
+            return exit_of_evidence(store, view)
+    return None

@@ -11,7 +11,7 @@ import re
 import unicodedata
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +44,7 @@ from drengine.evidence.text import visible
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.ids import RunId, root_of
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approval import DELIVER, Asked, asked_to_deliver
 from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature, pae

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from drengine.cli.command_prefix import prefixed
@@ -17,7 +17,6 @@ from drengine.cli.runs.auto_heal import KEEP_STILL, LOST_IF_LATE, expected
 from drengine.cli.runs.copy_left import copy_lines
 from drengine.cli.runs.next_commands import answering, next_commands
 from drengine.cli.runs.notes import done_notes, work_left
-from drengine.cli.runs.overview import word_with_verdict
 from drengine.cli.runs.progress import Event
 from drengine.cli.runs.screen import (
     Line,
@@ -25,6 +24,7 @@ from drengine.cli.runs.screen import (
     findings_against,
     is_given_up,
     notices,
+    run_word,
     stuck,
     symbol_of,
 )
@@ -37,6 +37,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 
 _MINUTE: Final = 60_000
 TONES: Final = {"green": "good", "yellow": "care", "red": "bad", "cyan": "calm"}
@@ -267,7 +268,7 @@ def parts_of(view: RunView, now_ms: int, known: Known) -> Parts:
 
 def _head(view: RunView, known: Known) -> Head:
     root = view.root
-    symbol, word, colour = word_with_verdict(view, known.ended)
+    symbol, word, colour = run_word(view, known.ended)
     run_class, title = str(root.run_class), str(root.genesis["title"])
     why = known.ended.reasons if known.ended else ()
     why = (known.ended_why,) if known.ended_why else why

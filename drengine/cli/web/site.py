@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -20,6 +19,7 @@ from drengine.cli.runs.store import open_store
 from drengine.cli.web.sign_in import Person, SignIns
 from drengine.evidence.report.render import render_page
 from drengine.journal.store import JournalStore
+from drengine.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,10 +17,9 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from drengine.cli.home import home_folder, open_clock
 from drengine.cli.runs.approvers import names_by_role
 from drengine.cli.runs.incident import SEALED
-from drengine.cli.runs.overview import verdict_of
 from drengine.cli.runs.progress import Event, Lines
 from drengine.cli.runs.store import open_store
-from drengine.cli.runs.view import Ended, Follower, limits_in, planned_in
+from drengine.cli.runs.view import Ended, Follower, limits_in, planned_in, verdict_of
 from drengine.cli.web import parts
 from drengine.cli.web.run_page import Head, Known, Parts, parts_of
 from drengine.engine.chain import ENGINE

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum, auto
 
 from drengine.model.canonical import JsonObject
 from drengine.model.records import RecordType
+from drengine.quick_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ person.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.commands import command
@@ -55,6 +55,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import LEFT_OUT, Effect, RunState, RunStatus, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, Step, StepKind, leading
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.expressions import evaluate, resolve
 
 LOOKS_NEEDED: Final = 2

@@ -6,7 +6,6 @@ decided here and recorded.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.commands import command
@@ -16,6 +15,7 @@ from drengine.model.findings import Findings
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import StepState, StepStatus, UndoStatus
 from drengine.model.runbook import RetryPolicy
+from drengine.quick_dataclass import dataclass
 
 FIRST_CHECK_MS: Final = 1_000
 """An operation that has just been accepted is not done yet; the shortest recorded ones take about

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from drengine.model.canonical import Json, canonical
 from drengine.model.plan import PlanPart
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Runbook, Step
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.expressions import evaluate
 
 

@@ -7,7 +7,7 @@ both give the same answer. What the journal holds already is never judged again.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from enum import StrEnum, auto
 from typing import Any, Final
 
@@ -24,6 +24,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import REJECTED, Effect, RunState, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
+from drengine.quick_dataclass import dataclass
 
 
 class Reason(StrEnum):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 from drengine.evidence.bundle.compare_facts import is_this_build, other_build
@@ -26,6 +25,7 @@ from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.report.render import README, bundle_readme, reports_beside
 from drengine.model.canonical import sha256_hex
 from drengine.model.facts import EvidenceFacts
+from drengine.quick_dataclass import dataclass
 from drengine.shipped_files import template_folder
 from drengine.trust.dsse import parse_json
 

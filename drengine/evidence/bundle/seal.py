@@ -7,7 +7,7 @@ could not be verified later is refused before anything is written.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 from typing import Final
 
@@ -56,6 +56,7 @@ from drengine.model.ids import RunId, run_file_name
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.package_digest import build_name
+from drengine.quick_dataclass import dataclass
 from drengine.shipped_files import template_folder
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope
 from drengine.trust.signatures import Signer, signed

@@ -15,7 +15,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from queue import SimpleQueue
@@ -33,6 +32,7 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
+from drengine.quick_dataclass import dataclass
 from drengine.trust.dsse import parse_json
 from drengine.trust.signatures import run
 

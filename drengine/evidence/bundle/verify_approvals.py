@@ -8,7 +8,7 @@ be large.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from drengine.errors import DrError
@@ -25,6 +25,7 @@ from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook
 from drengine.model.times import utc_seconds
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,

@@ -14,7 +14,7 @@ import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from threading import Event
 from typing import Any, Final, TypeAlias
@@ -52,6 +52,7 @@ from drengine.model.ids import RunId, child_id, root_of, run_id_of
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
+from drengine.quick_dataclass import dataclass
 
 MAX_FILE_BYTES: Final = 1 << 30
 MAX_DOCUMENT_BYTES: Final = 64 << 20

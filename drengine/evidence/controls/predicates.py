@@ -7,7 +7,6 @@ anything that needs a recovery.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from drengine.evidence.facts.clocks import off
@@ -16,10 +15,12 @@ from drengine.evidence.facts.json_fields import text
 from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, RESTORES
 from drengine.evidence.text import duration, short
-from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, Holds, Reached
+from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts
 from drengine.model.findings import counted
 from drengine.model.ids import region_key
 from drengine.model.run import StepStatus
+from drengine.model.verdict import Holds, Reached
+from drengine.quick_dataclass import dataclass
 
 _FOUR_HOURS: Final = 4 * 3_600_000
 _TWO: Final = 2

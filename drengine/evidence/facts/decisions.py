@@ -7,7 +7,7 @@ Without a register only names can be compared, and two different names prove not
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from drengine.engine.core.scope import gates_of, is_irreversible, scope_of
@@ -31,6 +31,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import utc_seconds
+from drengine.quick_dataclass import dataclass
 from drengine.trust.approvers import Approver
 from drengine.trust.standing import is_standing, read_standing
 

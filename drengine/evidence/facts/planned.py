@@ -8,7 +8,7 @@ come from another version.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import lru_cache
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook, Step
+from drengine.quick_dataclass import dataclass
 from drengine.runbook.build import build_runbook
 from drengine.runbook.problems import Problems
 from drengine.runbook.schema import read_document

@@ -7,24 +7,18 @@ a proof in a child run that does not exist, the proof is missing, whatever the r
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from drengine.errors import DrError
 from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
 from drengine.evidence.facts.trace import StepTrace, Trace
-from drengine.model.facts import (
-    Criterion,
-    DatabaseFacts,
-    Holds,
-    KeyFacts,
-    KeyInventory,
-    RoleContinuity,
-)
+from drengine.model.facts import Criterion, DatabaseFacts, KeyFacts, KeyInventory, RoleContinuity
 from drengine.model.plan import PlanPart
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, StepStatus
 from drengine.model.runbook import Step
+from drengine.model.verdict import Holds
+from drengine.quick_dataclass import dataclass
 
 KEYS: Final = "proof.keys"
 ROLES: Final = "proof.roles"

@@ -7,7 +7,7 @@ refused here, too. The records may arrive in portions of any size.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from drengine.engine.core.fold import apply, begin
@@ -52,6 +52,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
 from drengine.model.runbook import Step
 from drengine.model.times import instant_ms
+from drengine.quick_dataclass import dataclass
 from drengine.rules.sql import INACCESSIBLE, KEY_LOST
 
 _SHARES: Final = {

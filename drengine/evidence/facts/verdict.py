@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from drengine.evidence.facts.json_fields import flag, mapping, moment, objects, text
@@ -31,20 +31,19 @@ from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,
     Criterion,
-    Holds,
     IncidentFacts,
     Moment,
     ObjectiveFacts,
     PointOfNoReturn,
-    Reached,
     RunFacts,
-    Verdict,
 )
 from drengine.model.findings import counted
 from drengine.model.incident import TIMES, TimeFacts
 from drengine.model.plan import Plan
 from drengine.model.run import RunStatus, StepStatus
 from drengine.model.times import instant_ms
+from drengine.model.verdict import Holds, Reached, Verdict
+from drengine.quick_dataclass import dataclass
 
 _RECOVERING_NOTHING: Final = frozenset(
     {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from types import MappingProxyType
 from typing import Any, Final
@@ -15,6 +15,7 @@ from drengine.model.findings import STOPS
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
+from drengine.quick_dataclass import dataclass
 
 RUNBOOK: Final = "mhsm-backup-readiness"
 _DAY_MS: Final = 86_400_000

@@ -51,14 +51,8 @@ from drengine.evidence.report.summary import (
     titles_of,
 )
 from drengine.model.canonical import JsonObject, digest, plain
-from drengine.model.facts import (
-    CLOCK_LIMIT_MS,
-    EvidenceFacts,
-    Holds,
-    ObjectiveFacts,
-    Reached,
-    Verdict,
-)
+from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
+from drengine.model.verdict import Holds, Reached, Verdict
 from drengine.package_digest import build_name
 from drengine.shipped_files import template_folder
 

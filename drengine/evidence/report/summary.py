@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from drengine.evidence.facts.clocks import off
@@ -18,15 +18,10 @@ from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.evidence.report.results import found_by, recovers, results_of, shown_of, subject_of
 from drengine.evidence.report.standby import old_key_lived, refreshed, switched, taken_over
 from drengine.evidence.text import cut, duration, enumerated, minute
-from drengine.model.facts import (
-    ClockFacts,
-    DeviationFacts,
-    EvidenceFacts,
-    ObjectiveFacts,
-    Reached,
-    Verdict,
-)
+from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.model.known_inputs import as_names
+from drengine.model.verdict import Reached, Verdict
+from drengine.quick_dataclass import dataclass
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)

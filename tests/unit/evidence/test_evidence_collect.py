@@ -16,9 +16,10 @@ from drengine.evidence.facts.verdict import verdict_of
 from drengine.evidence.report.render import render_html
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import canonical
-from drengine.model.facts import Criterion, Holds, Reached, Share, Verdict
+from drengine.model.facts import Criterion, Share
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
+from drengine.model.verdict import Holds, Reached, Verdict
 
 MINUTE = 60_000
 

@@ -7,9 +7,9 @@ from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html
 from drengine.evidence.report.summary import summary_of
-from drengine.model.facts import Holds
 from drengine.model.records import RecordType as R
 from drengine.model.times import utc_ms
+from drengine.model.verdict import Holds
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature
 from drengine.trust.standing import Standing
 

@@ -17,8 +17,9 @@ from drengine.evidence.report.render import (
     render_markdown,
     timeline_svg,
 )
-from drengine.model.facts import FindingFacts, Verdict
+from drengine.model.facts import FindingFacts
 from drengine.model.runbook import RunClass
+from drengine.model.verdict import Verdict
 
 
 class Page(HTMLParser):

@@ -14,16 +14,9 @@ from drengine.evidence.facts.collect import looks_of
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, is_recovery
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
-from drengine.model.facts import (
-    Criterion,
-    DatabaseLook,
-    DeviationFacts,
-    FindingFacts,
-    Holds,
-    Moment,
-    Verdict,
-)
+from drengine.model.facts import Criterion, DatabaseLook, DeviationFacts, FindingFacts, Moment
 from drengine.model.incident import NoteFacts, done_text
+from drengine.model.verdict import Holds, Verdict
 from drengine.rules.consumers import what_is_left
 
 

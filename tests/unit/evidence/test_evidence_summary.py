@@ -11,8 +11,9 @@ from drengine.evidence.report.charts import chart_of, database_groups, database_
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
-from drengine.model.facts import Criterion, DatabaseLook, FindingFacts, Holds, LeftFacts, Verdict
+from drengine.model.facts import Criterion, DatabaseLook, FindingFacts, LeftFacts
 from drengine.model.records import RecordType as R
+from drengine.model.verdict import Holds, Verdict
 
 
 @pytest.fixture

@@ -26,10 +26,10 @@ from drengine.evidence.bundle.verify_folder import verify_folder
 from drengine.evidence.report.render import render_html
 from drengine.journal.codec import encode
 from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.facts import Verdict
 from drengine.model.ids import RunId
 from drengine.model.records import GENESIS_PREV, Draft, RecordType
 from drengine.model.runbook import RunClass
+from drengine.model.verdict import Verdict
 from drengine.shipped_files import template_folder
 
 

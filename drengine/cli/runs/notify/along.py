@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +42,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.records import Record
 from drengine.model.run import RunState
+from drengine.quick_dataclass import dataclass
 
 _TOGETHER_SECONDS: Final = 0.5
 """Events within this time are sent as one notification."""

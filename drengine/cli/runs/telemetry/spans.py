@@ -7,7 +7,7 @@ Attributes are picked one by one: ids, statuses and codes, never a message, an i
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +15,7 @@ from drengine.model.ids import root_of
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus, StepState, UndoStatus
+from drengine.quick_dataclass import dataclass
 
 STEP_DURATION: Final = "drengine.step.duration"
 WAIT_DURATION: Final = "drengine.wait.duration"

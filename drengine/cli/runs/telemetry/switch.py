@@ -10,13 +10,14 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from drengine.cli.home import lab_folder
-from drengine.cli.runs.notify.send import is_local
-from drengine.cli.runs.view import RunView
-from drengine.journal.store import JournalStore
+
+if TYPE_CHECKING:
+    from drengine.cli.runs.view import RunView
+    from drengine.journal.store import JournalStore
 
 _OFF: Final = "⚠ No traces or metrics are sent"
 _PROTOCOL: Final = "http/protobuf"
@@ -87,7 +88,7 @@ def hindrance(environ: Mapping[str, str], *, lab: bool) -> str:
     if any(each.strip() and not _HEADER.match(each) for each in headers):
         return f"{_OFF}: write the OTLP headers as name=value,name=value, without quotes."
     # A variable of the shell was not set for this run, and may name the production collector.
-    if lab and not all(map(is_local, hosts)):
+    if lab and not all(map(_is_here, signals.values())):
         return f"{_OFF}: a lab stays on this machine. Name a collector on localhost."
     if signals and not _is_installed():
         return f"{_OFF}: OpenTelemetry is not installed. pip install 'drengine[otel]'"
@@ -100,7 +101,7 @@ def for_lab(environ: Mapping[str, str]) -> dict[str, str]:
     Headers are credentials: those for a collector elsewhere stay outside.
     """
     urls = endpoints(environ).values()
-    is_here = all(is_local(_host(url)) for url in urls)
+    is_here = all(map(_is_here, urls))
     return {
         name: text
         for name, text in environ.items()
@@ -118,6 +119,12 @@ def _endpoint(environ: Mapping[str, str], signal: str) -> str:
     own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_ENDPOINT", "").strip()
     base = environ.get("OTEL_EXPORTER_OTLP_ENDPOINT", "").strip()
     return own or (base and f"{base.rstrip('/')}/v1/{signal}")
+
+
+def _is_here(url: str) -> bool:
+    from drengine.cli.runs.notify.send import is_local  # noqa: PLC0415 - not for every 'lab exec'
+
+    return is_local(_host(url))
 
 
 def _host(url: str) -> str:
