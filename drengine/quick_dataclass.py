@@ -1,6 +1,6 @@
-"""Define immutable values as `dataclasses.dataclass` does, in a fifth of the time.
+"""Define immutable values as `dataclasses.dataclass` does, but in less time.
 
-For a frozen class, Python's decorator compiles six methods. With hundreds of classes that was a
+For a frozen class, Python's decorator compiles six methods. With hundreds of classes that is a
 quarter of the time that a command needs to start. Here all classes share five of them, and
 `__init__` is compiled when the first value is made. The results are ordinary dataclasses:
 `replace`, `fields` and `asdict` work, and type checkers see Python's own decorator.

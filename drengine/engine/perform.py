@@ -6,7 +6,7 @@ of the journal itself ends the process.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import math
 from dataclasses import replace
 from typing import Any
 
@@ -101,23 +101,29 @@ async def poll(active: RunContext, step_id: str) -> None:
         raise TypeError(f"step {step_id} runs without an operation")
     with active.env.collect() as exchanges:
         try:
-            status = await standing(action.poll(active.context(step_id), st.operation))
+            status = await action.poll(active.context(step_id), st.operation)
         except DrError as error:
-            fail(active, step_id, error, exchanges)
-            return
-    kind, body = _poll_record(active, step, st, status)
+            if not _passes(error):
+                fail(active, step_id, error, exchanges)
+                return
+            minutes = math.ceil((step.timeout_ms or action.spec.timeout_ms) / 60_000)
+            why = f"no answer; it is followed for {minutes} min in all: {error.message}"
+            kind, body = _poll_record(active, step, st, _taken_as_running(error, why))
+            body["why"] = error.message  # news for whoever watches, unlike one more "running"
+        else:
+            kind, body = _poll_record(active, step, st, status)
     active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
 
 
-async def standing(asked: Awaitable[OperationStatus]) -> OperationStatus:
-    """Return the state of an operation; a look that failed and may pass says: it runs."""
-    try:
-        return await asked
-    except AzureError as error:
-        if not error.transient:
-            raise
-        wait_ms = round(1000 * (error.retry_after_seconds or 0)) or None
-        return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
+def _taken_as_running(error: DrError, detail: str) -> OperationStatus:
+    """Return the state of an operation after a look that failed, and may pass."""
+    asked = error.retry_after_seconds if isinstance(error, AzureError) else None
+    wait_ms = round(1000 * (asked or 0)) or None
+    return OperationStatus(OperationState.RUNNING, detail, retry_after_ms=wait_ms)
+
+
+def _passes(error: DrError) -> bool:
+    return isinstance(error, AzureError) and error.transient
 
 
 def _poll_record(
@@ -271,12 +277,12 @@ async def poll_undo(active: RunContext, step_id: str) -> None:
         raise TypeError(f"step {step_id} is undone without an operation")
     with active.env.collect() as exchanges:
         try:
-            status = await standing(active.env.cloud.operations.poll(st.undo_operation))
+            status = await active.env.cloud.operations.poll(st.undo_operation)
         except DrError as error:
-            if not new_role(active, step_id, error):
+            if not (_passes(error) or new_role(active, step_id, error)):
                 _refuse(active, step_id, error, exchanges, asked=True)
                 return
-            status = OperationStatus(OperationState.RUNNING, error.message)
+            status = _taken_as_running(error, error.message)
     body: dict[str, Any] = {"step": step_id, "why": status.detail}
     if status.state is OperationState.RUNNING:
         now = active.env.clock.now_ms()
@@ -324,8 +330,7 @@ def _may_look_again(active: RunContext, step_id: str, error: DrError) -> bool:
     if new_role(active, step_id, error):
         return True
     since_ms = active.step(step_id)[1].patient_since_ms
-    passes = isinstance(error, AzureError) and error.transient
-    return passes and (since_ms is None or active.waited_ms(since_ms) < UNREACHED_MS)
+    return _passes(error) and (since_ms is None or active.waited_ms(since_ms) < UNREACHED_MS)
 
 
 def _refuse(

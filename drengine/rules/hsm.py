@@ -10,16 +10,10 @@ from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import folder_form, is_folder_of
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, counted, ok, warn
+from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.times import instant_ms
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
-
-ADMINISTRATOR: Final = "a290e904-7015-4bba-90c8-60543313cdb4"
-_CRYPTO_USER: Final = "21dbd100-6940-42c2-9190-5d6cb909625b"
-"""The only built-in role that lists and uses keys; a Crypto Officer does neither.
-
-Source: "Managed HSM built-in roles". Roles are compared by id: their names have changed.
-"""
 
 _DAY_MS: Final = 86_400_000
 
@@ -409,7 +403,7 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings.append(ok(rule, f"{len(admins)} administrators remain, this principal among them"))
     if not any(
         is_same_id(r["principal"], me)
-        and is_same_id(r["role"], _CRYPTO_USER)
+        and is_same_id(r["role"], CRYPTO_USER)
         and r["scope"] in ("/", "/keys")
         for r in roles
     ):
@@ -430,7 +424,7 @@ def rights_to_verify(facts: JsonObject, ctx: RuleContext) -> Findings:
                 "access",
                 f"principal {seen['principal']} may not read {'; '.join(wrong)}",
                 "An administrator in the backup's role assignments must grant Managed HSM Crypto"
-                f" User ({_CRYPTO_USER}) at /keys, then resume.",
+                f" User ({CRYPTO_USER}) at /keys, then resume.",
             ),
         )
     return (ok("access", "this principal may list keys and roles"),)

@@ -7,14 +7,15 @@ from typing import Final
 from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Findings, ok, warn
+from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_OFFICER, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 
 SHOWN: Final = 20
 _NAMES: Final = {
-    "a290e904-7015-4bba-90c8-60543313cdb4": "Managed HSM Administrator",
-    "515eb02d-2335-4d2d-92f2-b1cbdf9c3778": "Managed HSM Crypto Officer",
-    "21dbd100-6940-42c2-9190-5d6cb909625b": "Managed HSM Crypto User",
-    "33413926-3206-4cdd-b39a-83574fe37a17": "Managed HSM Crypto Service Encryption User",
+    ADMINISTRATOR: "Managed HSM Administrator",
+    CRYPTO_OFFICER: "Managed HSM Crypto Officer",
+    CRYPTO_USER: "Managed HSM Crypto User",
+    CRYPTO_SERVICE_USER: "Managed HSM Crypto Service Encryption User",
 }
 
 

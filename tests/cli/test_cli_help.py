@@ -99,6 +99,15 @@ def test_light_commands_load_nothing_heavy(lines, heavy):
     assert done.returncode == 0, done.stderr
 
 
+def test_a_client_of_the_lab_is_started_without_the_libraries_that_it_may_need_itself():
+    modules = ("cli.lab.lab", "cli.lab.rehearsal", "cli.runs.telemetry.switch", "lab.commands")
+    heavy = (*HEAVY, "yaml", "pydantic", "transitions")
+    code = "".join(f"import drengine.{name}\n" for name in modules)
+    code += BUDGET.format(lines=[], heavy=heavy)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_completing_a_command_name_loads_nothing_heavy():
     code = (
         "import os, sys; os.environ.update(COMP_WORDS='drengine st', COMP_CWORD='1',"

@@ -41,6 +41,14 @@ def test_what_takes_long_gives_a_sign_of_life_every_five_minutes(story, capsys):
     assert "create-hsm: still running after 10m00s: InProgress" in alive[1]
 
 
+def test_a_poll_without_an_answer_is_said_at_once_and_only_once(story, capsys):
+    told = story().tell(*BEGUN, POLLED)
+    silent = {**POLLED[1], "why": "no route", "detail": "not answered: no route"}
+    told.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent), POLLED)
+    (line,) = [line for line in lines_of(told, capsys) if "still running" in line]
+    assert line.endswith(": not answered: no route")
+
+
 def test_what_is_not_yet_as_it_must_be_is_named(story, capsys):
     told = story().tell(*BEGUN, (R.OPERATION_SUCCEEDED, STEP))
     told.now_ms += 6 * 60_000

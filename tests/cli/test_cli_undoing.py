@@ -262,7 +262,7 @@ def test_who_watches_gets_the_exit_code_of_whoever_drove_it(command, story, why,
 
 
 @pytest.mark.parametrize(("late", "code"), [(True, 10), (False, 0)])
-def test_who_watches_a_run_that_finished_hears_whether_its_objective_was_met(
+def test_watch_and_status_say_of_a_run_that_finished_whether_its_objective_was_met(
     command, story, monkeypatch, late, code
 ):
     class Facts:
@@ -286,6 +286,29 @@ def test_who_watches_a_run_that_finished_hears_whether_its_objective_was_met(
     ended = command("watch", RUN)
     assert (ended.code, f"Verdict: {Facts.verdict}" in ended.out) == (code, True)
     assert ("RTO missed by 2h: 6h instead of 4h" in ended.out) is late
+    shown = command("status")
+    assert (shown.code, f"Verdict: {Facts.verdict}" in shown.out) == (0, True)
+    assert ("⚠ recovered, objective missed" if late else "✓ finished") in shown.out
+    assert command("status", "-o", "json").document["verdict"] == Facts.verdict
+
+
+def test_status_shows_no_tick_for_a_run_that_finished_and_did_not_recover(
+    command, story, monkeypatch
+):
+    class Facts:
+        verdict = Verdict.NOT_RECOVERED
+        verdict_reasons = ("2 of 4 keys are missing",)
+        rto = ObjectiveFacts(
+            "RTO", 4 * HOUR, None, None, "x", None, "y", None, Reached.NOT_SHOWN, is_simulated=False
+        )
+
+    monkeypatch.setattr(collect, "collect", lambda *_, **__: Facts)
+    run = story().plans()
+    assert command("status", "-o", "json").document["verdict"] is None
+    run.tell((R.RUN_FINISHED, {"why": "done", "for": []}))
+    lines = command("status").out.splitlines()
+    assert lines[1].startswith("✗ not recovered")
+    assert lines[lines.index("Verdict: not recovered") + 1] == "  2 of 4 keys are missing"
 
 
 @pytest.fixture

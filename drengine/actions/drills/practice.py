@@ -33,6 +33,7 @@ from drengine.commands import command
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource, Operation, OperationStatus
 from drengine.model.findings import Findings, ok
+from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.quick_dataclass import dataclass
 
 _KEYS: Final = {"practice-rsa": "RSA-HSM", "practice-ec": "EC-HSM", "practice-aes": "oct-HSM"}
@@ -154,7 +155,7 @@ ACTIONS: Final = (
         Activate(security_domain.DOWNLOAD.spec), "practice.activate", "Activate it for custodians"
     ),
     _on_source(
-        create.GrantSelf(create.GRANT_SELF.spec, (create.CRYPTO_USER,)),
+        create.GrantSelf(create.GRANT_SELF.spec, (CRYPTO_USER,)),
         "practice.grant_self",
         "Let this principal make and use its keys",
     ),

@@ -41,18 +41,10 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import HsmResource, NewHsm, Operation, RoleAssignment, find_named
 from drengine.model.findings import Findings, block, counted, ok
+from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.times import instant_ms
 from drengine.quick_dataclass import dataclass
-
-CRYPTO_SERVICE_USER: Final = "33413926-3206-4cdd-b39a-83574fe37a17"
-"""Managed HSM Crypto Service Encryption User: what an instance's identity needs."""
-
-CRYPTO_AUDITOR: Final = "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"
-"""Managed HSM Crypto Auditor: reads keys and their attributes, uses none."""
-
-CRYPTO_USER: Final = "21dbd100-6940-42c2-9190-5d6cb909625b"
-"""Managed HSM Crypto User: uses and manages keys."""
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from drengine.actions.action import Absent, Action, Present, ProbeResult, StepContext, Verified
 from drengine.actions.common.target import quick_spec
-from drengine.actions.hsm.create import CRYPTO_SERVICE_USER, ROLE_SETTLE_MS, grant_command
+from drengine.actions.hsm.create import ROLE_SETTLE_MS, grant_command
 from drengine.actions.sql.key_access import read_access
 from drengine.commands import command
 from drengine.errors import GuardError, Waiting
@@ -20,6 +20,7 @@ from drengine.model.catalogue import Parameter
 from drengine.model.cloud import Operation, RoleAssignment
 from drengine.model.findings import block, counted, named, ok
 from drengine.model.gather import AT_ONCE, send_each
+from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.known_inputs import given_object
 from drengine.rules.key_access import Cause, Fix, causes_of
 

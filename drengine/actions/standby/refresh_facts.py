@@ -13,6 +13,7 @@ from drengine.actions.regions.region_lost import observe_answer
 from drengine.errors import AzureError
 from drengine.model.cloud import Instance, KeyVersion, find_named
 from drengine.model.gather import each, gather
+from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR
 from drengine.model.ids import is_same_id
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import instant_ms, utc_seconds, utc_text
@@ -96,11 +97,7 @@ async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-_ADMINISTRATORS: Final = (
-    "a290e904-7015-4bba-90c8-60543313cdb4",  # Managed HSM Administrator
-    "515eb02d-2335-4d2d-92f2-b1cbdf9c3778",  # Managed HSM Crypto Officer
-    "4bd23610-cdcf-4971-bdee-bdc562cc28e4",  # Managed HSM Policy Administrator
-)
+_ADMINISTRATORS: Final = (ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR)
 """Roles whose holders give roles to others."""
 
 

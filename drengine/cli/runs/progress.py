@@ -101,6 +101,9 @@ _WORDS: Final[Mapping[R, tuple[str, str]]] = {
 _FAILS: Final = (R.STEP_FAILED, R.ANSWER_REFUSED, R.OPERATION_FAILED, R.UNDO_REFUSED)
 _REPEATED: Final = (R.OPERATION_POLLED, R.VERIFY_MISSED, R.UNDO_POLLED)
 _LOOKS: Final = (*_REPEATED, R.PROBE_BUSY)
+_WITH_NEWS: Final = (R.PROBE_BUSY, R.OPERATION_POLLED)
+"""Looks that are shown at once if their reason is a new one."""
+
 _SILENCE_MS: Final = 5 * 60_000
 """After so long without a line of a step, one of its many checks is shown."""
 
@@ -186,7 +189,7 @@ class Lines:
             return False  # what fails again in a moment begins in silence, too
         self._waits = (self._waits | {place}) if waits else (self._waits - {place})
         why = record.body["error"]["message"] if waits else record.body.get("why", "")
-        why = _CHANGING.sub("", str(why)) if waits or record.type is R.PROBE_BUSY else ""
+        why = _CHANGING.sub("", str(why)) if waits or record.type in _WITH_NEWS else ""
         is_look = waits or record.type in _LOOKS
         is_news = not is_look or (why != "" and why != self._why.get(place))
         if not is_news and record.at_ms - last_ms < _SILENCE_MS:

@@ -27,7 +27,6 @@ from drengine.actions.action import (
     Undecidable,
 )
 from drengine.actions.common.target import RUN_TAG, instance_key_name
-from drengine.actions.hsm.create import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.canonical import digest
@@ -48,6 +47,7 @@ from drengine.model.cloud import (
     TransferKey,
 )
 from drengine.model.findings import all_hold
+from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass

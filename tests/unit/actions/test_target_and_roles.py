@@ -15,11 +15,12 @@ from looked import RUN, context, ours, target
 from drengine.actions.action import Absent, Busy, Present, Undecidable
 from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.facts import OBSERVERS
-from drengine.actions.hsm.create import CREATE, CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
+from drengine.actions.hsm.create import CREATE
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.errors import GuardError, HandedOver
 from drengine.model.cloud import RoleAssignment
 from drengine.model.findings import all_hold
+from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.runbook.loader import load_runbook
 
 THEIRS = target(tags={RUN_TAG: "r-another"})

@@ -78,6 +78,8 @@ def test_errors_of_all_services_are_understood():
         "Authorization: Bearer HIDE.me",
         '"token": "HIDE"',
         "jwt eyJhbGciOiJub25lIn0.HIDE.",
+        "eyJhbGciOiJub25lHIDE",
+        "id-eyJhbGciOiJub25lHIDE",
         "client_secret=HIDE",
         "ClientHttpProxyError: 407, url='http://me:HIDE@127.0.0.1:3128'",
     ],

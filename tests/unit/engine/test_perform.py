@@ -26,6 +26,7 @@ from drengine.errors import (
     StoreFailed,
     UnknownOutcome,
 )
+from drengine.model.cloud import Operation, OperationKind
 from drengine.model.findings import block
 from drengine.model.ids import RunId
 from drengine.model.plan import PlanPart
@@ -91,6 +92,24 @@ def test_a_lost_answer_is_a_doubt_and_a_refusal_is_none(small, answer, status):
     outcome = small.drive()
     assert outcome.state.steps["change"].status is status
     assert len(small.change.sent) == 1
+
+
+def test_a_poll_without_an_answer_says_how_long_the_operation_is_followed(small, monkeypatch):
+    async def start(*_):
+        return Operation(OperationKind.ARM, "https://management.azure.com/job", "1")
+
+    async def poll(*_):
+        raise AzureError("no route to the host", transient=True)
+
+    monkeypatch.setattr(Change, "start", start)
+    monkeypatch.setattr(Change, "poll", poll)
+    small.approve()
+    assert small.drive().state.steps["change"].error["code"] == "DR-S002"
+    said = {
+        each.body["detail"] for each in small.store.read(RUN) if each.type is R.OPERATION_POLLED
+    }
+    minutes = SPEC.timeout_ms // 60_000
+    assert said == {f"no answer; it is followed for {minutes} min in all: no route to the host"}
 
 
 def test_what_was_approved_is_read_again_and_asked_again_where_it_changed(small):

@@ -9,12 +9,12 @@ import pytest
 
 from drengine.actions.registry import REGISTRY
 from drengine.model.findings import Severity
+from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.model.times import instant_ms, utc_text
 from drengine.rules.catalogue import RULES
 from drengine.rules.contract import RuleContext
-from drengine.rules.hsm import ADMINISTRATOR
 
 ME = "me"
 CRYPTO_USER = "21dbd100-6940-42c2-9190-5d6cb909625b"
