@@ -91,6 +91,8 @@ class Patience:
             tries is not limited then: hundreds of instances are read at once, each in turn.
         outage_seconds: how long a read waits in all for a network that was there before. A run
             has none: the engine records its waits.
+        manager_outage_seconds: the same for Resource Manager alone. That is for a plan: an HSM or
+            an account that doesn't answer may be the disaster itself.
         sleep: waits.
     """
 
@@ -100,6 +102,7 @@ class Patience:
     longest_asked_seconds: float = 30.0
     throttled_seconds: float = 180.0
     outage_seconds: float = 0.0
+    manager_outage_seconds: float = 0.0
     sleep: Callable[[float], Awaitable[object]] = asyncio.sleep
 
     def wait_seconds(self, done: int, error: AzureError) -> float:
@@ -190,7 +193,7 @@ class Pipeline:
             try:
                 found = await _read_once(attempt, call)
             except AzureError as error:
-                if not again or not self._worth_repeating(error, done, waited):
+                if not again or not self._worth_repeating(attempt, error, done, waited):
                     raise
                 seconds = self._patience.wait_seconds(done, error)
                 waited += seconds
@@ -244,9 +247,14 @@ class Pipeline:
         except DrError as error:
             raise _without(secrets, error) from None
 
-    def _worth_repeating(self, error: AzureError, done: int, waited: float) -> bool:
+    def _worth_repeating(
+        self, attempt: Attempt, error: AzureError, done: int, waited: float
+    ) -> bool:
         is_throttled = error.status == _TOO_MANY and waited < self._patience.throttled_seconds
-        is_outage = not error.status and self._has_read and waited < self._patience.outage_seconds
+        outage_seconds = self._patience.outage_seconds
+        if attempt.host() == self.endpoints.resource_manager_host:
+            outage_seconds = max(outage_seconds, self._patience.manager_outage_seconds)
+        is_outage = not error.status and self._has_read and waited < outage_seconds
         if done >= self._patience.tries and not (is_throttled or is_outage):
             return False
         if error.status == _UNAUTHORIZED and done == 1:

@@ -67,7 +67,7 @@ MOST_REQUESTS: Final = 250
 
 KIND: Final = {"fast": HINT_MS / 1000, "plain": 2.0}
 """Seconds between two looks at one operation: what the lab asks for, or the shortest."""
-ROUNDS: Final = {"fast": 3, "plain": 1}
+ROUNDS: Final = {"fast": 7, "plain": 1}
 LOOK_SECONDS: Final = 0.02
 LONGEST_SECONDS: Final = 300.0
 

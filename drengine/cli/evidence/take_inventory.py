@@ -15,9 +15,9 @@ from drengine.azure.auth import AuthKind
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES, parse_security_domain
 from drengine.cli import output
-from drengine.cli.evidence.show_answers import show_answers
 from drengine.cli.home import open_clock
 from drengine.cli.runs.connect import SignedIn, signed_in
+from drengine.cli.show_answers import show_answers
 from drengine.errors import AzureError, InputError
 from drengine.files import read_file, replace_file
 from drengine.model.addresses import hsm_name

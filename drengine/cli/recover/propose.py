@@ -9,7 +9,6 @@ from typing import Any, Final, TypeVar
 from drengine.azure.auth import AuthKind
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.cli import output
-from drengine.cli.evidence.show_answers import show_answers
 from drengine.cli.home import open_clock
 from drengine.cli.recover.check_inputs import check_backup, check_form, check_region
 from drengine.cli.recover.documents import Documents, choose_inventory
@@ -50,6 +49,7 @@ from drengine.cli.runs.connect import SignedIn, signed_in
 from drengine.cli.runs.incident import typed_incident
 from drengine.cli.runs.make_plan import PlanOptions, given_inputs, make
 from drengine.cli.runs.store import open_store
+from drengine.cli.show_answers import show_answers
 from drengine.commands import command
 from drengine.errors import GuardError, InputError
 from drengine.model.addresses import NamedHsm, hsm_name

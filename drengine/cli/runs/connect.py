@@ -157,6 +157,7 @@ async def signed_in(
     inputs: Mapping[str, Json] | None = None,
     searches_standbys: bool = False,
     outage_seconds: float = 0.0,
+    manager_outage_seconds: float = 0.0,
     subscription: str = "",
 ) -> AsyncIterator[SignedIn]:
     """Open a session and ask who it is.
@@ -168,7 +169,7 @@ async def signed_in(
         inputs: of the runbook: HSMs are read in each subscription whose resource groups they name
             by id.
         searches_standbys: whether HSMs are also read in each subscription that has a standby.
-        outage_seconds: as in `Patience`.
+        outage_seconds, manager_outage_seconds: as in `Patience`.
         subscription: as in `session_of`.
 
     Raises:
@@ -180,7 +181,12 @@ async def signed_in(
     if is_lab:
         pace().follow(open_clock())
     session = await session_of(auth, is_lab, subscription)
-    session = replace(session, patience=replace(session.patience, outage_seconds=outage_seconds))
+    patience = replace(
+        session.patience,
+        outage_seconds=outage_seconds,
+        manager_outage_seconds=manager_outage_seconds,
+    )
+    session = replace(session, patience=patience)
     if only_reads:
         session.transport.allow_only_reads()
     with recording(record_answers) as listener:

@@ -26,6 +26,7 @@ from drengine.cli.runs.incident import ask_incident, check_incident, passed_ms
 from drengine.cli.runs.past_run import past_run
 from drengine.cli.runs.store import open_store
 from drengine.cli.secrets import SecretResolver
+from drengine.cli.show_answers import show_answers
 from drengine.commands import command
 from drengine.engine.create_run import targets_of
 from drengine.engine.judging import foreseen
@@ -194,13 +195,17 @@ async def _discover(
 ) -> tuple[Plan, Ahead]:
     clock, secret = open_clock(), SecretResolver()
     is_tabletop = options.run_class is RunClass.TABLETOP
-    async with signed_in(
-        options.auth,
-        only_reads=is_tabletop,
-        record_answers=options.record_answers,
-        inputs=given,
-        subscription=options.subscription,
-    ) as session:
+    async with (
+        signed_in(
+            options.auth,
+            only_reads=is_tabletop,
+            record_answers=options.record_answers,
+            inputs=given,
+            manager_outage_seconds=120,
+            subscription=options.subscription,
+        ) as session,
+        show_answers("reading Azure for the plan"),
+    ):
         looking = StepContext(
             run=RunId(""),
             root=RunId(""),

@@ -19,6 +19,7 @@ from drengine.cli.runs.view import Ended, RunView, step_name
 from drengine.commands import command
 from drengine.engine.core.retry import trouble_of
 from drengine.model.canonical import JsonObject
+from drengine.model.findings import counted
 from drengine.model.ids import RunId
 from drengine.model.records import Signal
 from drengine.model.run import (
@@ -296,7 +297,8 @@ def not_begun_lines(family: RunView) -> list[str]:
     if family.owner is not None or family.root.status is not RunStatus.STOPPED:
         return []
     return [
-        f"· {step_name(run, step.id)}: {left} child runs have not begun; 'resume' begins them"
+        f"· {step_name(run, step.id)}: {counted(left, 'child run has', 'child runs have')}"
+        f" not begun; 'resume' begins {'it' if left == 1 else 'them'}"
         for run, state in family.states.items()
         for step in state.steps.values()
         if step.status is S.FANNING_OUT and (left := family.not_begun(run, step))

@@ -64,6 +64,23 @@ async def test_an_inventory_waits_for_a_network_that_was_there_before(
         assert (await read(cloud)).name == "lab--hsm"
 
 
+async def test_a_plan_waits_for_resource_manager_and_not_for_an_hsm_that_may_be_lost(
+    azure, new_session, naps, new_reply
+):
+    session = new_session()
+    session = replace(session, patience=replace(session.patience, manager_outage_seconds=120))
+    gone, there = new_reply(close=True), new_reply(200, body=RESOURCE)
+    async with AzureCloud(session) as cloud:
+        azure.answer(there, *[gone] * 10, there)
+        await read(cloud)
+        assert (await read(cloud)).name == "lab--hsm"
+        naps.seconds.clear()
+        azure.answer(gone)
+        with pytest.raises(AzureError):
+            await cloud.hsm(HSM).key_names()
+        assert 0 < sum(naps.seconds) < 5
+
+
 async def test_a_read_among_too_many_waits_for_its_turn_and_not_for_ever(
     azure, cloud, naps, new_reply
 ):

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from drengine.cli.evidence import show_answers as module
-from drengine.cli.evidence.show_answers import show_answers
+from drengine.cli import show_answers as module
+from drengine.cli.show_answers import show_answers
 
 
 async def test_a_log_says_now_and_then_how_many_requests_were_answered(
