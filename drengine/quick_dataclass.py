@@ -9,6 +9,7 @@ quarter of the time that a command needs to start. Here all classes share five o
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Callable, Iterable
 from dataclasses import MISSING, Field, FrozenInstanceError
 from operator import attrgetter
@@ -27,13 +28,28 @@ else:
         return dataclasses.dataclass(**options)
 
 
-_METHODS: Final = frozenset({"__init__", "__post_init__", "__eq__", "__hash__", "__repr__"})
+_OWN: Final = frozenset(
+    f"__{name}__"
+    for name in "init eq hash repr setattr delattr getstate setstate".split()  # noqa: SIM905
+)
+
+
+def _is_plain(kind: type) -> bool:
+    """Whether a class has only ordinary fields, and none of the methods that are made here."""
+    members = vars(kind)
+    return not (
+        dataclasses.is_dataclass(kind)
+        or hasattr(kind, "__post_init__")
+        or _OWN & members.keys()
+        or any(isinstance(each, Field) and not each.init for each in members.values())
+        or any("InitVar" in str(each) for each in inspect.get_annotations(kind).values())
+    )
 
 
 def _frozen(plain: type) -> type:
     """Return a class as a frozen dataclass with slots."""
-    if dataclasses.is_dataclass(plain) or _METHODS & vars(plain).keys():
-        return dataclasses.dataclass(frozen=True, slots=True)(plain)  # rare, and more intricate
+    if not _is_plain(plain):
+        return dataclasses.dataclass(frozen=True, slots=True)(plain)
     made: Any = dataclasses.dataclass(slots=True, init=False, repr=False, eq=False)(plain)
     fields = dataclasses.fields(made)
     compared = _getter(each for each in fields if each.compare)
@@ -44,7 +60,7 @@ def _frozen(plain: type) -> type:
 
     made.__init__ = _LaterInit(made)
     made.__eq__, made.__hash__ = equals, lambda self: hash(hashed(self))
-    made.__repr__, made.__setstate__ = _shown, _set_state
+    made.__repr__, made.__getstate__, made.__setstate__ = _shown, _state, _set_state
     made.__setattr__ = made.__delattr__ = _refuse
     made.__dataclass_params__.frozen = True  # so that a subclass may be frozen, too
     return made  # type: ignore[no-any-return]
@@ -65,10 +81,14 @@ def _refuse(self: object, name: str, *_: object) -> NoReturn:
     raise FrozenInstanceError(f"cannot change field {name!r} of {type(self).__qualname__}")
 
 
-def _set_state(self: object, state: tuple[None, dict[str, object]]) -> None:
+def _state(self: Any) -> list[object]:
+    return [getattr(self, each.name) for each in dataclasses.fields(self)]
+
+
+def _set_state(self: Any, state: list[object]) -> None:
     """Fill a copy; `copy` and `pickle` would assign to its fields."""
-    for name, value in state[1].items():
-        object.__setattr__(self, name, value)
+    for each, value in zip(dataclasses.fields(self), state, strict=True):
+        object.__setattr__(self, each.name, value)
 
 
 class _LaterInit:

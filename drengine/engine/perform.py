@@ -6,7 +6,6 @@ of the journal itself ends the process.
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Any
 
@@ -106,20 +105,19 @@ async def poll(active: RunContext, step_id: str) -> None:
             if not _passes(error):
                 fail(active, step_id, error, exchanges)
                 return
-            minutes = math.ceil((step.timeout_ms or action.spec.timeout_ms) / 60_000)
-            why = f"no answer; it is followed for {minutes} min in all: {error.message}"
-            kind, body = _poll_record(active, step, st, _taken_as_running(error, why))
-            body["why"] = error.message  # news for whoever watches, unlike one more "running"
+            kind, body = _poll_record(active, step, st, _taken_as_running(error))
+            left_ms = (step.timeout_ms or action.spec.timeout_ms) - active.waited_ms(st.entered_ms)
+            body |= {"why": error.message, "unread_until": active.env.clock.now_ms() + left_ms}
         else:
             kind, body = _poll_record(active, step, st, status)
     active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
 
 
-def _taken_as_running(error: DrError, detail: str) -> OperationStatus:
+def _taken_as_running(error: DrError) -> OperationStatus:
     """Return the state of an operation after a look that failed, and may pass."""
     asked = error.retry_after_seconds if isinstance(error, AzureError) else None
     wait_ms = round(1000 * (asked or 0)) or None
-    return OperationStatus(OperationState.RUNNING, detail, retry_after_ms=wait_ms)
+    return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 
 def _passes(error: DrError) -> bool:
@@ -282,7 +280,7 @@ async def poll_undo(active: RunContext, step_id: str) -> None:
             if not (_passes(error) or new_role(active, step_id, error)):
                 _refuse(active, step_id, error, exchanges, asked=True)
                 return
-            status = _taken_as_running(error, error.message)
+            status = _taken_as_running(error)
     body: dict[str, Any] = {"step": step_id, "why": status.detail}
     if status.state is OperationState.RUNNING:
         now = active.env.clock.now_ms()

@@ -196,6 +196,7 @@ class StepState:
         undo_asks: how often it was asked for since a person last let it begin.
         marked_by, marked_evidence: who last reported that it was done manually, and the SHA-256 of
             what they showed.
+        unread_until_ms: if the last poll failed, until when it is repeated; else 0.
         last_code: the service's code of the last failure; survives the next attempt's begin.
         ask, expects: what a delivery asks for, and what it must match.
         attested: (ceremony request, custodian) of every attestation imported for a delivery.
@@ -232,6 +233,7 @@ class StepState:
     outputs: JsonObject = field(default_factory=dict)
     operation: Operation | None = None
     polls: int = 0
+    unread_until_ms: int = 0
     detail: str = ""
     error: JsonObject | None = None
     last_code: str = ""

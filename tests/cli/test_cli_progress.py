@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from drengine.cli.runs.next_commands import next_commands
 from drengine.cli.runs.progress import Lines
-from drengine.cli.runs.screen import Line, folded
+from drengine.cli.runs.screen import Line, board, folded
 from drengine.cli.runs.view import Follower, limits_in, read_family
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
@@ -41,12 +41,22 @@ def test_what_takes_long_gives_a_sign_of_life_every_five_minutes(story, capsys):
     assert "create-hsm: still running after 10m00s: InProgress" in alive[1]
 
 
-def test_a_poll_without_an_answer_is_said_at_once_and_only_once(story, capsys):
+def test_a_poll_that_failed_is_said_at_once_with_how_long_it_is_asked_again(story, capsys):
     told = story().tell(*BEGUN, POLLED)
-    silent = {**POLLED[1], "why": "no route", "detail": "not answered: no route"}
-    told.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent), POLLED)
-    (line,) = [line for line in lines_of(told, capsys) if "still running" in line]
-    assert line.endswith(": not answered: no route")
+    silent = {
+        **POLLED[1],
+        "why": "got 503",
+        "detail": "got 503",
+        "unread_until": told.now_ms + 600_000,
+    }
+    told.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent))
+    (line,) = [line for line in lines_of(told, capsys) if "503" in line]
+    assert re.search(r"create-hsm: asked again for (9m5.|10m00)s at most, state not known", line)
+    family = read_family(told.store, told.run)
+    family.owner = "a process"
+    until_ms = silent["unread_until"]
+    (row,) = [each for each in board(family, until_ms - 120_000) if each.step == "create-hsm"]
+    assert (row.word, row.note) == ("not known", "asked again for 2m00s at most: got 503")
 
 
 def test_what_is_not_yet_as_it_must_be_is_named(story, capsys):

@@ -267,6 +267,7 @@ def test_watch_and_status_say_of_a_run_that_finished_whether_its_objective_was_m
 ):
     class Facts:
         verdict = Verdict.OBJECTIVE_MISSED if late else Verdict.RECOVERED
+        verdict_reasons = ("RTO not known: no one named the time of the incident",)
         rto = ObjectiveFacts(
             "RTO",
             4 * HOUR,
@@ -289,6 +290,10 @@ def test_watch_and_status_say_of_a_run_that_finished_whether_its_objective_was_m
     shown = command("status")
     assert (shown.code, f"Verdict: {Facts.verdict}" in shown.out) == (0, True)
     assert ("⚠ recovered, objective missed" if late else "✓ finished") in shown.out
+    assert ("  RTO not known: no one named" in shown.out) is not late
+    assert ("RTO 4h00m: not known, it took 6h00m or more" in shown.out) is not late
+    assert ("150% (6h00m) MISSED" in shown.out) is late
+    assert shown.out == ended.out
     assert command("status", "-o", "json").document["verdict"] == Facts.verdict
 
 
@@ -306,8 +311,13 @@ def test_status_shows_no_tick_for_a_run_that_finished_and_did_not_recover(
     run = story().plans()
     assert command("status", "-o", "json").document["verdict"] is None
     run.tell((R.RUN_FINISHED, {"why": "done", "for": []}))
+    lease = run.store.acquire(RUN, "the story")
+    run.store.set_status(lease, "finished", None)
+    run.store.release(lease)
     lines = command("status").out.splitlines()
     assert lines[1].startswith("✗ not recovered")
+    assert lines[1].endswith("RTO 4h00m: no recovery time")
+    assert command("status", "--all").out.splitlines()[1] == "  ✗ not recovered"
     assert lines[lines.index("Verdict: not recovered") + 1] == "  2 of 4 keys are missing"
 
 

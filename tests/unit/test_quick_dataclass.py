@@ -6,7 +6,7 @@ import importlib
 import inspect
 import pickle
 import pkgutil
-from dataclasses import KW_ONLY, FrozenInstanceError, field
+from dataclasses import KW_ONLY, FrozenInstanceError, InitVar, field
 
 import pytest
 
@@ -83,6 +83,39 @@ def test_a_subclass_is_made_with_either_decorator(decorator):
         version: str = ""
 
     assert Versioned("a", version="1") == Versioned("a", version="1") != Versioned("a")
+
+
+def test_a_copy_of_a_subclass_without_slots_has_all_fields():
+    @dataclasses.dataclass(frozen=True)
+    class Versioned(Key):
+        version: int = 0
+
+    assert copy.deepcopy(Versioned("a", version=7)).version == 7
+
+
+def test_a_class_with_more_than_ordinary_fields_gets_all_of_it():
+    class Checked:
+        __slots__ = ()
+
+        def __post_init__(self):
+            raise ValueError("checked")
+
+    @dataclass(frozen=True, slots=True)
+    class Inherits(Checked):
+        name: str
+
+    @dataclass(frozen=True, slots=True)
+    class Hides:
+        count: int = field(init=False, default=3)
+
+    @dataclass(frozen=True, slots=True)
+    class Passes:
+        seed: InitVar[int]
+
+    with pytest.raises(ValueError, match="checked"):
+        Inherits("a")
+    assert (_parameters(Hides), Hides().count) == ([], 3)
+    assert dataclasses.astuple(Passes(1)) == ()
 
 
 def test_every_value_of_the_package_takes_the_parameters_that_python_would_give_it():

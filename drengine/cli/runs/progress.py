@@ -168,6 +168,9 @@ class Lines:
         if trouble is not None:
             left = output.spell_ms(trouble.until_ms - record.at_ms)
             symbol, word = "⏳", f"cannot continue yet, tried again for {left} at most"
+        elif "unread_until" in record.body:
+            left = output.spell_ms(max(record.body["unread_until"] - record.at_ms, 0))
+            symbol, word = "⏳", f"asked again for {left} at most, state not known"
         error = record.body.get("error", {})
         if error.get("kind") == NotCopied.__name__:
             word = "not sent"

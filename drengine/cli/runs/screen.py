@@ -14,6 +14,7 @@ from drengine.cli.runs.auto_heal import expected, heal_lines
 from drengine.cli.runs.copy_left import copy_lines
 from drengine.cli.runs.next_commands import next_commands
 from drengine.cli.runs.notes import note_lines, notes_json, work_left, work_left_lines
+from drengine.cli.runs.rto_text import rto_text
 from drengine.cli.runs.symbols import RUN_SYMBOLS, STEP_SYMBOLS, UNDO_SYMBOLS
 from drengine.cli.runs.view import Ended, RunView, step_name
 from drengine.commands import command
@@ -42,7 +43,6 @@ _GOING_WELL: Final = ({"✓"}, {"●"})
 _MOST_CHILDREN: Final = 20
 """More child runs of a step than these do not each have a line."""
 _MOST_FAILURES: Final = 10
-_BAR: Final = 10
 _NAME_WIDTH: Final = 30
 
 
@@ -138,12 +138,7 @@ def _header(family: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str
     virtual = " virtual" if family.lab else ""
     parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed)}{virtual}"]
     if state.run_class is not RunClass.TABLETOP and not is_given_up(family):
-        rto_ms = state.genesis["objectives"].get("rto_ms")
-        if ended is not None and ended.recovery_ms is not None:
-            parts.append(_objective(rto_ms, ended.recovery_ms, is_finished=False))
-        else:
-            is_finished = state.status is RunStatus.FINISHED
-            parts.append(_objective(rto_ms, elapsed, is_finished=is_finished))
+        parts.append(rto_text(state, elapsed, ended))
     head = f"{words}  {state.run}  {state.genesis['title']}"
     return head, "  ".join(part for part in parts if part)
 
@@ -181,22 +176,6 @@ def is_given_up(family: RunView) -> bool:
     """Whether people refused or ended the recovery: then it has no time to keep."""
     is_refused = any(map(_is_rejected, family.root.steps.values()))
     return family.rolls_back or family.root.status in _GIVEN_UP or is_refused
-
-
-def _objective(rto_ms: int | None, elapsed_ms: int, *, is_finished: bool) -> str:
-    """Return the share of the RTO that is used.
-
-    A finished run also has watched the databases after they came back: its report has the time.
-    """
-    if not rto_ms:
-        return ""
-    used = max(elapsed_ms, 0) * 100 // rto_ms
-    full = min(_BAR, max(0, used * _BAR // 100))
-    bar = "▓" * full + "░" * (_BAR - full)
-    over = styled(" MISSED", fg="red", bold=True) if elapsed_ms > rto_ms else ""
-    if over and is_finished:
-        over = " to its end; the report has the verdict and the recovery time"
-    return f"RTO {spell_ms(rto_ms)} {bar} {used}%{over}"
 
 
 def board(family: RunView, now_ms: int) -> Iterator[Line]:
@@ -254,6 +233,9 @@ def _step_line(family: RunView, run: RunId, step: StepState, now_ms: int, depth:
         symbol, word, colour = "⏳", "tried again", "yellow"
         waited, left = now_ms - trouble.since_ms, trouble.until_ms - now_ms
         note = f"for {spell_ms(waited)}, {spell_ms(max(left, 0))} more at most: {note}"
+    elif step.status is S.RUNNING and step.polls and step.unread_until_ms and family.owner:
+        symbol, word, colour = "⏳", "not known", "yellow"
+        note = f"asked again for {spell_ms(max(step.unread_until_ms - now_ms, 0))} at most: {note}"
     return Line(depth, step.id, symbol, word, colour, took, note, run, step.id, from_ms, to_ms)
 
 

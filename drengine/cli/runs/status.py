@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import time
+from operator import attrgetter
 from typing import Any, Final
 
 import click
@@ -16,10 +17,11 @@ from drengine.cli.runs.copy_left import copy_json, copy_lines
 from drengine.cli.runs.latest import LATEST
 from drengine.cli.runs.next_commands import next_commands
 from drengine.cli.runs.progress import Lines, Live, live_board
-from drengine.cli.runs.screen import ending, noted_json, render, screen
+from drengine.cli.runs.screen import ending, noted_json, render, run_word, screen
 from drengine.cli.runs.store import find_run, has_runs, open_store, run_or_latest
 from drengine.cli.runs.view import (
     EXIT_OF,
+    Ended,
     Follower,
     RunView,
     exit_of_evidence,
@@ -34,9 +36,13 @@ from drengine.engine.core.retry import trouble_of
 from drengine.errors import DrError, InputError
 from drengine.journal.store import JournalStore
 from drengine.model.excerpts import whole
+from drengine.model.ids import RunId
 from drengine.model.run import RunStatus, StepState
 
 _WIDE: Final = 240
+_MOST_JUDGED: Final = 20
+"""A verdict takes a whole journal, and daily checks leave hundreds of them."""
+
 _OVER: Final = [str(status) for status in RunStatus if status.is_over]
 
 
@@ -65,17 +71,23 @@ def status_command(*, run: str, every: bool, output_format: str) -> int:
         if every:
             return _list(store, output_format)
         family = read_family(store, find_run(store, run))
-        now_ms = open_clock().now_ms()
         ended = verdict_of(store, family) if family.root.status is RunStatus.FINISHED else None
         if output_format == "json":
-            facts = {**family_json(family, now_ms), "verdict": ended and ended.verdict}
+            facts = {
+                **family_json(family, open_clock().now_ms()),
+                "verdict": ended and ended.verdict,
+            }
             return output.emit("drengine/status/v1", _with_all_rows(store, facts))
-    width = _WIDE if output.is_plain(sys.stdout) else shutil.get_terminal_size().columns
-    for line in render(family, now_ms, width, ended):
-        output.say(line)
+    _show(family, ended)
     if family.owner:
         output.say(f"Driven by {family.owner}")
     return 0
+
+
+def _show(family: RunView, ended: Ended | None) -> None:
+    width = _WIDE if output.is_plain(sys.stdout) else shutil.get_terminal_size().columns
+    for line in render(family, open_clock().now_ms(), width, ended):
+        output.say(line)
 
 
 @click.command("watch")
@@ -91,6 +103,10 @@ def watch_command(*, run: str, through_waits: bool, every: float) -> int:
     with open_store(only_reads=True) as store:
         follower = Follower(store, find_run(store, run))
         follower.advance()
+        if follower.family.root.status is RunStatus.FINISHED:
+            ended = exit_of_evidence(store, follower.family)
+            _show(follower.family, ended)
+            return ended.code
         if output.is_plain(sys.stdout):
             return _follow_lines(follower, through_waits=through_waits, every=every)
         with live_board(follower.family, open_clock(), stays=through_waits) as live:
@@ -177,13 +193,35 @@ def _list(store: JournalStore, output_format: str) -> int:
             for row in rows
         ]
         return output.emit("drengine/runs/v1", {"home": store.location, "runs": listed})
+    finished = sorted(
+        (row for row in rows if row.status == RunStatus.FINISHED), key=attrgetter("created_at_ms")
+    )
+    judged = {row.run for row in finished[-_MOST_JUDGED:]}
     for row in rows:
         at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(row.created_at_ms / 1000))
         output.say(f"{row.run}  {row.run_class.upper():8}  {row.status:10}  {at}  {row.title}")
         if row.status not in _OVER:
             for line in copy_lines(fold(store.read(row.run)), open_clock().now_ms()):
                 output.say(f"  {line}")
+        elif row.run in judged and (line := _shortfall(store, row.run)):
+            output.say(f"  {line}")
+    if len(finished) > _MOST_JUDGED:
+        output.say(
+            f"Only the newest {_MOST_JUDGED} finished runs were checked for their verdict. For"
+            " another: drengine status RUN"
+        )
     return 0
+
+
+def _shortfall(store: JournalStore, run: RunId) -> str:
+    """Return the verdict of a finished run if it is not a good one, else an empty text."""
+    try:
+        family = read_family(store, run)
+    except DrError:
+        return ""  # one damaged journal must not hide the list
+    ended = verdict_of(store, family)
+    symbol, word, _ = run_word(family, ended)
+    return f"{symbol} {word}" if ended and ended.code else ""
 
 
 def family_json(family: RunView, now_ms: int) -> dict[str, Any]:

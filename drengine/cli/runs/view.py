@@ -496,6 +496,7 @@ class Ended(NamedTuple):
 
     Attributes:
         recovery_ms: the recovery time, None if nothing came back.
+        unknown: of a good verdict, which objectives could not be judged, and why.
     """
 
     code: int
@@ -503,6 +504,7 @@ class Ended(NamedTuple):
     missed: tuple[Missed, ...] = ()
     reasons: tuple[str, ...] = ()
     recovery_ms: int | None = None
+    unknown: tuple[str, ...] = ()
 
     def lines(self) -> list[str]:
         """Return the reasons of the verdict; of a missed objective with what took the time."""
@@ -510,7 +512,10 @@ class Ended(NamedTuple):
 
     def verdict_lines(self) -> list[str]:
         """Return the verdict with its reasons."""
-        return [f"Verdict: {self.verdict}", *(f"  {line}" for line in self.lines())]
+        return [
+            f"Verdict: {self.verdict}",
+            *(f"  {line}" for line in (*self.lines(), *self.unknown)),
+        ]
 
 
 def exit_of_evidence(store: JournalStore, family: RunView) -> Ended:
@@ -526,7 +531,8 @@ def exit_of_evidence(store: JournalStore, family: RunView) -> Ended:
     code, verdict = 0 if met else OBJECTIVE_MISSED, str(facts.verdict)
     missed = missed_of(facts) if is_late else ()
     reasons = () if met or is_late else facts.verdict_reasons
-    return Ended(code, verdict, missed, reasons, facts.rto.actual_ms)
+    unknown = facts.verdict_reasons if met else ()
+    return Ended(code, verdict, missed, reasons, facts.rto.actual_ms, unknown)
 
 
 def verdict_of(store: JournalStore, view: RunView) -> Ended | None:

@@ -133,7 +133,11 @@ def _part_done(step: StepState, body: Mapping[str, Any], record: Record) -> Chan
 
 def _polled(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
     del record
-    return {"polls": body.get("polls", step.polls), "detail": body.get("detail", "")}
+    return {
+        "polls": body.get("polls", step.polls),
+        "detail": body.get("detail", ""),
+        "unread_until_ms": body.get("unread_until", 0),
+    }
 
 
 def _failed(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:

@@ -94,7 +94,7 @@ def test_a_lost_answer_is_a_doubt_and_a_refusal_is_none(small, answer, status):
     assert len(small.change.sent) == 1
 
 
-def test_a_poll_without_an_answer_says_how_long_the_operation_is_followed(small, monkeypatch):
+def test_a_poll_without_an_answer_records_until_when_it_is_asked_again(small, monkeypatch):
     async def start(*_):
         return Operation(OperationKind.ARM, "https://management.azure.com/job", "1")
 
@@ -105,11 +105,11 @@ def test_a_poll_without_an_answer_says_how_long_the_operation_is_followed(small,
     monkeypatch.setattr(Change, "poll", poll)
     small.approve()
     assert small.drive().state.steps["change"].error["code"] == "DR-S002"
-    said = {
-        each.body["detail"] for each in small.store.read(RUN) if each.type is R.OPERATION_POLLED
-    }
-    minutes = SPEC.timeout_ms // 60_000
-    assert said == {f"no answer; it is followed for {minutes} min in all: no route to the host"}
+    records = list(small.store.read(RUN))
+    (accepted,) = (each for each in records if each.type is R.ANSWER_OPERATION)
+    polls = (each.body for each in records if each.type is R.OPERATION_POLLED)
+    said = {(body["detail"], body["unread_until"]) for body in polls}
+    assert said == {("no route to the host", accepted.at_ms + SPEC.timeout_ms)}
 
 
 def test_what_was_approved_is_read_again_and_asked_again_where_it_changed(small):
