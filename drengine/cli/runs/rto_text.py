@@ -22,11 +22,10 @@ def rto_text(state: RunState, elapsed_ms: int, ended: Ended | None) -> str:
         return ""
     name = f"RTO {spell_ms(rto_ms)}"
     if ended is None:
-        if state.status is RunStatus.FINISHED and elapsed_ms > rto_ms:
-            return (
-                f"{name} {_bar(elapsed_ms, rto_ms)} to its end; the verdict has the recovery time"
-            )
-        return f"{name} {_bar(elapsed_ms, rto_ms)}{_missed(elapsed_ms, rto_ms)}"
+        over = _missed(elapsed_ms, rto_ms)
+        if over and state.status is RunStatus.FINISHED:
+            over = " to its end; the report has the verdict and the recovery time"
+        return f"{name} {_bar(elapsed_ms, rto_ms)}{over}"
     if ended.recovery_ms is None:
         return f"{name}: no recovery time"
     took = spell_ms(ended.recovery_ms)
