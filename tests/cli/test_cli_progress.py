@@ -42,17 +42,17 @@ def test_what_takes_long_gives_a_sign_of_life_every_five_minutes(story, capsys):
 
 
 def test_a_poll_that_failed_is_said_at_once_with_how_long_it_is_asked_again(story, capsys):
-    told = story().tell(*BEGUN, POLLED)
+    run = story().tell(*BEGUN, POLLED)
     silent = {
         **POLLED[1],
         "why": "got 503",
         "detail": "got 503",
-        "unread_until": told.now_ms + 600_000,
+        "unread_until": run.now_ms + 600_000,
     }
-    told.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent))
-    (line,) = [line for line in lines_of(told, capsys) if "503" in line]
+    run.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent))
+    (line,) = [line for line in lines_of(run, capsys) if "503" in line]
     assert re.search(r"create-hsm: asked again for (9m5.|10m00)s at most, state not known", line)
-    family = read_family(told.store, told.run)
+    family = read_family(run.store, run.run)
     family.owner = "a process"
     until_ms = silent["unread_until"]
     (row,) = [each for each in board(family, until_ms - 120_000) if each.step == "create-hsm"]

@@ -203,7 +203,7 @@ def _list(store: JournalStore, output_format: str) -> int:
         if row.status not in _OVER:
             for line in copy_lines(fold(store.read(row.run)), open_clock().now_ms()):
                 output.say(f"  {line}")
-        elif row.run in judged and (line := _shortfall(store, row.run)):
+        elif row.run in judged and (line := _bad_verdict(store, row.run)):
             output.say(f"  {line}")
     if len(finished) > _MOST_JUDGED:
         output.say(
@@ -213,7 +213,7 @@ def _list(store: JournalStore, output_format: str) -> int:
     return 0
 
 
-def _shortfall(store: JournalStore, run: RunId) -> str:
+def _bad_verdict(store: JournalStore, run: RunId) -> str:
     """Return the verdict of a finished run if it is not a good one, else an empty text."""
     try:
         family = read_family(store, run)

@@ -101,8 +101,8 @@ def _reopened(step: StepState, at_ms: int, is_new: bool) -> StepState:
     quiet = {"quiet_from_ms": at_ms} if step.effect is not Effect.NONE else {}
     stuck = step.status in (StepStatus.FAILED, StepStatus.REFUSED)
     if stuck or step.undo is UndoStatus.REFUSED:
-        anew = {**quiet, "reopened": True, **NO_FAILURE}
-        return changed(step, anew) if is_new else step
+        reset = {**quiet, "reopened": True, **NO_FAILURE}
+        return changed(step, reset) if is_new else step
     status = AFTER_OPENING.get(step.status, step.status)
     if status is step.status and not (step.not_before_ms or quiet or step.looks):
         return step
