@@ -143,7 +143,10 @@ class ChildState:
     head: Head | None = None
 
 
-PROVED_BY_USE: Final = ("unwrapped", "decrypted", "signature verified")
+WAITS_FOR_COPY: Final = "waits_for_copy"
+"""Marks the note of a step that sends nothing until the folder of `--copy-to` is back."""
+
+PROVED_BY_USE: Final = ("unwrapped", "decrypted", "signature verified", "same result")
 """What came of the canary of a key that has done its work."""
 
 BY_PUBLIC_KEY: Final = "by public key"

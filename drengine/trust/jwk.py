@@ -1,4 +1,4 @@
-"""Check signatures of an HSM's keys with their public halves, as an inventory records them."""
+"""Use the public halves of an HSM's keys, as an inventory records them."""
 
 from __future__ import annotations
 
@@ -30,24 +30,33 @@ def is_signed_by(
 
     ECDSA signatures are raw `r || s`, as Key Vault returns them.
     """
-
-    def number(name: str) -> int:
-        text = str(public[name])
-        return int.from_bytes(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)), "big")
-
     try:
         if algorithm in _RSA:
-            rsa_key = rsa.RSAPublicNumbers(number("e"), number("n")).public_key()
-            rsa_key.verify(signature, digest, _RSA[algorithm], utils.Prehashed(_SHA256))
+            _rsa_key(public).verify(signature, digest, _RSA[algorithm], utils.Prehashed(_SHA256))
             return True
         curve, hashed = _EC[algorithm]
         half = (curve.key_size + 7) // 8
         if len(signature) != 2 * half:
             return False
         r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))
-        ec_key = ec.EllipticCurvePublicNumbers(number("x"), number("y"), curve).public_key()
+        x, y = _number(public["x"]), _number(public["y"])
+        ec_key = ec.EllipticCurvePublicNumbers(x, y, curve).public_key()
         der = utils.encode_dss_signature(r, s)
         ec_key.verify(der, digest, ec.ECDSA(utils.Prehashed(hashed)))
     except (InvalidSignature, ValueError, KeyError):
         return False
     return True
+
+
+def encrypt_for(public: Mapping[str, Any], secret: bytes) -> bytes:
+    """Encrypt a short secret with an RSA public key, by RSA-OAEP-256."""
+    return _rsa_key(public).encrypt(secret, padding.OAEP(padding.MGF1(_SHA256), _SHA256, None))
+
+
+def _rsa_key(public: Mapping[str, Any]) -> rsa.RSAPublicKey:
+    return rsa.RSAPublicNumbers(_number(public["e"]), _number(public["n"])).public_key()
+
+
+def _number(member: object) -> int:
+    text = str(member)
+    return int.from_bytes(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)), "big")

@@ -1,8 +1,9 @@
 """Make canaries with the keys of an HSM, and use them to prove the same keys on another.
 
-A canary is random bytes that a key has wrapped or encrypted, or the wish that it signs. Used are
-the newest enabled version of each key and the versions that databases need. Of the others, and
-there may be half a million, only the public parts are compared.
+A canary is random bytes that a key has wrapped or encrypted, the wish that it signs, or what an
+AES key that works in one direction only made of random bytes. Used are the newest enabled version
+of each key and the versions that databases need. Of the others, and there may be half a million,
+only the public parts are compared.
 """
 
 from __future__ import annotations
@@ -28,8 +29,16 @@ _BYTES: Final = 32
 _BAD_REQUEST: Final = 400
 _SIGNS: Final = {"P-256": "ES256", "P-384": "ES384", "P-521": "ES512", "P-256K": "ES256K"}
 _HASHES: Final = {"ES384": "sha384", "ES512": "sha512"}
+_OAEP: Final = "RSA-OAEP-256"
+_KW: Final = ("A256KW", "A192KW", "A128KW")
+_CBC: Final = ("A256CBC", "A192CBC", "A128CBC")
+"""No answer says how long an AES key is, but each length has an algorithm."""
+
 _NEEDS: Final = {"unwrap": "unwrapKey", "decrypt": "decrypt", "sign": "sign"}
 """The operation that a key must allow for each kind of canary."""
+
+_REPEATABLE: Final = {"wrapKey": _KW, "encrypt": _CBC, "decrypt": _CBC, "sign": ("HS256",)}
+"""Operations of an AES key that give the same result for the same input, and their algorithms."""
 
 
 def used_versions(
@@ -67,33 +76,77 @@ async def make_canary(
     data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes]
 ) -> dict[str, Any] | None:
     """Make a canary by kind and allowed operations; None where no use would prove anything."""
-    base: dict[str, Any] = {"name": key.name, "version": key.version}
     if not key.enabled:
         return None
-    if {"wrapKey", "unwrapKey"} <= set(key.key_ops):
-        return {**base, "kind": "unwrap", **await _seal(data.wrap, key, "KW", entropy(_BYTES))}
-    algorithm = "RS256" if key.kty.startswith("RSA") else _SIGNS.get(key.crv, "")
-    if "sign" in key.key_ops and algorithm:
-        return {**base, "kind": "sign", "algorithm": algorithm}
-    if {"encrypt", "decrypt"} <= set(key.key_ops):
-        return {**base, "kind": "decrypt", **await _seal(data.encrypt, key, "CBC", entropy(_BYTES))}
-    return None
+    allowed, is_rsa = set(key.key_ops), key.kty.startswith("RSA")
+    algorithm = "RS256" if is_rsa else _SIGNS.get(key.crv, "")
+    made: dict[str, str] | None
+    if {"wrapKey", "unwrapKey"} <= allowed:
+        made = await _seal("unwrap", data.wrap, key, _KW, entropy(_BYTES))
+    elif "sign" in allowed and algorithm:
+        made = {"kind": "sign", "algorithm": algorithm}
+    elif {"encrypt", "decrypt"} <= allowed:
+        made = await _seal("decrypt", data.encrypt, key, _CBC, entropy(_BYTES))
+    elif is_rsa:
+        made = _seal_with_public_key(key, entropy(_BYTES))
+    else:
+        made = await _result_to_repeat(data, key, entropy(_BYTES))
+    return made and {"name": key.name, "version": key.version, **made}
 
 
-async def _seal(call: Use, key: KeyVersion, mode: str, secret: bytes) -> dict[str, str]:
-    """Wrap or encrypt a secret, and return what opens it again and recognizes it.
+async def _seal(
+    kind: str, call: Use, key: KeyVersion, aes: Sequence[str], secret: bytes
+) -> dict[str, str]:
+    """Have the HSM wrap or encrypt a secret, and return the canary."""
+    algorithms = [_OAEP] if key.kty.startswith("RSA") else aes
+    algorithm, sealed = await _first_that_fits(call, key.kid, algorithms, secret)
+    return _sealed_canary(kind, algorithm, sealed, secret)
 
-    No answer says how long an AES key is, but each length has an algorithm.
-    """
-    aes = [f"A{bits}{mode}" for bits in (256, 192, 128)]
-    algorithm, sealed = await _first_that_fits(
-        call, key.kid, ["RSA-OAEP-256"] if key.kty.startswith("RSA") else aes, secret
-    )
+
+def _seal_with_public_key(key: KeyVersion, secret: bytes) -> dict[str, str] | None:
+    """Encrypt a secret on this machine, for an RSA key that may only unwrap or decrypt."""
+    kind = next((kind for kind in ("unwrap", "decrypt") if _NEEDS[kind] in key.key_ops), None)
+    if kind is None or not key.n:
+        return None
+    from drengine.trust.jwk import encrypt_for  # noqa: PLC0415 - loads cryptography
+
+    return _sealed_canary(kind, _OAEP, encrypt_for(key.to_json(), secret), secret)
+
+
+def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> dict[str, str]:
     return {
+        "kind": kind,
         "algorithm": algorithm,
-        "ciphertext": base64.urlsafe_b64encode(sealed).rstrip(b"=").decode(),
+        "ciphertext": _b64(sealed),
         "plaintext_sha256": hashlib.sha256(secret).hexdigest(),
     }
+
+
+# Only the result's digest is kept: the result itself may be a MAC that an application accepts.
+async def _result_to_repeat(data: HsmData, key: KeyVersion, value: bytes) -> dict[str, str] | None:
+    """Use an AES key that cannot undo its own work; only the same key gives the same result."""
+    operation = next((name for name in _REPEATABLE if name in key.key_ops), None)
+    if operation is None or not key.kty.startswith("oct"):
+        return None
+    call = _call_of(data, operation)
+    try:
+        algorithm, result = await _first_that_fits(call, key.kid, _REPEATABLE[operation], value)
+    except AzureError as error:
+        if operation == "sign" and error.status == _BAD_REQUEST:
+            return None  # API 7.5 has no HMAC; that says nothing against the key
+        raise
+    return {
+        "kind": "repeat",
+        "operation": operation,
+        "algorithm": algorithm,
+        "input": _b64(value),
+        "result_sha256": hashlib.sha256(result).hexdigest(),
+    }
+
+
+def _call_of(data: HsmData, operation: str) -> Use:
+    call: Use = getattr(data, operation.removesuffix("Key"))
+    return call
 
 
 async def _first_that_fits(
@@ -119,9 +172,12 @@ async def use_canary(
     """
     if canary is None:
         return "unprovable", "no canary was made: disabled, or no operation that proves it"
-    use = _NEEDS.get(canary["kind"], "sign")
+    repeats = canary["kind"] == "repeat" and canary["operation"] in _REPEATABLE
+    use = canary["operation"] if repeats else _NEEDS.get(canary["kind"], "sign")
     if found.key_ops and use not in found.key_ops:
         return "unprovable", f"{use} is no longer among its allowed operations"
+    if repeats:
+        return await _repeat_canary(data, found, canary)
     if use == "sign":
         return await _sign_canary(data, found, expected, canary)
     call, outcome = (data.decrypt, "decrypted") if use == "decrypt" else (data.unwrap, "unwrapped")
@@ -129,6 +185,16 @@ async def use_canary(
     if hashlib.sha256(plain).hexdigest() == canary["plaintext_sha256"]:
         return outcome, ""
     return "failed", "it opens to something else"
+
+
+async def _repeat_canary(
+    data: HsmData, found: KeyVersion, canary: Mapping[str, Any]
+) -> tuple[str, str]:
+    call = _call_of(data, canary["operation"])
+    result = await call(found.kid, canary["algorithm"], unb64(canary["input"]))
+    if hashlib.sha256(result).hexdigest() == canary["result_sha256"]:
+        return "same result", f"{canary['operation']} with {canary['algorithm']} was repeated"
+    return "failed", "it gives another result for the same input"
 
 
 async def _sign_canary(
@@ -143,6 +209,10 @@ async def _sign_canary(
     if is_signed_by(expected, algorithm, digest, signature):
         return "signature verified", "signed now, checked with the recorded public key"
     return "failed", "the signature does not fit the recorded public key"
+
+
+def _b64(raw: bytes) -> str:
+    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
 def unb64(text: str) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hmac
 import secrets
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
@@ -216,8 +217,17 @@ def _signing(
     raise _unsupported(body)
 
 
+def _mac(version: keystore.Version, body: Fields, value: bytes) -> bytes:
+    algorithm = _HASHES.get(str(body.get("alg")).removeprefix("HS"))
+    if algorithm is None or not str(body["alg"]).startswith("HS"):
+        raise _unsupported(body)
+    return hmac.digest(base64.b64decode(version["material"]), value, algorithm.name)
+
+
 def _sign(version: keystore.Version, body: Fields) -> Fields:
     digest = _bytes(body, "value")
+    if version["kty"] == "oct-HSM":
+        return {"value": b64(_mac(version, body, digest))}
     key, arguments, size = _signing(version, body, digest)
     signature = key.sign(digest, *arguments)
     if size:
@@ -228,6 +238,8 @@ def _sign(version: keystore.Version, body: Fields) -> Fields:
 
 def _verify(version: keystore.Version, body: Fields) -> bool:
     digest, signature = _bytes(body, "digest"), _bytes(body, "value")
+    if version["kty"] == "oct-HSM":
+        return hmac.compare_digest(_mac(version, body, digest), signature)
     key, arguments, size = _signing(version, body, digest)
     if size:
         r, s = (int.from_bytes(half, "big") for half in (signature[:size], signature[size:]))

@@ -239,3 +239,30 @@ async def test_a_key_that_may_only_encrypt_is_proved_by_use(lab, sign_in, kty, s
         assert await use_canary(hsm, key, key.to_json(), canary) == ("decrypted", "")
         if kty == "oct-HSM":  # AES-CBC decrypts with any key
             assert (await use_canary(hsm, other, key.to_json(), canary))[0] == "failed"
+
+
+@pytest.mark.parametrize(
+    ("kty", "size", "operations", "outcome"),
+    [
+        ("RSA-HSM", 2048, ["unwrapKey"], "unwrapped"),
+        ("RSA-HSM", 2048, ["decrypt"], "decrypted"),
+        ("oct-HSM", 256, ["sign", "verify"], "same result"),
+        ("oct-HSM", 128, ["wrapKey"], "same result"),
+        ("oct-HSM", 192, ["encrypt"], "same result"),
+        ("oct-HSM", 256, ["decrypt"], "same result"),
+    ],
+)
+async def test_a_key_that_works_in_one_direction_is_proved_by_use(
+    lab, sign_in, kty, size, operations, outcome
+):
+    url, name = "https://contoso--hsm.managedhsm.azure.net", f"{operations[0]}-only-{size}"
+    body = {"kty": kty, "key_size": size, "key_ops": operations}
+    for _ in range(2):
+        assert lab.call("POST", f"{url}/keys/{name}/create?api-version=7.5", body)[0] == 200
+    async with AzureCloud(sign_in(lab)) as cloud:
+        hsm = cloud.hsm(url)
+        key, other = (key for key in await hsm.keys() if key.name == name)
+        canary = await make_canary(hsm, key, os.urandom)
+        assert (await use_canary(hsm, key, key.to_json(), canary))[0] == outcome
+        if kty == "oct-HSM":
+            assert (await use_canary(hsm, other, key.to_json(), canary))[0] == "failed"

@@ -72,6 +72,42 @@ def test_a_key_of_each_type_and_size_is_proved_by_use(kty, size):
     assert asyncio.run(proved()) == ("signature verified" if kty == "EC-HSM" else "unwrapped")
 
 
+def key_that_may(kty: str, *operations: str):
+    kid = "https://hsm.managedhsm.azure.net/keys/k/1"
+    key = {"kid": kid, "kty": kty, "key_ops": operations}
+    return key_version({"key": key, "attributes": {"enabled": True}})
+
+
+@pytest.mark.parametrize(
+    ("kty", "operation"),
+    [
+        ("oct-HSM", "unwrapKey"),
+        ("oct-HSM", "verify"),
+        ("RSA-HSM", "wrapKey"),
+        ("RSA-HSM", "import"),
+        ("EC-HSM", "verify"),
+    ],
+)
+def test_a_key_whose_use_would_prove_nothing_gets_no_canary(kty, operation):
+    unused: Any = None
+    assert asyncio.run(make_canary(unused, key_that_may(kty, operation), os.urandom)) is None
+
+
+def test_a_service_without_hmac_says_nothing_against_a_key_that_only_signs():
+    class Older:
+        status = 400
+
+        async def sign(self, *_: object) -> bytes:
+            raise AzureError("refused", status=self.status)
+
+    hsm: Any = Older()
+    key = key_that_may("oct-HSM", "sign")
+    assert asyncio.run(make_canary(hsm, key, os.urandom)) is None
+    hsm.status = 403
+    with pytest.raises(AzureError):
+        asyncio.run(make_canary(hsm, key, os.urandom))
+
+
 def test_used_are_the_newest_enabled_version_and_those_that_databases_need():
     keys = [
         {"name": "k", "version": str(number), "created": number, "enabled": number < 9}
