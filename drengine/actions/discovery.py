@@ -94,6 +94,8 @@ async def discover_backup(ctx: StepContext) -> dict[str, Any]:
     facts["newer"] = sorted(set(newer) - set(broken_off))
     if broken_off:
         facts["broken_off"] = broken_off
+    if ctx.values["folder"] == LATEST and not known and _is_young(ctx, folder):
+        facts["may_be_unfinished"] = True
     if inventory and not inventory.get("external_keys_known"):
         facts["external_keys"] = "not known"
     if known and known["digest"] != facts["digest"]:
@@ -165,13 +167,17 @@ async def _is_being_written(ctx: StepContext, folder: str) -> bool:
 
     The service marks no folder as finished. One that the inventory has as it is now is.
     """
-    if ctx.now_ms - (folder_time_ms(folder) or 0) > _LONGEST_BACKUP_MS:
+    if not _is_young(ctx, folder):
         return False
     blobs, known = await folder_blobs(ctx, folder), _recorded(ctx, folder)
     if known and known["digest"] == facts_of_folder(folder, blobs)["digest"]:
         return False
     await asyncio.sleep(_BETWEEN_LOOKS_SECONDS)
     return await folder_blobs(replace(ctx, cloud=later(ctx.cloud)), folder) != blobs
+
+
+def _is_young(ctx: StepContext, folder: str) -> bool:
+    return ctx.now_ms - (folder_time_ms(folder) or 0) <= _LONGEST_BACKUP_MS
 
 
 def _recorded(ctx: StepContext, folder: str) -> Mapping[str, Any] | None:

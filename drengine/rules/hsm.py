@@ -222,7 +222,9 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
                 "H04",
                 f"folder {seen['folder']} is not what it was when the plan was made"
                 f" ({counted(seen['blobs'], 'blob')} now, {planned['blobs']} then)",
-                "Someone changed the backup. Find out who, then plan again.",
+                "It was probably still being written. Plan again when it is finished."
+                if planned.get("may_be_unfinished")
+                else "Someone changed the backup. Find out who, then plan again.",
             ),
         )
     taken_ms = seen.get("taken_at_ms") or ctx.now_ms
@@ -253,7 +255,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             " while the source lives, take a new inventory."
         )
         out.append(warn("H04", text, advice))
-    out += _broken_off(planned)
+    out += _broken_off(planned) or _unfinished(planned)
     out += _unlisted(ctx)
     if newer := planned.get("newer"):
         some = counted(len(newer), "newer backup")
@@ -276,6 +278,18 @@ def _broken_off(planned: Mapping[str, Any]) -> Findings:
         return (warn("H04", text, advice),)
     advice = f"If it is complete, because keys were purged, plan with backup={folders[0]}"
     return (warn("H04", f"{text}; the one before, {taken}, is taken", advice),)
+
+
+def _unfinished(planned: Mapping[str, Any]) -> Findings:
+    """Warn of a backup that may only pause: Azure marks no folder as finished."""
+    if not planned.get("may_be_unfinished"):
+        return ()
+    text = f"{planned['folder']} began less than an hour before the plan, and may be unfinished"
+    advice = (
+        "Check that the job that took it ended well. If it did not, plan with an older one:"
+        " --input backup=FOLDER"
+    )
+    return (warn("H04", text, advice),)
 
 
 def _unlisted(ctx: RuleContext) -> list[Finding]:

@@ -166,6 +166,16 @@ def test_a_backup_that_is_still_being_written_is_not_the_latest(monkeypatch):
         assert asyncio.run(discover_backup(ctx))["folder"] == chosen
 
 
+@pytest.mark.parametrize(
+    ("folder", "minutes", "marked"), [("latest", 5, True), ("latest", 61, False), (OWN, 5, False)]
+)
+def test_a_latest_backup_that_began_within_the_hour_may_only_pause(folder, minutes, marked):
+    values = {"source_hsm": "prod", "folder": folder, "container_url": CONTAINER}
+    now_ms = (folder_time_ms(OWN) or 0) + minutes * 60_000
+    ctx = context(World(OWN).cloud(), values=values, now_ms=now_ms)
+    assert ("may_be_unfinished" in asyncio.run(discover_backup(ctx))) is marked
+
+
 @pytest.mark.parametrize("empty", [1, 3, 7])
 def test_latest_is_no_backup_of_an_empty_hsm_that_got_the_old_name(empty):
     whole = [f"mhsm-prod-202611{day}00000000" for day in (10, 11, 12)]

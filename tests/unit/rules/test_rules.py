@@ -217,6 +217,15 @@ def test_a_backup_that_broke_off_is_pointed_out(newest, said):
     assert said in found[1].message
 
 
+def test_a_backup_that_may_be_unfinished_is_pointed_out_and_no_one_is_blamed_when_it_grows():
+    plan = {"backup": {**FOLDER, "may_be_unfinished": True}}
+    _, warned = judge("H04", {"backup-folder": FOLDER}, plan=plan)
+    assert (warned.severity, "may be unfinished" in warned.message) == (Severity.WARN, True)
+    (grown,) = judge("H04", {"backup-folder": {**FOLDER, "digest": "other"}}, plan=plan)
+    assert grown.severity is Severity.BLOCK
+    assert grown.advice == "It was probably still being written. Plan again when it is finished."
+
+
 def test_a_copy_of_the_recorded_folder_is_pointed_out():
     plan = {"backup": {**FOLDER, "copy_of": "https://acct.blob.core.windows.net/backups"}}
     found = judge("H04", {"backup-folder": FOLDER}, plan=plan)
