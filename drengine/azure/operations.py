@@ -67,7 +67,7 @@ class HttpOperations:
         self._moved: dict[str, str] = {}
 
     async def poll(self, operation: Operation) -> OperationStatus:
-        """Ask once for the state of the operation; a transient fault is tried again.
+        """Ask for the state of the operation; a transient fault, but no 429, is tried again.
 
         The resource manager may name a new Location with each answer. The last one is asked,
         as long as this process lives; where it is gone, the first one again.
@@ -93,7 +93,9 @@ class HttpOperations:
         request = HttpRequest("GET", operation.url)
         what = f"asking for the state of the operation {operation.job or operation.kind.value}"
         try:
-            response = await self._pipeline.read(what, lambda: sender.send_request(request))
+            response = await self._pipeline.read(
+                what, lambda: sender.send_request(request), queues=False
+            )
             body = document_of(what, response)
         except AzureError as error:
             if error.status in _GONE and error.service_code not in _NOT_GONE:

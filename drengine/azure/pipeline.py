@@ -172,6 +172,7 @@ class Pipeline:
         by_post: bool = False,
         again: bool = True,
         listing: bool = False,
+        queues: bool = True,
     ) -> T:
         """Call something that only reads, and again where the fault is transient.
 
@@ -182,6 +183,8 @@ class Pipeline:
                 services that report a lasting state with a 503.
             listing: whether it reads a list, of which every page must then be one: an answer
                 without a list does not say that there is nothing.
+            queues: whether it waits for its turn where too many reads are made. A poll does
+                not: the engine repeats it, and shows that wait.
 
         Raises:
             AzureError: the service refused, or could not be reached in all tries.
@@ -193,7 +196,8 @@ class Pipeline:
             try:
                 found = await _read_once(attempt, call)
             except AzureError as error:
-                if not again or not self._worth_repeating(attempt, error, done, waited):
+                gives_way = not queues and error.status == _TOO_MANY
+                if gives_way or not (again and self._worth_repeating(attempt, error, done, waited)):
                     raise
                 seconds = self._patience.wait_seconds(done, error)
                 waited += seconds

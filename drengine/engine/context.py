@@ -36,7 +36,7 @@ from drengine.model.ids import root_of
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
-from drengine.model.run import GateState, RunState, StepState, StepStatus
+from drengine.model.run import WAITS_FOR_COPY, GateState, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step, StepKind
 from drengine.quick_dataclass import dataclass
 from drengine.runbook.expressions import resolve
@@ -276,19 +276,27 @@ _INTENT_SECONDS: Final = 5.0
 """So long its intent may take to get there: what people approved is not looked at again."""
 
 
-async def wait_for_copy(active: RunContext) -> None:
-    """Wait until the copy elsewhere is up to date, before anything is sent.
+async def wait_for_copy(active: RunContext, step_id: str) -> None:
+    """Wait until the copy elsewhere is up to date, before anything is sent; note a long wait.
 
     Raises:
         JournalError: it cannot be kept.
     """
-    await active.env.copied(active.chain.state, _COPY_SECONDS)
+    try:
+        await active.env.copied(active.chain.state, _INTENT_SECONDS)
+    except NotCopied:
+        why = (
+            f"the journal could not be copied to {active.env.copies_to}; the step waits for that,"
+            f" {_COPY_SECONDS / 60:.0f} minutes at most"
+        )
+        active.chain.append(R.NOTE, {"step": step_id, "why": why, WAITS_FOR_COPY: True})
+        await active.env.copied(active.chain.state, _COPY_SECONDS)
 
 
 async def is_copied_soon(active: RunContext, step_id: str) -> bool:
     """Wait as `wait_for_copy` does; have the step checked again where that took long."""
     since_ms = active.env.clock.mono_ms()
-    await wait_for_copy(active)
+    await wait_for_copy(active, step_id)
     if active.env.clock.mono_ms() - since_ms <= _SAME_LOOK_MS:
         return True
     again = command("drengine resume {}", root_of(active.chain.run))

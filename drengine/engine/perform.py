@@ -30,6 +30,7 @@ from drengine.engine.core.retry import (
     look_again_ms,
     next_step,
     patience_of,
+    taken_as_running,
 )
 from drengine.errors import (
     AzureError,
@@ -105,19 +106,12 @@ async def poll(active: RunContext, step_id: str) -> None:
             if not _passes(error):
                 fail(active, step_id, error, exchanges)
                 return
-            kind, body = _poll_record(active, step, st, _taken_as_running(error))
+            kind, body = _poll_record(active, step, st, taken_as_running(error))
             left_ms = (step.timeout_ms or action.spec.timeout_ms) - active.waited_ms(st.entered_ms)
             body |= {"why": error.message, "unread_until": active.env.clock.now_ms() + left_ms}
         else:
             kind, body = _poll_record(active, step, st, status)
     active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
-
-
-def _taken_as_running(error: DrError) -> OperationStatus:
-    """Return the state of an operation after a look that failed, and may pass."""
-    asked = error.retry_after_seconds if isinstance(error, AzureError) else None
-    wait_ms = round(1000 * (asked or 0)) or None
-    return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 
 def _passes(error: DrError) -> bool:
@@ -233,7 +227,7 @@ async def undo(active: RunContext, step_id: str) -> None:
     """Ask whether the effect can be taken away; then intent, one call, answer."""
     step, _ = active.step(step_id)
     action = active.env.registry.actions[step.action]
-    await wait_for_copy(active)
+    await wait_for_copy(active, step_id)
     ctx = active.context(step_id)
     with active.env.collect() as exchanges:
         try:
@@ -280,7 +274,7 @@ async def poll_undo(active: RunContext, step_id: str) -> None:
             if not (_passes(error) or new_role(active, step_id, error)):
                 _refuse(active, step_id, error, exchanges, asked=True)
                 return
-            status = _taken_as_running(error)
+            status = taken_as_running(error)
     body: dict[str, Any] = {"step": step_id, "why": status.detail}
     if status.state is OperationState.RUNNING:
         now = active.env.clock.now_ms()

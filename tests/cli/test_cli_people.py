@@ -110,6 +110,7 @@ def test_a_finished_run_leaves_the_recovery_time_to_its_report(command, story):
     shown = command("status").out
     assert "MISSED" not in shown
     assert "the report has the verdict and the recovery time" in shown
+    assert shown.splitlines()[1].startswith("● all steps have ended"), "no tick without a verdict"
 
 
 def test_a_failed_step_shows_its_error_and_how_to_go_on(command, story):

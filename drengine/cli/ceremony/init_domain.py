@@ -19,8 +19,8 @@ from drengine.cli.ceremony.register import say_remarks
 from drengine.cli.home import open_clock
 from drengine.cli.options import auth_option
 from drengine.commands import command
-from drengine.engine.core.retry import look_again_ms
-from drengine.errors import GuardError, QuorumError, StepFailed
+from drengine.engine.core.retry import look_again_ms, taken_as_running
+from drengine.errors import AzureError, GuardError, QuorumError, StepFailed
 from drengine.model.addresses import hsm_name
 from drengine.model.cloud import OperationState, find_named
 from drengine.model.times import utc_seconds
@@ -190,7 +190,12 @@ async def _confirmed(cloud: AzureCloud, operation: Operation) -> None:
     clock = open_clock()
     began = clock.now_ms()
     while clock.now_ms() - began < _PATIENCE_MS:
-        status = await cloud.operations.poll(operation)
+        try:
+            status = await cloud.operations.poll(operation)
+        except AzureError as error:
+            if not error.transient:
+                raise
+            status = taken_as_running(error)
         if status.state in (OperationState.SUCCEEDED, OperationState.LOST):
             return
         if status.state is OperationState.FAILED:

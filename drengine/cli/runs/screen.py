@@ -132,6 +132,8 @@ def folded(lines: list[Line], most: int) -> list[Line]:
 def _header(family: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str]:
     state = family.root
     symbol, word, colour = run_word(family, ended)
+    if symbol == "✓" and ended is None:  # the verdict is still to come, and may be a bad one
+        symbol, word, colour = "●", "all steps have ended", "cyan"
     end = state.finished_ms or now_ms
     elapsed = end - family.started_ms()
     words = banner(str(state.run_class), lab=family.lab)
@@ -228,7 +230,9 @@ def _step_line(family: RunView, run: RunId, step: StepState, now_ms: int, depth:
     note = _note(step, request, len(family.handed_in(run, step.id, "approve")))
     if step.status is S.FANNING_OUT and (left := family.not_begun(run, step)):
         note = f"{left} not begun"
-    if (trouble := trouble_of(step)) is not None and family.owner is not None:
+    if (run, step.id) in family.not_copied and family.owner is not None:
+        symbol, word, colour, note = "⏳", "not sent yet", "yellow", family.not_copied[run, step.id]
+    elif (trouble := trouble_of(step)) is not None and family.owner is not None:
         # It is no failure yet: the process that drives the run tries it again.
         symbol, word, colour = "⏳", "tried again", "yellow"
         waited, left = now_ms - trouble.since_ms, trouble.until_ms - now_ms

@@ -20,7 +20,7 @@ from drengine.model.incident import NOTED
 from drengine.model.plan import Plan
 from drengine.model.records import Record, Signal
 from drengine.model.records import RecordType as R
-from drengine.model.run import Effect, RunState, RunStatus, StepState
+from drengine.model.run import WAITS_FOR_COPY, Effect, RunState, RunStatus, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, Step
 from drengine.model.times import instant_ms
@@ -68,6 +68,7 @@ class RunView:
         notes: what people noted, in the order of the records.
         has_workers: whether the workers of a fleet continue it.
         badly_signed: ids of the answers in the inbox whose signature is wrong or has expired.
+        not_copied: (run, step) -> why it waits for the copy of the journal.
     """
 
     root_run: RunId
@@ -86,6 +87,7 @@ class RunView:
     notes: list[Record] = field(default_factory=list)
     has_workers: bool = False
     badly_signed: frozenset[str] = frozenset()
+    not_copied: dict[tuple[RunId, str], str] = field(default_factory=dict)
 
     def take(self, state: RunState, record: Record) -> None:
         """Note a record and the state after it."""
@@ -102,6 +104,16 @@ class RunView:
         if record.type is R.NOTE and NOTED in record.body:
             self.notes.append(record)
         self._note_uncounted(record, is_over=state.status.is_over)
+        self._note_copy(record)
+
+    def _note_copy(self, record: Record) -> None:
+        if record.type is R.NOTE:
+            if WAITS_FOR_COPY in record.body:
+                self.not_copied[record.run, str(record.body["step"])] = str(record.body["why"])
+        elif record.type is R.RUN_OPENED and record.run == self.root_run:
+            self.not_copied.clear()
+        elif self.not_copied:
+            self.not_copied.pop((record.run, str(record.body.get("step"))), None)
 
     def _note_uncounted(self, record: Record, *, is_over: bool) -> None:
         if record.type is R.NOTE and "ignored" in record.body:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from drengine.commands import command
 from drengine.errors import AzureError, DrError, NotAuthorized
-from drengine.model.cloud import is_by_policy
+from drengine.model.cloud import OperationState, OperationStatus, is_by_policy
 from drengine.model.findings import Findings
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import StepState, StepStatus, UndoStatus
@@ -45,6 +45,13 @@ def look_again_ms(age_ms: int, later_ms: int, asked_ms: int | None = None) -> in
     if asked_ms:
         return asked_ms
     return max(SHORTEST_WAIT_MS, min(age_ms // _PART_OF_AGE, max(LATE_WAIT_MS, later_ms)))
+
+
+def taken_as_running(error: DrError) -> OperationStatus:
+    """Return the state of an operation after a look that failed, and may pass."""
+    asked = error.retry_after_seconds if isinstance(error, AzureError) else None
+    wait_ms = round(1000 * (asked or 0)) or None
+    return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 
 def waited_ms(since_ms: int, opened_ms: int, now_ms: int) -> int:

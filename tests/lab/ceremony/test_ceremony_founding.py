@@ -113,7 +113,7 @@ def test_custodians_are_replaced_by_the_runbook_and_by_hand(living):
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_a_new_hsm_is_activated_and_its_domain_kept(living):
+def test_a_new_hsm_is_activated_and_its_domain_kept_though_polls_are_throttled(living):
     folder, lab, run = living
     creating = (
         "from azure.identity import EnvironmentCredential\n"
@@ -138,6 +138,8 @@ def test_a_new_hsm_is_activated_and_its_domain_kept(living):
     )
     named = [word for path in makers(folder, run, 3) for word in ("--cert", path)]
     out = folder / "domain.json"
+    busy = {"kind": "status", "status": 429, "method": "GET", "path": ".*/pending", "count": 2}
+    commands.add_fault(folder / "lab", **busy)
     run(
         *("ceremony", "init-domain", "--hsm", "contoso--fresh", "--quorum", "2", "--out", out),
         *named,
@@ -145,3 +147,4 @@ def test_a_new_hsm_is_activated_and_its_domain_kept(living):
     assert parse_security_domain(out.read_bytes()).required == 2
     effects = [row["effect"] for row in commands.log(folder / "lab")]
     assert effects.count("hsm.domain.download") == 1
+    assert [row["status"] for row in commands.log(folder / "lab")].count(429) == 2

@@ -11,6 +11,8 @@ import pytest
 from small import FAN, ONE, RUN, SPEC, Change, Small
 
 from drengine.actions.action import Present
+from drengine.cli.runs.screen import board
+from drengine.cli.runs.view import Follower, RunView
 from drengine.engine.core.commands import StopReason
 from drengine.errors import NotCopied
 from drengine.model.cloud import Operation, OperationKind
@@ -90,14 +92,14 @@ def test_children_whose_service_does_not_answer_end_and_record_it_too():
 # a place for the copies that is gone
 
 
-def copied_but_at(small: Small, fails_at: int) -> None:
-    """Let the copy fail the one time that it is waited for with that number."""
+def copied_but_at(small: Small, *fails_at: int) -> None:
+    """Let the copy fail each time that it is waited for with one of these numbers."""
     calls, world = [], small.world
 
     async def copied(state: RunState, seconds: float) -> None:
         del state, seconds
         calls.append(1)
-        if len(calls) == fails_at:
+        if len(calls) in fails_at:
             raise NotCopied("the share is gone")
 
     small.world = lambda: replace(world(), copied=copied)  # type: ignore[method-assign]
@@ -110,6 +112,22 @@ def test_a_place_that_vanishes_just_before_a_request_is_waited_for():
     assert small.drive().rest is StopReason.DONE
     assert R.ANSWER_REFUSED in small.kinds()
     assert len(small.change.sent) == 1
+
+
+def test_a_long_wait_for_the_copy_is_shown_with_its_limit_until_the_step_goes_on():
+    small = Small()
+    small.approve()
+    copied_but_at(small, 1)
+    assert small.drive().rest is StopReason.DONE
+    assert len(small.change.sent) == 1
+    view, shown = RunView(RUN, owner="a process"), []
+    for state, record in Follower(small.store, RUN).advance():
+        view.take(state, record)
+        waits = [line.note for line in board(view, record.at_ms) if line.word == "not sent yet"]
+        shown += [(record.type, note) for note in waits]
+    ((kind, note),) = shown
+    assert kind is R.NOTE
+    assert note.endswith("the step waits for that, 3 minutes at most")
 
 
 def test_what_was_checked_before_a_copy_that_came_late_is_checked_again():
@@ -132,7 +150,7 @@ def test_what_was_checked_before_a_copy_that_came_late_is_checked_again():
 def test_what_was_never_sent_for_want_of_a_copy_is_no_unknown_outcome():
     small = Small()
     small.approve()
-    copied_but_at(small, 1)
+    copied_but_at(small, 1, 2)
     with pytest.raises(NotCopied):
         small.drive()
     assert small.change.sent == []
