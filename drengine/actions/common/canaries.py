@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.actions.common.target import key_parts
+from drengine.actions.common.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.commands import command
 from drengine.errors import AzureError, DrError
@@ -27,18 +28,23 @@ Use = Callable[[str, str, bytes], Awaitable[bytes]]
 
 _BYTES: Final = 32
 _BAD_REQUEST: Final = 400
+_FORBIDDEN: Final = 403
 _SIGNS: Final = {"P-256": "ES256", "P-384": "ES384", "P-521": "ES512", "P-256K": "ES256K"}
 _HASHES: Final = {"ES384": "sha384", "ES512": "sha512"}
 _OAEP: Final = "RSA-OAEP-256"
 _KW: Final = ("A256KW", "A192KW", "A128KW")
 _CBC: Final = ("A256CBC", "A192CBC", "A128CBC")
-"""No answer says how long an AES key is, but each length has an algorithm."""
+"""Only preview APIs say how long an AES key is, but each length has an algorithm."""
 
 _NEEDS: Final = {"unwrap": "unwrapKey", "decrypt": "decrypt", "sign": "sign"}
 """The operation that a key must allow for each kind of canary."""
 
-_REPEATABLE: Final = {"wrapKey": _KW, "encrypt": _CBC, "decrypt": _CBC, "sign": ("HS256",)}
-"""Operations of an AES key that give the same result for the same input, and their algorithms."""
+_REPEATABLE: Final = {"decrypt": _CBC, "wrapKey": _KW, "encrypt": _CBC, "sign": ("HS256",)}
+"""Operations of an AES key that give the same result for the same input, and their algorithms.
+`decrypt` comes first because it still works when the key has expired."""
+
+_STOPPED_BY_DATES: Final = frozenset({"wrapKey", "encrypt", "sign"})
+"""A key that has expired, or is not valid yet, still unwraps and decrypts."""
 
 
 def used_versions(
@@ -73,12 +79,12 @@ def place_of(kid: str) -> Place:
 
 
 async def make_canary(
-    data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes]
+    data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes], now_ms: int
 ) -> dict[str, Any] | None:
     """Make a canary by kind and allowed operations; None where no use would prove anything."""
     if not key.enabled:
         return None
-    allowed, is_rsa = set(key.key_ops), key.kty.startswith("RSA")
+    allowed, is_rsa = _allowed_now(key, now_ms), key.kty.startswith("RSA")
     algorithm = "RS256" if is_rsa else _SIGNS.get(key.crv, "")
     made: dict[str, str] | None
     if {"wrapKey", "unwrapKey"} <= allowed:
@@ -89,9 +95,22 @@ async def make_canary(
         made = await _seal("decrypt", data.encrypt, key, _CBC, entropy(_BYTES))
     elif is_rsa:
         made = _seal_with_public_key(key, entropy(_BYTES))
+    elif operation := _operation_to_repeat(key, now_ms):
+        made = await _result_to_repeat(data, key, operation, entropy(_BYTES))
     else:
-        made = await _result_to_repeat(data, key, entropy(_BYTES))
+        return None
     return made and {"name": key.name, "version": key.version, **made}
+
+
+def _allowed_now(key: KeyVersion, now_ms: int) -> set[str]:
+    """Return the operations of a key without those that its dates forbid."""
+    allowed = set(key.key_ops)
+    return allowed - _STOPPED_BY_DATES if why_unusable(key, now_ms) else allowed
+
+
+def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
+    allowed = _allowed_now(key, now_ms) if key.kty.startswith("oct") else ()
+    return next((name for name in _REPEATABLE if name in allowed), "")
 
 
 async def _seal(
@@ -123,18 +142,12 @@ def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> d
 
 
 # Only the result's digest is kept: the result itself may be a MAC that an application accepts.
-async def _result_to_repeat(data: HsmData, key: KeyVersion, value: bytes) -> dict[str, str] | None:
+async def _result_to_repeat(
+    data: HsmData, key: KeyVersion, operation: str, value: bytes
+) -> dict[str, str]:
     """Use an AES key that cannot undo its own work; only the same key gives the same result."""
-    operation = next((name for name in _REPEATABLE if name in key.key_ops), None)
-    if operation is None or not key.kty.startswith("oct"):
-        return None
     call = _call_of(data, operation)
-    try:
-        algorithm, result = await _first_that_fits(call, key.kid, _REPEATABLE[operation], value)
-    except AzureError as error:
-        if operation == "sign" and error.status == _BAD_REQUEST:
-            return None  # API 7.5 has no HMAC; that says nothing against the key
-        raise
+    algorithm, result = await _first_that_fits(call, key.kid, _REPEATABLE[operation], value)
     return {
         "kind": "repeat",
         "operation": operation,
@@ -163,19 +176,26 @@ async def _first_that_fits(
 
 
 async def use_canary(
-    data: HsmData, found: KeyVersion, expected: Mapping[str, Any], canary: Mapping[str, Any] | None
+    data: HsmData,
+    found: KeyVersion,
+    expected: Mapping[str, Any],
+    canary: Mapping[str, Any] | None,
+    now_ms: int,
 ) -> tuple[str, str]:
     """Use a key of the target; return what came of it, and why.
 
     Raises:
         AzureError: the HSM did not use it.
     """
+    odd = why_unusable(found, now_ms)
     if canary is None:
-        return "unprovable", "no canary was made: disabled, or no operation that proves it"
+        return "unprovable", f"it {odd}" if odd else "no canary was made: no operation proves it"
     repeats = canary["kind"] == "repeat" and canary["operation"] in _REPEATABLE
     use = canary["operation"] if repeats else _NEEDS.get(canary["kind"], "sign")
     if found.key_ops and use not in found.key_ops:
         return "unprovable", f"{use} is no longer among its allowed operations"
+    if odd and use in _STOPPED_BY_DATES:
+        return "unprovable", f"it {odd}"
     if repeats:
         return await _repeat_canary(data, found, canary)
     if use == "sign":
@@ -185,6 +205,24 @@ async def use_canary(
     if hashlib.sha256(plain).hexdigest() == canary["plaintext_sha256"]:
         return outcome, ""
     return "failed", "it opens to something else"
+
+
+def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple[str, str]:
+    """Return what it says about a key that the HSM did not use it, and why.
+
+    Raises:
+        AzureError: it says nothing, because the service is busy or out of reach.
+    """
+    if error.transient:
+        raise error
+    odd = why_unusable(key, now_ms)
+    # Dates explain a 403, but never a ciphertext that does not open.
+    if odd and (not key.enabled or error.status == _FORBIDDEN):
+        return "unprovable", f"it {odd}"
+    if error.status == _BAD_REQUEST and _operation_to_repeat(key, now_ms) == "sign":
+        # API 7.5 has no HMAC. A wrong key would give another result, not an error.
+        return "unprovable", f"the HSM made no HMAC: {error.message}"
+    return "failed", error.message
 
 
 async def _repeat_canary(

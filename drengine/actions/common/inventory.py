@@ -88,6 +88,7 @@ async def take_inventory(
         for k in keys
     )
     used = used_versions(heads, users["instances"])
+    proved = [key for key in keys if (key.name, key.version) in used]
     is_large = len(keys) > MOST_WHOLE
     return {
         "schema": INVENTORY_SCHEMA,
@@ -101,9 +102,7 @@ async def take_inventory(
         "roles": sorted((role.to_json() for role in roles), key=lambda r: str(r["name"])),
         "key_roles_known": has_key_roles,
         "external_keys_known": all(key.external is not None for key in keys),
-        "canaries": await _canaries(
-            data, [key for key in keys if (key.name, key.version) in used], entropy, report
-        ),
+        "canaries": await _canaries(data, proved, entropy, instant_ms(taken_at) or 0, report),
         "backups": backups,
         **users,
     }
@@ -178,11 +177,12 @@ async def _canaries(
     data: HsmData,
     keys: Iterable[KeyVersion],
     entropy: Callable[[int], bytes],
+    now_ms: int,
     report: Callable[[str], None],
 ) -> list[dict[str, Any]]:
     async def one(key: KeyVersion) -> dict[str, Any] | None:
         try:
-            return await make_canary(data, key, entropy)
+            return await make_canary(data, key, entropy, now_ms)
         except AzureError as error:
             if _holds_for_all(error):
                 raise

@@ -15,10 +15,9 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.canaries import make_canary, use_canary
+from drengine.actions.common.canaries import make_canary, outcome_of_refusal, use_canary
 from drengine.actions.common.inventory import public_digest
 from drengine.actions.common.target import kid_on
-from drengine.actions.common.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.backup_folders import folder_time_ms
@@ -104,16 +103,14 @@ async def prove_key(
         return {**row, "outcome": "missing"}
     if public_digest(found) != public_digest(key):
         return {**row, "outcome": "different", "why": "it has another public key"}
-    if odd := why_unusable(key, now_ms):
-        return {**row, "outcome": "unprovable", "why": f"it {odd}"}
+    if not key.enabled:
+        return {**row, "outcome": "unprovable", "why": "it is disabled"}
     try:
-        canary = await make_canary(source, key, secrets.token_bytes)
+        canary = await make_canary(source, key, secrets.token_bytes, now_ms)
         found = replace(found, kid=kid_on(found.kid, host)) if host else found
-        outcome, why = await use_canary(copy, found, key.to_json(), canary)
+        outcome, why = await use_canary(copy, found, key.to_json(), canary, now_ms)
     except AzureError as error:
-        if error.transient:
-            raise
-        outcome, why = "failed", error.message
+        outcome, why = outcome_of_refusal(error, key, now_ms)
     return {**row, "outcome": outcome, **({"why": why} if why else {})}
 
 

@@ -10,14 +10,19 @@ from secrets import token_bytes
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.canaries import make_canary, place_of, use_canary, used_versions
+from drengine.actions.common.canaries import (
+    make_canary,
+    outcome_of_refusal,
+    place_of,
+    use_canary,
+    used_versions,
+)
 from drengine.actions.common.inventory import (
     given_inventory,
     inventory_if_any,
     is_older_than_backup,
     public_digest,
 )
-from drengine.actions.common.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.commands import command
 from drengine.errors import AzureError
@@ -53,9 +58,10 @@ class ProveKeys(ReadAction):
             if place not in used:
                 return {**row, "canary": BY_PUBLIC_KEY}
             try:
-                outcome, why = await use_canary(data, key, expected, canaries.get(place))
+                canary = canaries.get(place)
+                outcome, why = await use_canary(data, key, expected, canary, ctx.now_ms)
             except AzureError as error:
-                outcome, why = _refused(error, key, ctx.now_ms)
+                outcome, why = outcome_of_refusal(error, key, ctx.now_ms)
             return {**row, "canary": outcome, "why": why}
 
         rows = await each(prove, inventory["keys"], at_once=_AT_ONCE)
@@ -90,10 +96,10 @@ async def _by_use_only(ctx: StepContext, data: HsmData) -> Verified:
         key = keys[place]
         row = {"name": key.name, "version": key.version, "kty": key.kty, "status": "present"}
         try:
-            made = await make_canary(data, key, token_bytes)
-            outcome, why = await use_canary(data, key, key.to_json(), made)
+            made = await make_canary(data, key, token_bytes, ctx.now_ms)
+            outcome, why = await use_canary(data, key, key.to_json(), made, ctx.now_ms)
         except AzureError as error:
-            outcome, why = _refused(error, key, ctx.now_ms)
+            outcome, why = outcome_of_refusal(error, key, ctx.now_ms)
         return {**row, "public_key_equal": None, "canary": outcome, "why": why}
 
     rows = await each(prove, sorted(used), at_once=_AT_ONCE)
@@ -102,19 +108,6 @@ async def _by_use_only(ctx: StepContext, data: HsmData) -> Verified:
     findings = (warn("K06", text, "Take one now: drengine inventory"), *_use_findings(rows))
     evidence = {"keys": [_short(row) for row in rows], "without_inventory": True}
     return Verified(findings, evidence=evidence)
-
-
-def _refused(error: AzureError, key: KeyVersion, now_ms: int) -> tuple[str, str]:
-    """Return what it says about a key that the HSM did not use it, and why.
-
-    Raises:
-        AzureError: it says nothing, because the service is busy or out of reach.
-    """
-    if error.transient:
-        raise error
-    if odd := why_unusable(key, now_ms):  # as in the backup, which people meant
-        return "unprovable", f"it {odd}"
-    return "failed", error.message
 
 
 def _short(row: dict[str, Any]) -> dict[str, Any]:

@@ -28,6 +28,8 @@ from drengine.model.cloud import (
 )
 from drengine.model.secret import Secret
 
+NOW_MS = 1_800_000_000_000
+
 TARGET = "contoso--dr"
 TARGET_URI = f"https://{TARGET}.managedhsm.azure.net/"
 CRYPTO_USER = "21dbd100-6940-42c2-9190-5d6cb909625b"
@@ -235,10 +237,10 @@ async def test_a_key_that_may_only_encrypt_is_proved_by_use(lab, sign_in, kty, s
     async with AzureCloud(sign_in(lab)) as cloud:
         hsm = cloud.hsm(url)
         key, other = (key for key in await hsm.keys() if key.name == name)
-        canary = await make_canary(hsm, key, os.urandom)
-        assert await use_canary(hsm, key, key.to_json(), canary) == ("decrypted", "")
+        canary = await make_canary(hsm, key, os.urandom, NOW_MS)
+        assert await use_canary(hsm, key, key.to_json(), canary, NOW_MS) == ("decrypted", "")
         if kty == "oct-HSM":  # AES-CBC decrypts with any key
-            assert (await use_canary(hsm, other, key.to_json(), canary))[0] == "failed"
+            assert (await use_canary(hsm, other, key.to_json(), canary, NOW_MS))[0] == "failed"
 
 
 @pytest.mark.parametrize(
@@ -262,7 +264,25 @@ async def test_a_key_that_works_in_one_direction_is_proved_by_use(
     async with AzureCloud(sign_in(lab)) as cloud:
         hsm = cloud.hsm(url)
         key, other = (key for key in await hsm.keys() if key.name == name)
-        canary = await make_canary(hsm, key, os.urandom)
-        assert (await use_canary(hsm, key, key.to_json(), canary))[0] == outcome
+        canary = await make_canary(hsm, key, os.urandom, NOW_MS)
+        assert (await use_canary(hsm, key, key.to_json(), canary, NOW_MS))[0] == outcome
         if kty == "oct-HSM":
-            assert (await use_canary(hsm, other, key.to_json(), canary))[0] == "failed"
+            assert (await use_canary(hsm, other, key.to_json(), canary, NOW_MS))[0] == "failed"
+
+
+@pytest.mark.parametrize("dates", [{"exp": 1_000}, {"nbf": 4_000_000_000}], ids=["exp", "nbf"])
+@pytest.mark.parametrize(
+    ("kty", "outcome"),
+    [("RSA-HSM", "unwrapped"), ("oct-HSM", "same result"), ("EC-HSM", "unprovable")],
+)
+async def test_a_key_outside_its_dates_is_proved_by_what_it_may_still_do(
+    lab, sign_in, kty, outcome, dates
+):
+    url, name = "https://contoso--hsm.managedhsm.azure.net", f"{kty}-{next(iter(dates))}"
+    body = {"kty": kty, "attributes": dates}
+    assert lab.call("POST", f"{url}/keys/{name}/create?api-version=7.5", body)[0] == 200
+    async with AzureCloud(sign_in(lab)) as cloud:
+        hsm = cloud.hsm(url)
+        key = await hsm.newest(name)
+        canary = await make_canary(hsm, key, os.urandom, NOW_MS)
+        assert (await use_canary(hsm, key, key.to_json(), canary, NOW_MS))[0] == outcome

@@ -10,12 +10,20 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine.actions.common.canaries import make_canary, unb64, use_canary, used_versions
+from drengine.actions.common.canaries import (
+    make_canary,
+    outcome_of_refusal,
+    unb64,
+    use_canary,
+    used_versions,
+)
 from drengine.azure.hsm_keys import key_version, to_base64url
 from drengine.errors import AzureError
 from drengine.lab.hsm import keyops, keystore
 from drengine.lab.http_messages import LabFault
 from drengine.lab.tls import private_bytes
+
+NOW_MS = 1_800_000_000_000
 
 
 class Hsm:
@@ -66,16 +74,16 @@ def test_a_key_of_each_type_and_size_is_proved_by_use(kty, size):
 
     async def proved() -> str:
         hsm: Any = Hsm(version)
-        canary = await make_canary(hsm, key, os.urandom)
-        return (await use_canary(hsm, key, key.to_json(), canary))[0]
+        canary = await make_canary(hsm, key, os.urandom, NOW_MS)
+        return (await use_canary(hsm, key, key.to_json(), canary, NOW_MS))[0]
 
     assert asyncio.run(proved()) == ("signature verified" if kty == "EC-HSM" else "unwrapped")
 
 
-def key_that_may(kty: str, *operations: str):
+def key_that_may(kty: str, *operations: str, **attributes: object):
     kid = "https://hsm.managedhsm.azure.net/keys/k/1"
     key = {"kid": kid, "kty": kty, "key_ops": operations}
-    return key_version({"key": key, "attributes": {"enabled": True}})
+    return key_version({"key": key, "attributes": {"enabled": True, **attributes}})
 
 
 @pytest.mark.parametrize(
@@ -90,22 +98,34 @@ def key_that_may(kty: str, *operations: str):
 )
 def test_a_key_whose_use_would_prove_nothing_gets_no_canary(kty, operation):
     unused: Any = None
-    assert asyncio.run(make_canary(unused, key_that_may(kty, operation), os.urandom)) is None
+    assert (
+        asyncio.run(make_canary(unused, key_that_may(kty, operation), os.urandom, NOW_MS)) is None
+    )
 
 
-def test_a_service_without_hmac_says_nothing_against_a_key_that_only_signs():
-    class Older:
-        status = 400
+@pytest.mark.parametrize(
+    ("operations", "attributes", "status", "outcome"),
+    [
+        (["sign"], {}, 400, "unprovable"),  # a service without HMAC
+        (["sign"], {}, 403, "failed"),
+        (["wrapKey", "unwrapKey", "sign"], {}, 400, "failed"),
+        (["wrapKey", "unwrapKey"], {"exp": 1}, 400, "failed"),
+        (["wrapKey", "unwrapKey"], {"exp": 1}, 403, "unprovable"),
+        (["wrapKey", "unwrapKey"], {"enabled": False}, 400, "unprovable"),
+    ],
+)
+def test_a_refusal_counts_against_a_key_unless_something_else_explains_it(
+    operations, attributes, status, outcome
+):
+    key = key_that_may("oct-HSM", *operations, **attributes)
+    assert outcome_of_refusal(AzureError("refused", status=status), key, NOW_MS)[0] == outcome
 
-        async def sign(self, *_: object) -> bytes:
-            raise AzureError("refused", status=self.status)
 
-    hsm: Any = Older()
-    key = key_that_may("oct-HSM", "sign")
-    assert asyncio.run(make_canary(hsm, key, os.urandom)) is None
-    hsm.status = 403
-    with pytest.raises(AzureError):
-        asyncio.run(make_canary(hsm, key, os.urandom))
+def test_a_key_that_expired_after_the_inventory_is_not_asked_to_sign():
+    unused: Any = None
+    key, canary = key_that_may("RSA-HSM", "sign", exp=1), {"kind": "sign", "algorithm": "RS256"}
+    proof = use_canary(unused, key, key.to_json(), canary, NOW_MS)
+    assert asyncio.run(proof) == ("unprovable", "it has expired")
 
 
 def test_used_are_the_newest_enabled_version_and_those_that_databases_need():
