@@ -25,6 +25,7 @@ from drengine.engine.core.commands import (
     StopReason,
 )
 from drengine.engine.core.decide import decide, rest_of
+from drengine.engine.core.retry import trouble_of
 from drengine.engine.core.scope import items_of, scope_of
 from drengine.engine.create_run import create_run
 from drengine.engine.environment import Environment
@@ -200,7 +201,7 @@ class _Driver:
         )
 
     # Only waits for the service are left to another process: a doubt counts its quiet time from the
-    # opening, and a child that failed would begin again.
+    # opening, a trouble its budget, and a child that failed would begin again.
     def _ends_turn(self, decision: Decision) -> bool:
         """Have the run left where nothing is due for long, or where this process had its turn."""
         turn, run = self._env.turn, self._chain.run
@@ -209,6 +210,7 @@ class _Driver:
         steps = self._chain.state.steps.values()
         stays = (
             any(st.status in (StepStatus.IN_DOUBT, StepStatus.PROBING) for st in steps)
+            or any(map(trouble_of, steps))
             or not {*self._parked.values()} <= {StopReason.WAITING, StopReason.PAUSED}
             or decision.commands
             or self._own_tasks()

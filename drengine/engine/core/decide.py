@@ -35,6 +35,7 @@ from drengine.engine.core.retry import (
     how_to_resolve,
     next_attempt_ms,
     next_step,
+    trouble_of,
     waited_ms,
 )
 from drengine.engine.core.rollback import decide_undo
@@ -534,8 +535,10 @@ def _rest(case: _Case) -> StopReason:
         return StopReason.PAUSED
     if _needs_a_new_start(case, parked):
         return StopReason.NEEDS
+    # A step that would be tried again has not failed when its process is asked to end.
+    ended = [st.status for st in steps if not (case.session.stopping and trouble_of(st))]
     for status, rest in ((S.FAILED, StopReason.FAILED), (S.REFUSED, StopReason.REFUSED)):
-        if rest in parked or any(step.status is status for step in steps):
+        if rest in parked or status in ended:
             return rest
     if case.session.stopping or StopReason.INTERRUPTED in parked:
         return StopReason.INTERRUPTED

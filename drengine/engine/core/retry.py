@@ -23,6 +23,7 @@ a second."""
 
 SHORTEST_WAIT_MS: Final = 2_000
 LATE_WAIT_MS: Final = 10_000
+_TOO_MANY: Final = 429
 _PART_OF_AGE: Final = 50
 """An end is seen late by at most 2 % of what it took."""
 
@@ -50,7 +51,9 @@ def look_again_ms(age_ms: int, later_ms: int, asked_ms: int | None = None) -> in
 def taken_as_running(error: DrError) -> OperationStatus:
     """Return the state of an operation after a look that failed, and may pass."""
     asked = error.retry_after_seconds if isinstance(error, AzureError) else None
-    wait_ms = round(1000 * (asked or 0)) or None
+    # A service that is busy gets more time than it asks for: each look is also a record.
+    is_busy = isinstance(error, AzureError) and error.status == _TOO_MANY
+    wait_ms = max(round(1000 * (asked or 0)), LATE_WAIT_MS) if asked or is_busy else None
     return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 

@@ -11,7 +11,9 @@ from small import SPEC, Change, Small, told
 
 from drengine.actions.action import Absent, InProgress, Present, Verified
 from drengine.engine.core.commands import StopReason
+from drengine.engine.core.retry import taken_as_running
 from drengine.engine.driver import Outcome
+from drengine.engine.turn import Turn
 from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Operation, OperationKind, OperationState, OperationStatus
@@ -134,6 +136,24 @@ def test_a_gate_waits_for_a_network_that_is_gone_for_ten_minutes():
     assert small.drive().rest is StopReason.WAITING
 
 
+def test_a_process_that_is_ended_while_it_waits_for_the_network_is_interrupted_not_failed():
+    small = Small(unreadable=unreached())
+
+    async def end_instead_of_sleeping(_: int) -> None:
+        small.stop.set()
+
+    small.clock.sleep_until = end_instead_of_sleeping  # type: ignore[method-assign]
+    assert small.drive().rest is StopReason.INTERRUPTED
+
+
+def test_a_worker_whose_turn_is_up_keeps_a_run_that_waits_for_the_network():
+    small, world = Small(), Small.world
+    gone_until(small, small.clock.now_ms() + 10 * MINUTE_MS)
+    turn = Turn(idle_ms=2_000, ends=0)
+    small.world = lambda: replace(world(small), turn=turn)  # type: ignore[method-assign]
+    assert small.drive().rest is StopReason.WAITING
+
+
 def test_a_network_that_stays_away_ends_the_run_after_a_quarter_of_an_hour():
     small = Small(unreadable=unreached())
     began_ms = small.clock.now_ms()
@@ -237,3 +257,9 @@ def test_a_forbidden_undo_is_tried_again_within_minutes_after_the_run_changed_a_
     small, outcome = undoing(forbidden(), 30, changing_roles(AzureError("400: no", status=400)))
     assert outcome.rest is StopReason.ROLLED_BACK
     assert len(small.change.undone) == 1
+
+
+@pytest.mark.parametrize(("asked", "wait_ms"), [(None, 10_000), (0.1, 10_000), (60, 60_000)])
+def test_a_throttled_poll_waits_ten_seconds_at_least(asked, wait_ms):
+    error = AzureError("too many", status=429, retry_after_seconds=asked)
+    assert taken_as_running(error).retry_after_ms == wait_ms
