@@ -43,7 +43,8 @@ def check_note(data: bytes, expects: JsonObject) -> Findings:
         return (block("note", str(error)),)
     if not text or len(text) > MAX_NOTE:
         wrong = f"a note has 1 to {MAX_NOTE:,} characters, this one {len(text):,}"
-        return (block("note", wrong, "Where more must be kept, ask for a file."),)
+        advice = "Put a long text into a file: drengine note RUN TEXT --attach FILE"
+        return (block("note", wrong, advice if text else "Write what happened."),)
     if found := _UNSEEN.search(text):
         lines = text[: found.end()].split("\n")
         place = f"U+{ord(found[0]):04X}, in line {len(lines)} at character {len(lines[-1])}"

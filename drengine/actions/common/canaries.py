@@ -86,20 +86,19 @@ async def make_canary(
         return None
     allowed, is_rsa = _allowed_now(key, now_ms), key.kty.startswith("RSA")
     algorithm = "RS256" if is_rsa else _SIGNS.get(key.crv, "")
-    made: dict[str, str] | None
     if {"wrapKey", "unwrapKey"} <= allowed:
         made = await _seal("unwrap", data.wrap, key, _KW, entropy(_BYTES))
-    elif "sign" in allowed and algorithm:
-        made = {"kind": "sign", "algorithm": algorithm}
     elif {"encrypt", "decrypt"} <= allowed:
         made = await _seal("decrypt", data.encrypt, key, _CBC, entropy(_BYTES))
-    elif is_rsa:
+    elif is_rsa and key.n and key.e and allowed & {"unwrapKey", "decrypt"}:
         made = _seal_with_public_key(key, entropy(_BYTES))
+    elif "sign" in allowed and algorithm:  # late, because it stops when the key expires
+        made = {"kind": "sign", "algorithm": algorithm}
     elif operation := _operation_to_repeat(key, now_ms):
         made = await _result_to_repeat(data, key, operation, entropy(_BYTES))
     else:
         return None
-    return made and {"name": key.name, "version": key.version, **made}
+    return {"name": key.name, "version": key.version, **made}
 
 
 def _allowed_now(key: KeyVersion, now_ms: int) -> set[str]:
@@ -122,11 +121,9 @@ async def _seal(
     return _sealed_canary(kind, algorithm, sealed, secret)
 
 
-def _seal_with_public_key(key: KeyVersion, secret: bytes) -> dict[str, str] | None:
+def _seal_with_public_key(key: KeyVersion, secret: bytes) -> dict[str, str]:
     """Encrypt a secret on this machine, for an RSA key that may only unwrap or decrypt."""
-    kind = next((kind for kind in ("unwrap", "decrypt") if _NEEDS[kind] in key.key_ops), None)
-    if kind is None or not key.n:
-        return None
+    kind = "unwrap" if "unwrapKey" in key.key_ops else "decrypt"
     from drengine.trust.jwk import encrypt_for  # noqa: PLC0415 - loads cryptography
 
     return _sealed_canary(kind, _OAEP, encrypt_for(key.to_json(), secret), secret)
@@ -189,7 +186,8 @@ async def use_canary(
     """
     odd = why_unusable(found, now_ms)
     if canary is None:
-        return "unprovable", f"it {odd}" if odd else "no canary was made: no operation proves it"
+        why = "no canary could be made with it"
+        return "unprovable", f"it {odd}" if odd else why
     repeats = canary["kind"] == "repeat" and canary["operation"] in _REPEATABLE
     use = canary["operation"] if repeats else _NEEDS.get(canary["kind"], "sign")
     if found.key_ops and use not in found.key_ops:

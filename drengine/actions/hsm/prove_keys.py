@@ -154,7 +154,13 @@ def _compared(expected: Mapping[str, Any], found: KeyVersion | None) -> dict[str
 
 _PUBLIC: Final = ("n", "e", "crv", "x", "y")
 
-_COMPARED: Final = {"exp": "expiry", "tags": "tags", "key_ops": "allowed operations"}
+_COMPARED: Final = {
+    "enabled": "state (enabled or disabled)",
+    "nbf": "activation date",
+    "exp": "expiry",
+    "tags": "tags",
+    "key_ops": "allowed operations",
+}
 """What is compared beside the public key, as a person calls it."""
 
 
@@ -257,12 +263,16 @@ def _key_findings(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
         findings.append(block("K06", text, advice))
     if changed := [row for row in rows if row.get("changed")]:
         what = sorted({text for row in changed for text in row["changed"]})
-        some = counted(len(changed), "key version has", "key versions have")
-        text = f"{some} other {', '.join(what)} than the inventory says"
+        some = counted(len(changed), "key version differs", "key versions differ")
+        text = f"{some} from the inventory in {', '.join(what)}"
         advice = "They were changed between backup and inventory: set them again where it matters."
         findings.append(warn("attributes", f"{text}: {_named(changed)}", advice))
     findings += _use_findings(rows)
-    text = f"{len(present)} of {len(rows)} key versions are present with an equal public key"
+    text = f"{len(present)} of {len(rows)} key versions are present"
+    if unseen := sum(row["public_key_equal"] is None for row in present):
+        text += f", {len(present) - unseen} with an equal public key and {unseen} without any"
+    else:
+        text += " with an equal public key"
     proved = sum(row["canary"] in PROVED_BY_USE for row in rows)
     findings.append(ok("K06", f"{text}; {proved} proved by use"))
     return tuple(findings)

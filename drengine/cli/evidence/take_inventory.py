@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from drengine.actions.common.canaries import used_versions
 from drengine.actions.common.inventory import inventory_bytes, take_inventory
 from drengine.azure.auth import AuthKind
 from drengine.azure.blocking_calls import run_in_loop
@@ -70,6 +71,8 @@ def take(
     others = {name: count for name, count in counts.items() if name != "keys"}
     shown = {"keys": names, "key_versions": counts["keys"], **others}
     output.say(f"✓ {out}: {counted(shown)}")
+    if unproved := _without_canary(doc):
+        output.say(f"  No canary, so a recovery cannot prove them by use: {named(unproved)}")
     for line in after_loss_lines(doc.get("consumers") or ()):
         output.say(f"  {line}")
     if searched := doc.get("subscriptions"):
@@ -77,6 +80,14 @@ def take(
     output.say(f"  SHA-256 {sha256_hex(content)}")
     output.say("Next: store it with the backup, outside the HSM's region.")
     return 0
+
+
+def _without_canary(doc: Mapping[str, Any]) -> list[str]:
+    """Name the keys of which a version would be proved by use, but has no canary."""
+    made = {(each["name"], each["version"]) for each in doc["canaries"]}
+    known = {(each["name"], each["version"]) for each in doc["keys"]}
+    used = used_versions(doc["keys"], doc["instances"]) & known
+    return sorted({name for name, _ in used - made})
 
 
 def counted(counts: Mapping[str, int]) -> str:

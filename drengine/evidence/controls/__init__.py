@@ -95,7 +95,8 @@ def supports_of(facts: EvidenceFacts, follow_up: FollowUp | None = None) -> tupl
     out = []
     for control in all_controls():
         because = tuple(shown[need].reason for need in control.needs if shown[need].holds)
-        missing = tuple(shown[need].reason for need in control.needs if not shown[need].holds)
+        reasons = (shown[need].reason for need in control.needs if not shown[need].holds)
+        missing = tuple(dict.fromkeys(reasons))
         whole = SIMULATED if facts.is_lab else SUPPORTED
         level = whole if not missing else (PARTLY if because else MISSING)
         out.append(Support(control, level, because, missing))

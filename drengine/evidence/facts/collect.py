@@ -394,7 +394,8 @@ def _proofs(keys: Sequence[KeyFacts], databases: Sequence[DatabaseFacts]) -> tup
     if unproved:
         out.append(
             f"For {len(unproved)} of {len(keys)} key versions no canary could be opened or signed:"
-            " their presence and public key were compared, their private part was not used."
+            " they were found, and their public key compared if they have one. Their private part"
+            " was not used."
         )
     unread = [d for d in databases if d.canary not in ("equal", "different")]
     if unread:

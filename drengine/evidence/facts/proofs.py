@@ -200,6 +200,8 @@ def key_criteria(proofs: Sequence[Proof]) -> tuple[Criterion, ...]:
         return Criterion(*same, *nothing), Criterion(*works, *nothing)
     bad = [k for k in keys if k.status != "present" or k.public_key_equal is False]
     detail = _counted(keys, len(keys) - len(bad), [f"{k.name}/{k.version}" for k in bad])
+    if by_name := sum(k.status == "present" and k.public_key_equal is None for k in keys):
+        detail += f"; {by_name} of them by name only: an AES key has no public part"
     if gone := keys_gone(proofs):
         same = ("K1", "Every key version that inventory and backup share has the same public key")
         detail += f"; {len(gone)} more of the inventory are not in the backup, which is younger"

@@ -422,7 +422,7 @@ def _finished(runs: Sequence[RunFacts], named: frozenset[str]) -> Criterion:
         if run.status == finished and (not run.parent or run.named_by_parent == finished)
     }
     wanting = sorted(every - ended)
-    detail = f"{len(ended)} of {len(every)} chains"
+    detail = f"{len(ended)} of {len(every)} runs"
     if wanting:
         detail += f"; not finished: {', '.join(wanting[:5])}"
     return Criterion(*statement, Holds.NO if wanting else Holds.YES, detail)

@@ -539,7 +539,9 @@ def database_groups(facts: EvidenceFacts) -> Rows:
         (f"{way[0]}: {names[0] if len(names) == 1 else f'{len(names)} databases'}", ways[way])
         for way, names in groups.items()
     ]
-    named += [(name, [DatabaseLook(name, "", None, "given up")]) for name in left_out(facts)]
+    seen = {look.instance for look in facts.database_looks}
+    unseen = [name for name in left_out(facts) if name not in seen]
+    named += [(name, [DatabaseLook(name, "", None, "given up")]) for name in unseen]
     named.sort(key=lambda row: row[1][-1].status == _GOOD)
     return _state_rows(facts, named)
 

@@ -155,6 +155,8 @@ def _wanting(facts: EvidenceFacts, made: str) -> Iterator[str]:
     if facts.databases:
         online = sum(each.status == "Online" for each in facts.databases)
         yield f"{online} of the {len(facts.databases)} databases that were checked are Online."
+        if down := len(unchecked_databases(facts)):
+            yield f"{down} more {'was' if down == 1 else 'were'} not Online when last seen."
 
 
 def _by_whom(facts: EvidenceFacts) -> str:
@@ -181,6 +183,14 @@ def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
     lost = as_names(facts.inputs.get("written_off_instances"))
     alone = texts(mapping(shown_of(facts).get("lost-region")).get("without_partner"))
     return (*cancelled, *(name.rpartition("/")[2] for name in lost), *alone)
+
+
+def unchecked_databases(facts: EvidenceFacts) -> tuple[str, ...]:
+    """Name the databases that no proof has checked, and that were not Online when last seen."""
+    checked = {(each.instance, each.name) for each in facts.databases}
+    last = {(look.instance, look.name): look.status for look in facts.database_looks}
+    down = (place for place, status in last.items() if status != "Online" and place not in checked)
+    return tuple(sorted("/".join(place) for place in down))
 
 
 def _lost_data(facts: EvidenceFacts) -> Iterator[str]:
@@ -403,7 +413,8 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
     if any(each.is_simulated for each in decisions):
         yield "That a person was asked: programs simulated the people."
     elif any(not each.signer for each in decisions):
-        yield "That the people named here decided: not every decision is signed."
+        how_many = "not every" if any(each.signer for each in decisions) else "no"
+        yield f"That the people named here decided: {how_many} decision is signed."
     if facts.databases:
         yield "That the databases are consistent inside: DBCC CHECKDB was not run."
     yield "That nothing was cut off at the end of a journal, unless you keep its head yourself."

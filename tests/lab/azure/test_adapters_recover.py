@@ -248,6 +248,7 @@ async def test_a_key_that_may_only_encrypt_is_proved_by_use(lab, sign_in, kty, s
     [
         ("RSA-HSM", 2048, ["unwrapKey"], "unwrapped"),
         ("RSA-HSM", 2048, ["decrypt"], "decrypted"),
+        ("RSA-HSM", 3072, ["sign", "decrypt"], "decrypted"),  # which outlasts its expiry
         ("oct-HSM", 256, ["sign", "verify"], "same result"),
         ("oct-HSM", 128, ["wrapKey"], "same result"),
         ("oct-HSM", 192, ["encrypt"], "same result"),

@@ -93,6 +93,7 @@ def key_that_may(kty: str, *operations: str, **attributes: object):
         ("oct-HSM", "verify"),
         ("RSA-HSM", "wrapKey"),
         ("RSA-HSM", "import"),
+        ("RSA-HSM", "unwrapKey"),  # whose answer has no public part
         ("EC-HSM", "verify"),
     ],
 )

@@ -31,11 +31,11 @@ KEY = KeyVersion(
 )
 
 
-def findings(found: KeyVersion, *, lacks: str = "") -> Any:
+def findings(found: KeyVersion, *, lacks: str = "", before: KeyVersion = KEY) -> Any:
     async def keys() -> list[KeyVersion]:
         return [found]
 
-    recorded = {name: value for name, value in KEY.to_json().items() if name != lacks}
+    recorded = {name: value for name, value in before.to_json().items() if name != lacks}
     cloud = SimpleNamespace(hsm=lambda _: SimpleNamespace(keys=keys))
     ctx = context(cloud, inventory={"keys": [recorded]}, values={"uri": KEY.kid})
     seen = asyncio.run(REGISTRY.actions["proof.keys"].verify(ctx))
@@ -44,13 +44,26 @@ def findings(found: KeyVersion, *, lacks: str = "") -> Any:
 
 @pytest.mark.parametrize(
     ("change", "said"),
-    [({"exp": None}, "expiry"), ({"tags": {}}, "tags"), ({"key_ops": ()}, "allowed operations")],
+    [
+        ({"exp": None}, "expiry"),
+        ({"enabled": False}, "state (enabled or disabled)"),
+        ({"nbf": 1}, "activation date"),
+        ({"tags": {}}, "tags"),
+        ({"key_ops": ()}, "allowed operations"),
+    ],
 )
 def test_what_a_key_lost_beside_its_public_part_is_named(change, said):
     assert "attributes" not in findings(KEY)
     finding = findings(replace(KEY, **change))["attributes"]
     assert finding.severity is Severity.WARN
-    assert f"other {said} than the inventory says: tde/1" in finding.message
+    assert f"differs from the inventory in {said}: tde/1" in finding.message
+
+
+def test_an_aes_key_is_not_said_to_have_an_equal_public_key():
+    aes = replace(KEY, kty="oct-HSM", n="", e="")
+    assert (
+        "0 with an equal public key and 1 without any" in findings(aes, before=aes)["K06"].message
+    )
 
 
 def test_what_an_old_inventory_does_not_record_is_not_compared():
