@@ -285,18 +285,25 @@ async def wait_for_copy(active: RunContext, step_id: str) -> None:
     try:
         await active.env.copied(active.chain.state, _INTENT_SECONDS)
     except NotCopied:
+        folder = str(active.env.copies_to)
         why = (
-            f"the journal could not be copied to {active.env.copies_to}; the step waits for that,"
+            f"the journal is not copied to {folder} yet; the step waits for that,"
             f" {_COPY_SECONDS / 60:.0f} minutes at most"
         )
-        active.chain.append(R.NOTE, {"step": step_id, "why": why, WAITS_FOR_COPY: True})
+        active.chain.append(R.NOTE, {"step": step_id, "why": why, WAITS_FOR_COPY: folder})
         await active.env.copied(active.chain.state, _COPY_SECONDS)
 
 
 async def is_copied_soon(active: RunContext, step_id: str) -> bool:
     """Wait as `wait_for_copy` does; have the step checked again where that took long."""
     since_ms = active.env.clock.mono_ms()
-    await wait_for_copy(active, step_id)
+    try:
+        await wait_for_copy(active, step_id)
+    except NotCopied:
+        if not active.chain.state.status.is_over:
+            raise
+    if active.chain.state.status.is_over:  # it was cancelled meanwhile
+        return False
     if active.env.clock.mono_ms() - since_ms <= _SAME_LOOK_MS:
         return True
     again = command("drengine resume {}", root_of(active.chain.run))

@@ -86,6 +86,7 @@ class JournalCopy:
         self._checked: set[RunId] = set()
         self._ends: dict[RunId, _End] = {}
         self._there: set[Path] = set()
+        self._places: set[Path] = set()
 
     def check(self, run: RunId) -> None:
         """Check that the copy has no record of a run and its children that is missing here.
@@ -165,7 +166,7 @@ class JournalCopy:
             if is_as_left:
                 _append(path, end.size, content)
             elif there != content:
-                _write(path, content)
+                self._write(path, content)
             self._ends[run] = _End(end.size + len(content), new[-1], end.seq + len(new))
 
     def _check_beginning(self, run: RunId, there: bytes, here: bytes | None = None) -> None:
@@ -216,8 +217,20 @@ class JournalCopy:
     def _once(self, path: Path, content: bytes) -> None:
         if path not in self._there:
             if _read(path) != content:
-                _write(path, content)
+                self._write(path, content)
             self._there.add(path)
+
+    def _write(self, path: Path, content: bytes) -> None:
+        """Write a file of the copy. A run's folder is made once: a share that is gone stays so."""
+        root, *below, _ = path.relative_to(self._folder).parts
+        folder = self._folder / root
+        if folder not in self._places:
+            folder.mkdir(parents=True, exist_ok=True)
+            self._places.add(folder)
+        for name in below:
+            folder /= name
+            folder.mkdir(mode=0o700, exist_ok=True)
+        write_whole(path, content)
 
     @contextmanager
     def _telling(self, run: RunId) -> Iterator[None]:
@@ -273,8 +286,3 @@ def _append(path: Path, size: int, content: bytes) -> None:
         stream.write(content)
         stream.flush()
         os.fsync(stream.fileno())
-
-
-def _write(path: Path, content: bytes) -> None:
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_whole(path, content)

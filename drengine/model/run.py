@@ -144,7 +144,10 @@ class ChildState:
 
 
 WAITS_FOR_COPY: Final = "waits_for_copy"
-"""Marks the note of a step that sends nothing until the folder of `--copy-to` is back."""
+"""Marks the note of a step that sends nothing until the folder of `--copy-to` is back.
+
+Its value is that folder.
+"""
 
 PROVED_BY_USE: Final = ("unwrapped", "decrypted", "signature verified", "same result")
 """What came of the canary of a key that has done its work."""

@@ -255,7 +255,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             " while the source lives, take a new inventory."
         )
         out.append(warn("H04", text, advice))
-    out += _broken_off(planned) or _unfinished(planned)
+    out += (*_broken_off(planned), *_unfinished(planned))
     out += _unlisted(ctx)
     if newer := planned.get("newer"):
         some = counted(len(newer), "newer backup")
@@ -349,7 +349,9 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
             "H03",
             f"the target holds {counted(len(names), 'key')} ({shown}); a full restore would"
             " replace them",
-            "Is this the right HSM? If so, plan with the input `overwrite` set to its name.",
+            "If this run was imported from a copy, the copy may be older than its restore. Do not"
+            " restore twice: check the HSM's last restore, then use mark-done. To replace the keys"
+            " on purpose, plan with the input `overwrite` set to the HSM's name.",
         ),
     )
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from drengine.cli.runs.auto_heal import expected, heal_lines, planned
-from drengine.model.run import StepState, StepStatus
+from drengine.model.run import RunStatus, StepState, StepStatus
 from drengine.model.times import instant_ms
 
 MINUTE = 60_000
@@ -68,6 +68,12 @@ def test_a_run_counts_only_what_is_left():
     assert back is not None
     assert back.legs == (("make", 9 * MINUTE, ""), ("sql/switch", 5 * MINUTE, ""))
     assert back.late_ms == -6 * MINUTE
+
+
+def test_a_run_that_has_stopped_promises_no_time():
+    stopped = run()
+    stopped.root.status = RunStatus.STOPPED
+    assert heal_lines(expected(stopped, NOW))[0].startswith("Once what has stopped continues")
 
 
 def test_nothing_is_told_where_no_database_waits_for_a_key():

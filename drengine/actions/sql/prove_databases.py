@@ -249,8 +249,10 @@ def _work_for_left_out(ctx: StepContext) -> list[str]:
     """Return how the databases come back whose groups people gave up."""
     if not (left_out := _left_out(ctx)):
         return []
-    same = ("source_hsm", "target_hsm", "resource_group")
-    inputs = [word for name in same for word in ("--input", f"{name}={ctx.inputs.get(name)}")]
+    names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
+    same = {name: ctx.inputs.get(name) for name in names}
+    same["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
+    inputs = [word for name in same if same[name] for word in ("--input", f"{name}={same[name]}")]
     plan = command(
         "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, inputs
     )

@@ -8,6 +8,7 @@ from typing import Final
 from drengine.quick_dataclass import dataclass
 
 _LONGEST_BACKUP_MS: Final = 3_600_000
+_PAUSE_MS: Final = 300_000
 _COMPARED: Final = 4
 """So many backups are compared with each other; see `actions/discovery`."""
 
@@ -50,6 +51,17 @@ class Choice:
     backup: Backup | None
     later: Sequence[Backup]
     broken_off: Sequence[Backup]
+
+
+def may_be_cut_off(backup: Backup, began_ms: int | None, inventories_ms: Sequence[int]) -> bool:
+    """Whether the loss may have ended a backup: Azure marks no folder as finished.
+
+    Parameters:
+        inventories_ms: when inventories were taken. People take one when a backup is done.
+    """
+    if began_ms is None or any(backup.ended_ms <= at <= began_ms for at in inventories_ms):
+        return False
+    return 0 <= began_ms - backup.ended_ms <= _PAUSE_MS
 
 
 def choose_backup(backups: Sequence[Backup], began_ms: int | None) -> Choice:

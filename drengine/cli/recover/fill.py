@@ -10,7 +10,7 @@ from dataclasses import field
 from typing import Any, Final
 
 from drengine.cli import output
-from drengine.cli.recover.backups import Backup, choose_backup
+from drengine.cli.recover.backups import Backup, choose_backup, may_be_cut_off
 from drengine.cli.recover.documents import Documents, choose_domain, choose_inventory
 from drengine.cli.recover.questions import CheckInputs, Questions, again, tell_unusable
 from drengine.cli.recover.read_azure import Surroundings
@@ -156,6 +156,12 @@ def fill_rebuild(
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")
     backup = _add_backup(proposal, around.backups)
+    listed = [one.taken_ms for one in documents.inventories]
+    if backup is not None and may_be_cut_off(backup, proposal.began_ms, listed):
+        proposal.warnings.append(
+            f"{backup.folder} was written until the last minutes before the loss, which may have"
+            " cut it off. Check that its job ended well; if not, add --input backup=OLDER_FOLDER"
+        )
     _add_inventory(proposal, documents, backup.began_ms if backup else None)
     if around.old_name_is_free and not proposal.given.keys() & {"target_hsm", "adopt"}:
         proposal.warnings.append(
@@ -250,7 +256,7 @@ def _add_backup(proposal: Proposal, backups: Sequence[Backup]) -> Backup | None:
     if broken:
         proposal.warnings.append(f"Not taken, as much smaller than those before: {named(broken)}")
     if choice.backup is not None and proposal.began:
-        how = f"the newest before the loss; finished {utc_seconds(choice.backup.ended_ms)}"
+        how = f"the newest before the loss; last written {utc_seconds(choice.backup.ended_ms)}"
         proposal.add("backup", choice.backup.folder, how)
     elif choice.backup is not None:
         proposal.warnings.append(

@@ -7,11 +7,13 @@ point-in-time history and the retention policies are lost.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.cli.output import spell_ms
 from drengine.cli.runs.view import RunView
 from drengine.model.canonical import JsonObject
+from drengine.model.run import RunStatus
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.quick_dataclass import dataclass
 from drengine.rules.sql import KEY_LOST
@@ -32,11 +34,13 @@ class KeyBack:
 
     Attributes:
         legs: what is left of the way to it: step, milliseconds, and who does it.
+        is_stopped: a part of the run has stopped; the times hold only if it continues now.
     """
 
     at_ms: int
     ends_ms: int
     legs: tuple[tuple[str, int, str], ...]
+    is_stopped: bool = False
 
     @property
     def late_ms(self) -> int:
@@ -72,8 +76,9 @@ def expected(family: RunView, now_ms: int) -> KeyBack | None:
     inputs = {**family.root.genesis["inputs"]}
     if family.incident_ms is not None:
         inputs["incident_at"] = utc_seconds(family.incident_ms)
-    legs = tuple(_left(family, now_ms))
-    return _key_back(legs, _ends_ms(inputs, found), now_ms)
+    back = _key_back(tuple(_left(family, now_ms)), _ends_ms(inputs, found), now_ms)
+    is_stopped = any(state.status is RunStatus.STOPPED for state in family.states.values())
+    return back and replace(back, is_stopped=is_stopped)
 
 
 def _key_back(
@@ -116,6 +121,8 @@ def heal_lines(back: KeyBack | None) -> list[str]:
     left = sum(ms for _, ms, _ in back.legs)
     people = sum(ms for _, ms, who in back.legs if who)
     summary = f"Databases have their key back in about {spell_ms(left)}"
+    if back.is_stopped:
+        summary = f"Once what has stopped continues, the last databases need about {spell_ms(left)}"
     summary += f", {spell_ms(people)} of it for people" if people else ""
     if not left:
         summary = "Some databases wait for their key longer than planned"

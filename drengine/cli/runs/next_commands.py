@@ -12,6 +12,7 @@ from typing import Final
 from drengine.cli.runs.view import RunView
 from drengine.commands import command
 from drengine.engine.core.clean_up import must_end_early
+from drengine.engine.core.retry import trouble_of
 from drengine.evidence.report.readiness import RUNBOOK as CHECK
 from drengine.model.ids import RunId
 from drengine.model.run import REJECTED, RunState, RunStatus, StepState, UndoStatus
@@ -157,7 +158,7 @@ def resume_command(family: RunView) -> str:
         then = "   # after you correct the cause, it continues the rollback" if refused else ""
     elif any(_giving_up(family)):
         then = "   # all others continue; this one, once you have corrected the cause"
-    elif any(map(_is_stuck, steps)):
+    elif any(_is_stuck(step) and not trouble_of(step) for step in steps):
         then = f"   # after you correct the cause. {_wrong_input(family)}"
     return f"{bare_resume(family)}{then}"
 

@@ -29,6 +29,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import (
     LEFT_OUT,
     NOT_NEEDED,
+    WAITS_FOR_COPY,
     RunState,
     RunStatus,
     StepState,
@@ -160,6 +161,8 @@ class Lines:
             self._since_ms = record.at_ms
         is_engines_note = record.type is R.NOTE and NOTED not in record.body
         shown = None if is_engines_note else _WORDS.get(record.type)
+        if is_engines_note and WAITS_FOR_COPY in record.body:
+            shown = "⏳", "not sent yet"
         step = str(record.body.get("step") or " ".join(record.body.get("steps", ()))) or "run"
         trouble = trouble_of(state.steps[step]) if record.type in _FAILS else None
         if shown is None or not self._is_told(record, step, waits=trouble is not None):
@@ -268,7 +271,7 @@ def _why(state: RunState, record: Record) -> str:
                 return "".join(f"; ⚠ {message}" for message in warned)
             return f": {left_out_text(st)}" if st.outputs.get(LEFT_OUT) else ""
         case R.NOTE:
-            return f" {note_text(record)}"
+            return f": {body['why']}" if WAITS_FOR_COPY in body else f" {note_text(record)}"
         case R.RUN_ROLLBACK | R.RUN_CANCELLED:
             return f": {body['reason']}" if body.get("reason") else ""
         case R.UNDO_DONE:

@@ -68,7 +68,7 @@ class RunView:
         notes: what people noted, in the order of the records.
         has_workers: whether the workers of a fleet continue it.
         badly_signed: ids of the answers in the inbox whose signature is wrong or has expired.
-        not_copied: (run, step) -> why it waits for the copy of the journal.
+        not_copied: (run, step) -> the note that it waits for the copy of the journal.
     """
 
     root_run: RunId
@@ -87,7 +87,7 @@ class RunView:
     notes: list[Record] = field(default_factory=list)
     has_workers: bool = False
     badly_signed: frozenset[str] = frozenset()
-    not_copied: dict[tuple[RunId, str], str] = field(default_factory=dict)
+    not_copied: dict[tuple[RunId, str], Record] = field(default_factory=dict)
 
     def take(self, state: RunState, record: Record) -> None:
         """Note a record and the state after it."""
@@ -109,11 +109,21 @@ class RunView:
     def _note_copy(self, record: Record) -> None:
         if record.type is R.NOTE:
             if WAITS_FOR_COPY in record.body:
-                self.not_copied[record.run, str(record.body["step"])] = str(record.body["why"])
-        elif record.type is R.RUN_OPENED and record.run == self.root_run:
-            self.not_copied.clear()
+                self.not_copied[record.run, str(record.body["step"])] = record
         elif self.not_copied:
             self.not_copied.pop((record.run, str(record.body.get("step"))), None)
+
+    def wait_for_copy(self, run: RunId, step: str) -> str:
+        """Return why a step waits for the copy of the journal, empty if it does not."""
+        note = self.not_copied.get((run, step))
+        if note is None or self.root.status.is_over or note.at_ms < self.root.opened_ms:
+            return ""
+        if self.owner is not None:
+            return str(note.body["why"])
+        return (
+            f"the journal was not copied to {note.body[WAITS_FOR_COPY]}: resume when it is back,"
+            " or with --copy-to FOLDER or --no-copy"
+        )
 
     def _note_uncounted(self, record: Record, *, is_over: bool) -> None:
         if record.type is R.NOTE and "ignored" in record.body:

@@ -165,3 +165,12 @@ def test_the_way_back_for_a_group_that_people_gave_up_is_known_before_the_proof_
     (work,) = asyncio.run(REGISTRY.actions["proof.databases"].start(ctx))[WORK_LEFT]
     assert "recover the databases of mi1" in work
     assert "plan sqlmi-repoint --class drill --input source_hsm=source --input target_hsm=" in work
+
+
+def test_the_plan_for_a_group_that_people_gave_up_keeps_inventory_and_incident_time():
+    group = {"name": "fog", **planned("mi1", "pay")}
+    inputs = {"incident_at": "2026-11-22T02:00:00Z", "inventory": {"path": "/safe/keys.json"}}
+    ctx = context(None, values={"groups": [group]}, outputs={"step": {}, "g": {LEFT_OUT: ["fog"]}})
+    started = REGISTRY.actions["proof.databases"].start(replace(ctx, inputs=inputs))
+    (work,) = asyncio.run(started)[WORK_LEFT]
+    assert "--input incident_at=2026-11-22T02:00:00Z --input inventory=/safe/keys.json" in work

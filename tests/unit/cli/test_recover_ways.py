@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.cli.recover.backups import Backup, choose_backup
+from drengine.cli.recover.backups import Backup, choose_backup, may_be_cut_off
 from drengine.cli.recover.documents import Domain, Inventory, choose_domain, choose_inventory
 from drengine.cli.recover.duration import TimeToKey, time_to_key
 from drengine.cli.recover.ways import (
@@ -120,6 +120,13 @@ def test_the_newest_backup_that_was_finished_before_the_loss_is_taken():
     choice = choose_backup(found, BEGAN)
     assert choice.backup == found[2]
     assert list(choice.later) == found[:2]
+
+
+def test_a_backup_that_was_written_until_the_loss_may_be_cut_off_unless_an_inventory_followed():
+    young, old = backup(3, takes=2), backup(60)
+    assert may_be_cut_off(young, BEGAN, [young.began_ms, BEGAN + 1])
+    assert not may_be_cut_off(young, BEGAN, [BEGAN - 1])
+    assert not may_be_cut_off(old, BEGAN, [])
 
 
 def test_a_backup_that_broke_off_is_not_taken():

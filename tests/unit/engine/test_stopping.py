@@ -11,6 +11,7 @@ import pytest
 from small import FAN, ONE, RUN, SPEC, Change, Small
 
 from drengine.actions.action import Present
+from drengine.cli.runs.progress import Lines
 from drengine.cli.runs.screen import board
 from drengine.cli.runs.view import Follower, RunView
 from drengine.engine.core.commands import StopReason
@@ -18,6 +19,7 @@ from drengine.errors import NotCopied
 from drengine.model.cloud import Operation, OperationKind
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
+from drengine.model.records import Signal
 from drengine.model.run import RunState
 from drengine.model.run import StepStatus as S
 
@@ -128,6 +130,45 @@ def test_a_long_wait_for_the_copy_is_shown_with_its_limit_until_the_step_goes_on
     ((kind, note),) = shown
     assert kind is R.NOTE
     assert note.endswith("the step waits for that, 3 minutes at most")
+
+
+def test_a_wait_for_the_copy_is_a_line_for_pipes_and_is_shown_until_the_next_resume():
+    small = Small()
+    small.approve()
+    copied_but_at(small, 1, 2)
+    with pytest.raises(NotCopied):
+        small.drive()
+    view, lines, said = RunView(RUN, owner="a process"), Lines(), []
+    for state, record in Follower(small.store, RUN).advance():
+        view.take(state, record)
+        said.append(lines.event(state, record))
+    assert any(event and event.text.startswith("not sent yet: the journal") for event in said)
+    ((place, note),) = view.not_copied.items()
+    assert view.wait_for_copy(*place) == note.body["why"]
+    view.owner = None
+    assert view.wait_for_copy(*place).endswith("or with --copy-to FOLDER or --no-copy")
+    view.states[RUN] = replace(view.root, opened_ms=note.at_ms + 1)
+    assert view.wait_for_copy(*place) == ""
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_a_run_that_is_cancelled_while_it_waits_for_the_copy_advises_no_resume(comes_back):
+    small, world = Small(), Small.world
+    small.approve()
+
+    async def copied(state: RunState, seconds: float) -> None:
+        del state
+        small.store.put_signal(Signal(f"c{seconds}", RUN, "cancel", "ann", {"reason": "no"}, 0))
+        while R.RUN_CANCELLED not in small.kinds():
+            await asyncio.sleep(0)
+        small.clock.at_ms += round(1000 * seconds)
+        if not comes_back:
+            raise NotCopied("the share is gone")
+
+    small.world = lambda: replace(world(small), copied=copied)  # type: ignore[method-assign]
+    small.drive()
+    assert R.STEP_FAILED not in small.kinds()
+    assert small.change.sent == []
 
 
 def test_what_was_checked_before_a_copy_that_came_late_is_checked_again():

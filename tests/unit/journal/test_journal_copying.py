@@ -354,3 +354,19 @@ def test_a_run_is_brought_up_with_its_children(origin, share):
 
 def test_the_file_of_a_journal_names_its_run():
     assert (run_of_file(FILE), run_of_file(CHILD_FILE)) == (RUN, CHILD)
+
+
+def test_a_share_that_vanishes_during_the_first_copy_is_not_made_again(
+    store, run, share, monkeypatch
+):
+    store.put_document(run.run, "plan", {"steps": 1})
+    write = copies.write_whole
+
+    def write_and_vanish(path: Path, content: bytes) -> None:
+        write(path, content)
+        share.rename(share.with_name("gone"))
+
+    monkeypatch.setattr(copies, "write_whole", write_and_vanish)
+    with pytest.raises(StoreFailed):
+        JournalCopy(store, share).bring_up(RUN)
+    assert not share.exists()
