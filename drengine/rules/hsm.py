@@ -349,9 +349,9 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
             "H03",
             f"the target holds {counted(len(names), 'key')} ({shown}); a full restore would"
             " replace them",
-            "If this run was imported from a copy, the copy may be older than its restore. Do not"
-            " restore twice: check the HSM's last restore, then use mark-done. To replace the keys"
-            " on purpose, plan with the input `overwrite` set to the HSM's name.",
+            "Is this the right HSM? If the run was imported from an older copy, its restore may be"
+            " done already: check that, then use mark-done. Only to replace these keys, plan with"
+            " the input `overwrite` set to the HSM's name.",
         ),
     )
 

@@ -186,8 +186,7 @@ async def use_canary(
     """
     odd = why_unusable(found, now_ms)
     if canary is None:
-        why = "no canary could be made with it"
-        return "unprovable", f"it {odd}" if odd else why
+        return "unprovable", f"it {odd}" if odd else "no canary could be made with it"
     repeats = canary["kind"] == "repeat" and canary["operation"] in _REPEATABLE
     use = canary["operation"] if repeats else _NEEDS.get(canary["kind"], "sign")
     if found.key_ops and use not in found.key_ops:

@@ -230,7 +230,7 @@ def _step_line(family: RunView, run: RunId, step: StepState, now_ms: int, depth:
     note = _note(step, request, len(family.handed_in(run, step.id, "approve")))
     if step.status is S.FANNING_OUT and (left := family.not_begun(run, step)):
         note = f"{left} not begun"
-    if not_copied := family.wait_for_copy(run, step.id):
+    if not_copied := family.why_not_sent(run, step.id):
         symbol, word, colour, note = "⏳", "not sent yet", "yellow", not_copied
     elif (trouble := trouble_of(step)) is not None and family.owner is not None:
         # It is no failure yet: the process that drives the run tries it again.

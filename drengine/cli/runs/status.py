@@ -275,7 +275,7 @@ def _step_json(family: RunView, run: Any, step: StepState) -> dict[str, Any]:
         "undo": str(step.undo) or None,
         "error": dict(step.error) if step.error else None,
         "tried_again": _trouble_json(step),
-        "waits_for_copy": family.wait_for_copy(run, step.id) or None,
+        "waits_for_copy": family.why_not_sent(run, step.id) or None,
         "request": family.requests.get((run, step.id)) if step.status.is_waiting else None,
         "approvers": list(step.gate.approvers) if step.gate else [],
         "outputs": dict(step.outputs),

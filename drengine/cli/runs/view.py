@@ -113,7 +113,7 @@ class RunView:
         elif self.not_copied:
             self.not_copied.pop((record.run, str(record.body.get("step"))), None)
 
-    def wait_for_copy(self, run: RunId, step: str) -> str:
+    def why_not_sent(self, run: RunId, step: str) -> str:
         """Return why a step waits for the copy of the journal, empty if it does not."""
         note = self.not_copied.get((run, step))
         if note is None or self.root.status.is_over or note.at_ms < self.root.opened_ms:

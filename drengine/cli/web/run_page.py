@@ -90,6 +90,7 @@ class Heal(NamedTuple):
     back_ms: int
     is_open: bool
     people: tuple[str, ...]
+    is_stopped: bool
     keep_still: str = KEEP_STILL
     if_late: str = LOST_IF_LATE
 
@@ -290,7 +291,7 @@ def _clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
     if (back := expected(view, now_ms)) is not None:
         people = tuple(f"{who} ({path.rpartition('/')[2]})" for path, _, who in back.legs if who)
         back_ms = back.at_ms // _MINUTE * _MINUTE
-        heal = Heal(back.ends_ms, back_ms, now_ms < back.ends_ms, people)
+        heal = Heal(back.ends_ms, back_ms, now_ms < back.ends_ms, people, back.is_stopped)
     return Clocks(view.started_ms(), root.finished_ms, rto_ms, recovery_ms, heal)
 
 

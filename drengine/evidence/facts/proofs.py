@@ -184,7 +184,7 @@ def why_not_proved(proofs: Sequence[Proof]) -> tuple[Holds, str] | None:
     if wanting:
         states = ", ".join(sorted({str(proof.status) for proof in wanting}))
         states = states.replace(str(StepStatus.PENDING), "not begun")
-        return Holds.NOT_SHOWN, f"{len(wanting)} of {len(proofs)} proving steps: {states}"
+        return Holds.NOT_SHOWN, f"{len(wanting)} of the {len(proofs)} steps that prove it: {states}"
     return None
 
 

@@ -227,25 +227,10 @@ async def test_an_hsm_that_does_not_exist_is_a_refusal(lab, sign_in):
 
 
 @pytest.mark.parametrize(
-    ("kty", "size"), [("RSA-HSM", 2048), ("oct-HSM", 128), ("oct-HSM", 192), ("oct-HSM", 256)]
-)
-async def test_a_key_that_may_only_encrypt_is_proved_by_use(lab, sign_in, kty, size):
-    url, name = "https://contoso--hsm.managedhsm.azure.net", f"encrypts-{size}"
-    body = {"kty": kty, "key_size": size, "key_ops": ["encrypt", "decrypt"]}
-    for _ in range(2):
-        assert lab.call("POST", f"{url}/keys/{name}/create?api-version=7.5", body)[0] == 200
-    async with AzureCloud(sign_in(lab)) as cloud:
-        hsm = cloud.hsm(url)
-        key, other = (key for key in await hsm.keys() if key.name == name)
-        canary = await make_canary(hsm, key, os.urandom, NOW_MS)
-        assert await use_canary(hsm, key, key.to_json(), canary, NOW_MS) == ("decrypted", "")
-        if kty == "oct-HSM":  # AES-CBC decrypts with any key
-            assert (await use_canary(hsm, other, key.to_json(), canary, NOW_MS))[0] == "failed"
-
-
-@pytest.mark.parametrize(
     ("kty", "size", "operations", "outcome"),
     [
+        ("RSA-HSM", 2048, ["encrypt", "decrypt"], "decrypted"),
+        *(("oct-HSM", size, ["encrypt", "decrypt"], "decrypted") for size in (128, 192, 256)),
         ("RSA-HSM", 2048, ["unwrapKey"], "unwrapped"),
         ("RSA-HSM", 2048, ["decrypt"], "decrypted"),
         ("RSA-HSM", 3072, ["sign", "decrypt"], "decrypted"),  # which outlasts its expiry
@@ -255,10 +240,10 @@ async def test_a_key_that_may_only_encrypt_is_proved_by_use(lab, sign_in, kty, s
         ("oct-HSM", 256, ["decrypt"], "same result"),
     ],
 )
-async def test_a_key_that_works_in_one_direction_is_proved_by_use(
+async def test_a_key_that_may_not_both_wrap_and_unwrap_is_proved_by_use(
     lab, sign_in, kty, size, operations, outcome
 ):
-    url, name = "https://contoso--hsm.managedhsm.azure.net", f"{operations[0]}-only-{size}"
+    url, name = "https://contoso--hsm.managedhsm.azure.net", "-".join((kty, str(size), *operations))
     body = {"kty": kty, "key_size": size, "key_ops": operations}
     for _ in range(2):
         assert lab.call("POST", f"{url}/keys/{name}/create?api-version=7.5", body)[0] == 200

@@ -144,11 +144,11 @@ def test_a_wait_for_the_copy_is_a_line_for_pipes_and_is_shown_until_the_next_res
         said.append(lines.event(state, record))
     assert any(event and event.text.startswith("not sent yet: the journal") for event in said)
     ((place, note),) = view.not_copied.items()
-    assert view.wait_for_copy(*place) == note.body["why"]
+    assert view.why_not_sent(*place) == note.body["why"]
     view.owner = None
-    assert view.wait_for_copy(*place).endswith("or with --copy-to FOLDER or --no-copy")
+    assert view.why_not_sent(*place).endswith("or with --copy-to FOLDER or --no-copy")
     view.states[RUN] = replace(view.root, opened_ms=note.at_ms + 1)
-    assert view.wait_for_copy(*place) == ""
+    assert view.why_not_sent(*place) == ""
 
 
 @pytest.mark.parametrize("comes_back", [True, False])

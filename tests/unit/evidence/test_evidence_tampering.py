@@ -783,7 +783,7 @@ def test_databases_whose_child_run_is_gone_are_not_shown(tell, store, journals):
     )
     facts = collect(story.plan, journals(store))
     shown = {each.id: (str(each.holds), each.detail) for each in facts.criteria}
-    assert shown["D1"] == ("not shown", "2 of 2 proving steps: not begun")
+    assert shown["D1"] == ("not shown", "2 of the 2 steps that prove it: not begun")
     assert facts.rto.actual_ms is None
 
 
