@@ -5,7 +5,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from drengine.cli.runs.auto_heal import expected, heal_lines, planned
+from drengine.cli.web.run_page import Clocks, Heal
+from drengine.evidence.report.render import render_part
 from drengine.model.run import RunStatus, StepState, StepStatus
 from drengine.model.times import instant_ms
 
@@ -74,6 +78,13 @@ def test_a_run_that_has_stopped_promises_no_time():
     stopped = run()
     stopped.root.status = RunStatus.STOPPED
     assert heal_lines(expected(stopped, NOW))[0].startswith("Once what has stopped continues")
+
+
+@pytest.mark.parametrize("is_stopped", [True, False])
+def test_the_page_of_a_run_says_if_the_time_depends_on_what_has_stopped(is_stopped):
+    clocks = Clocks(NOW, None, None, None, Heal(NOW + MINUTE, NOW, True, (), is_stopped))
+    page = render_part("web/parts.html.j2", "clocks", "clocks", clocks, NOW)
+    assert ("If what has stopped continues now" in page) is is_stopped
 
 
 def test_nothing_is_told_where_no_database_waits_for_a_key():

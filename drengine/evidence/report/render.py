@@ -41,6 +41,7 @@ from drengine.evidence.report.summary import (
     assumptions_of,
     clock_text,
     happened,
+    inaccessible_databases,
     left_behind,
     left_out,
     not_proved,
@@ -49,7 +50,6 @@ from drengine.evidence.report.summary import (
     sends_of,
     summary_of,
     titles_of,
-    unchecked_databases,
 )
 from drengine.model.canonical import JsonObject, digest, plain
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
@@ -156,7 +156,7 @@ def _render(
             not_proved=not_proved(facts),
             sends=sends_of(facts),
             left_out=words.enumerated(apart) if (apart := left_out(facts)) else "",
-            unchecked=unchecked_databases(facts),
+            inaccessible=inaccessible_databases(facts),
             people=people_of(facts),
             happened=happened(facts),
             left_behind=left_behind(facts),

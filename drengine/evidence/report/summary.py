@@ -155,8 +155,7 @@ def _wanting(facts: EvidenceFacts, made: str) -> Iterator[str]:
     if facts.databases:
         online = sum(each.status == "Online" for each in facts.databases)
         yield f"{online} of the {len(facts.databases)} databases that were checked are Online."
-        if down := len(unchecked_databases(facts)):
-            yield f"{down} more {'was' if down == 1 else 'were'} not Online when last seen."
+        yield from _still_down(facts)
 
 
 def _by_whom(facts: EvidenceFacts) -> str:
@@ -185,12 +184,10 @@ def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
     return (*cancelled, *(name.rpartition("/")[2] for name in lost), *alone)
 
 
-def unchecked_databases(facts: EvidenceFacts) -> tuple[str, ...]:
-    """Name the databases that no proof has checked, and that were not Online when last seen."""
-    checked = {(each.instance, each.name) for each in facts.databases}
-    last = {(look.instance, look.name): look.status for look in facts.database_looks}
-    down = (place for place, status in last.items() if status != "Online" and place not in checked)
-    return tuple(sorted("/".join(place) for place in down))
+def inaccessible_databases(facts: EvidenceFacts) -> list[str]:
+    """Name the databases that were inaccessible when they were last seen."""
+    last = {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
+    return sorted(name for name, status in last.items() if status == "Inaccessible")
 
 
 def _lost_data(facts: EvidenceFacts) -> Iterator[str]:
@@ -320,9 +317,8 @@ def _service(facts: EvidenceFacts) -> str:
 
 
 def _still_down(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield which databases did not come back in a run that recovered, such as a secondary's."""
-    last = {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
-    if down := sorted(name for name, status in last.items() if status == "Inaccessible"):
+    """Yield which databases did not come back, such as a secondary's."""
+    if down := inaccessible_databases(facts):
         many = f"{len(down)} databases were" if len(down) > 1 else "1 database was"
         yield f"{many} still inaccessible when last seen: {enumerated(down)}."
         if has_lost_copies(facts.criteria):

@@ -349,8 +349,8 @@ def test_what_people_gave_up_comes_first_among_the_databases_over_time(partly):
 def test_the_databases_of_an_instance_that_was_given_up_are_named_and_drawn_once(partly):
     down = DatabaseLook("sqlmi-old", "pay", partly.last, "Inaccessible")
     seen = replace(partly, database_looks=(*partly.database_looks, down))
-    assert "are Online. 1 more was not Online when last seen." in summary_of(seen)
-    assert "Not Online when last seen: <code>sqlmi-old/pay</code>." in render_html(seen)
+    assert "still inaccessible when last seen: sqlmi-old/pay." in summary_of(seen)
+    assert "Inaccessible when last seen: <code>sqlmi-old/pay</code>." in render_html(seen)
     labels = [row.label for row in database_groups(seen).rows if "sqlmi-old" in row.label]
     assert labels == ["sqlmi-old: pay"]
 
