@@ -169,9 +169,9 @@ class Chain:
         return self.state.run
 
     def note_starters(self) -> None:
-        """Record who has submitted the run since it was opened."""
+        """Record who has become a starter of the run since it was opened."""
         if names := _new_starters(self._env, self.state):
-            why = f"submitted again by {', '.join(names)}, who can't approve it from now on"
+            why = f"from now on, the run can't be approved by {', '.join(names)}"
             self.append(R.NOTE, {"why": why, "begun_by": names})
 
     def note_warnings(self) -> None:

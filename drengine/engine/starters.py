@@ -1,4 +1,7 @@
-"""Store who counts as having started a run of a fleet: its planner, submitters and workers.
+"""Store who counts as having started a run, besides its initiator.
+
+In a fleet, these are its planner, submitters and workers. With a kit, it is everyone who has driven
+the run, or signed its requests or its copy.
 
 A submitter can't append to a journal that a worker holds, so the names are stored as documents.
 The engine copies them into each chain before it checks an approval, and verifiers read them there.
@@ -17,7 +20,7 @@ _PREFIX: Final = "starters-"
 
 
 def stored_starters(store: JournalStore, run: RunId) -> frozenset[str]:
-    """Return the names that are stored for a run or its root; none outside a fleet."""
+    """Return the names that are stored for a run or its root."""
     root = root_of(run)
     documents = (name for name in store.documents(root) if name.startswith(_PREFIX))
     return frozenset(one for name in documents for one in store.get_document(root, name)["names"])

@@ -76,10 +76,9 @@ class Approver:
         """Whether this person is one of those who started the run."""
         # Microsoft Entra ignores letter case. Sealed evidence compares the initiator exactly.
         names = {name.lower() for name in (self.name, *self.accounts)}
-        of_fleet = (
-            one for one in starters if one.startswith(("planner:", "submitter:", "worker:"))
-        )
-        if any(one.rpartition(":")[2].lower() in names for one in of_fleet):
+        kinds = ("planner:", "submitter:", "worker:", "driver:")
+        added = (starter for starter in starters if starter.startswith(kinds))
+        if any(starter.rpartition(":")[2].lower() in names for starter in added):
             return True
         return any(one.rpartition(":")[2] in (self.name, *self.accounts) for one in starters)
 

@@ -13,6 +13,7 @@ from drengine.app.kit.journals import CopyHead, KitCopy, part_name
 from drengine.app.kit.kit import MAX_OBJECT_BYTES, Kit
 from drengine.app.kit.messages import newest_call
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
+from drengine.app.kit.starters import add_own_starters
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.calls import announce, call_of
 from drengine.app.runs.create import sign_in_for, stored_plan
@@ -40,7 +41,10 @@ def copy_to_kit(
     """Write a complete copy of a run, and its result if it has ended; return the kit's address."""
     sign_in = sign_in_for(store, run, SignIn())
     with open_linked_kit(home, kit_link(store, run), access.options, sign_in, reporter) as kit:
-        signer, view = operator_signer(kit, access), read_run(store, run)
+        signer = operator_signer(kit, access)
+        if not read_run(store, run).root.status.is_over:
+            add_own_starters(home, kit, store, run)
+        view = read_run(store, run)
         link_to_kit(store, run, KitLink(kit.address, kit.id))
         KitCopy(kit, store, run, signer).update(whole=True)
         announce(kit, call_of(kit, store, stored_plan(store, run), view), signer)
@@ -74,6 +78,7 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
             store.put_object(domain)
         try:
             if not head.is_over:
+                add_own_starters(kit.home, kit, store, head.run)
                 _ask_for_deliveries_again(kit, store, head.run)
                 KitCopy(kit, store, head.run, operator_signer(kit, access)).update()
         except DrError as error:

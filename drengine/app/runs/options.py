@@ -24,7 +24,7 @@ class Start:
         initiator: the name for the journal; by default the user of the operating system.
         approvers: a trust folder; the run then accepts only signed decisions of its people.
         standing: the file of a standing approval.
-        begun_by: in a fleet, the other names that count as having started the run.
+        begun_by: the other names that count as having started the run.
     """
 
     initiator: str | None = None

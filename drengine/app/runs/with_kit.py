@@ -20,6 +20,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
+from drengine.app.kit.starters import DRIVER, add_own_starters
 from drengine.app.kit.unpack import notify_file, trust_folder
 from drengine.app.notify.addresses import read_addresses, store_addresses, with_secrets
 from drengine.app.reporter import Reporter
@@ -122,12 +123,23 @@ class RunKit:
             self._warn(f"⚠ The run continues without the kit: {error.message}.", error.hint)
         found = KitLink(self.kit.address, self.kit.id) if self.kit else link
         link_to_kit(self.store, run, found or KitLink())
+        starters: tuple[str, ...] = ()
+        with self._tolerating("Your name in the kit is unknown"):
+            starters = add_own_starters(self.home, self.kit, self.store, run)
         if link:
             return start
-        with self._tolerating("Your name in the kit is unknown"):
-            if not start.initiator and (me := read_identity(self.home)):
-                start = replace(start, initiator=f"operator:{me.name}")
+        start = self._started_by(starters, start)
         return self._for_new_run(self.kit, start, outputs) if self.kit else start
+
+    def _started_by(self, starters: tuple[str, ...], start: Start) -> Start:
+        """Return `start` with this home's person, who is also the default initiator."""
+        if not starters:
+            return start
+        name = starters[0].removeprefix(DRIVER)
+        initiator = start.initiator or f"operator:{name}"
+        if initiator.rpartition(":")[2] != name:
+            self._warn(f"⚠ {name} starts the run as {initiator}, and can't approve it.")
+        return replace(start, initiator=initiator, begun_by=starters)
 
     def _planned_link(self) -> KitLink:
         """Return the plan's kit; without its address if a valid `drengine.yaml` names it, too."""

@@ -90,6 +90,7 @@ def _confirm(head: CopyHead, reason: str, typed: str, output_format: str) -> Non
     output.talk("⚠ The copy may lack the last requests, or a cancellation. Before a restore or a")
     output.talk("  command, drengine asks you to check that it wasn't sent already.")
     output.talk(f"  Make sure that the run has stopped on {head.by}'s machine.")
+    output.talk("  Whoever takes a run over can't approve its remaining gates.")
     if not typed and can_ask(output_format):
         typed = click.prompt("To take the run over, type its id", err=True)
     if typed.strip().lower() != head.run.lower():

@@ -195,3 +195,20 @@ def test_a_retired_key_neither_outranks_nor_stops_a_current_one(it):
     (head,) = open_runs(it.kit)
     assert head.by == "olga"
     assert "otto" in next(doubts_about(it.kit, head))
+
+
+def test_whoever_resumes_a_run_has_started_it_also_under_an_edited_name(it):
+    save_identity(it.kit.home, Identity("nobody", "p256", "", kits.public_key("olga").public))
+    opened(it)
+    assert read_run(it.store, it.run).submitted_by == {"driver:olga", "driver:nobody"}
+
+
+def test_whoever_takes_a_run_over_has_started_it(it):
+    it.copy.update()
+    assert read_run(take_over(it), it.run).submitted_by == {"driver:otto"}
+
+
+def test_whoever_signs_the_copy_of_an_open_run_has_started_it(it):
+    it.store.put_document(it.run, "plan", it.place.world.plan.to_json())
+    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
+    assert read_run(it.store, it.run).submitted_by == {"driver:olga"}

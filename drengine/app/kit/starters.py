@@ -1,0 +1,33 @@
+"""Count the person at this machine as having started a run, so that they can't approve it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from drengine.app.home import Home
+from drengine.app.kit.identity import read_identity
+from drengine.app.kit.kit import Kit
+from drengine.engine.starters import add_starters
+from drengine.journal.store import JournalStore
+from drengine.model.ids import RunId
+
+DRIVER: Final = "driver:"
+
+
+def add_own_starters(
+    home: Home, kit: Kit | None, store: JournalStore, run: RunId
+) -> tuple[str, ...]:
+    """Store the names of this home's person as starters of a run, and return them.
+
+    A person can edit the name in their home, so the kit's name for their key counts too, and first.
+    """
+    if (me := read_identity(home)) is None:
+        return ()
+    names = [me.name]
+    for version in kit.chain if kit else ():
+        if owned := version.content.people.register.owner_of(me.key.keyid):
+            person, _ = owned
+            names.insert(0, person.name)
+    starters = tuple(f"{DRIVER}{name}" for name in dict.fromkeys(names))
+    add_starters(store, run, starters)
+    return starters
