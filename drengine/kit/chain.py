@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeAlias
 
-from drengine.ceremony.documents.request import is_code_of
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import KitRefused, KitUnavailable
 from drengine.kit.version import OWNER, Content, Version, read_version
 from drengine.model.findings import counted
@@ -51,7 +51,8 @@ def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, V
 
 def with_words(versions: Iterable[Version], words: str) -> Version | None:
     """Return the version whose fingerprint someone typed."""
-    return next((one for one in versions if is_code_of(words.replace(",", " "), one.digest)), None)
+    by_digest = {version.digest: version for version in reversed(list(versions))}
+    return by_digest.get(compare_words(words, by_digest, accept_digits=True).digest)
 
 
 def first_digest(versions: Mapping[str, Version], version: Version) -> str:

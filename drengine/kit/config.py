@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NoReturn
 
-from drengine.ceremony.documents.request import are_words
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import RunbookError
 from drengine.model.addresses import hsm_name
 from drengine.model.runbook import InputSpec, InputType
@@ -154,8 +154,8 @@ def read_config(tree: Tree) -> Config:
     for name in _REQUIRED:
         if not getattr(config, name):
             refuse(tree, (name,), f"the key '{name}' is missing", "Restore the file from git.")
-    if not are_words(config.fingerprint):
-        hint = "Restore the line from git, or ask an owner for the kit's words."
+    if typo := compare_words(config.fingerprint, ()).typo:
+        hint = f"{typo} Restore the line from git, or ask an owner for the kit's words."
         refuse(tree, ("fingerprint",), "fingerprint: expected the twelve words of a version", hint)
     if config.hsm_name == config.hsm:
         refuse(tree, ("hsm",), "hsm: expected the resource id of a Managed HSM")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.ceremony.documents.register import Enrolment, Proof
-from drengine.ceremony.documents.request import words_of
+from drengine.ceremony.documents.spoken import words_of
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.kit.signed import (
     file_bytes,

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.ceremony.documents.request import words_of
+from drengine.ceremony.documents.spoken import words_of
 from drengine.kit.config import Config
 from drengine.kit.signed import file_bytes, is_signed, read_unverified, sign_document, untrusted
 from drengine.model.canonical import JsonObject, sha256_hex

@@ -12,7 +12,7 @@ from drengine.app.kit.messages import Reply
 from drengine.app.this_host import host_name
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.register import Enrolment
-from drengine.ceremony.documents.request import CeremonyRequest, is_code_of
+from drengine.ceremony.documents.request import CeremonyRequest
 from drengine.ceremony.register.enroll import Keys
 from drengine.ceremony.session.contribute import check_request_and_domain, contribute
 from drengine.ceremony.workers.messages import ContributeOrder
@@ -63,11 +63,6 @@ class Requests:
             for one, is_carried in self._found
             if is_carried or (one.exchange_x5t_256, one.target) == called
         ]
-
-    def with_code(self, typed: str) -> CeremonyRequest | None:
-        """Return the request that has this code."""
-        code = typed.replace(",", " ")
-        return next((one for one in self.current() if is_code_of(code, one.digest)), None)
 
 
 def send_share(

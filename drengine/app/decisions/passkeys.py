@@ -32,7 +32,7 @@ from drengine.app.status.view import read_run
 from drengine.app.store import find_run
 from drengine.app.this_host import host_name
 from drengine.ceremony.documents.result import parse_result
-from drengine.ceremony.documents.spoken import are_words_of, blob_words
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.engine.inbox import note_request_of
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
@@ -145,13 +145,20 @@ def prepare_decision(
     if answer.kind == "reject" and not answer.reason:
         raise InputError("a rejection needs a reason; nothing was sent")
     blob = blob_to_confirm(store, question)
-    if blob and answer.kind == "approve" and not are_words_of(words, blob_words(blob)):
-        raise InputError(
-            "these are not the words of the delivered blob; nothing was sent",
-            hint="Ask the combiner to read them again. If they still differ, reject the upload.",
-        )
+    if blob and answer.kind == "approve":
+        _require_blob_words(words, blob)
     signal = decision_signal(home, question, replace(answer, person=person))
     return Pending(_checked(home, store, question, signal), _passkeys_of(register, person.name))
+
+
+def _require_blob_words(typed: str, blob: str) -> None:
+    comparison = compare_words(typed, [blob])
+    if not comparison.matches:
+        advice = "Ask the combiner to read them again. If they still differ, reject the upload."
+        raise InputError(
+            "these are not the words of the delivered blob; nothing was sent",
+            hint=f"{comparison.describe_mistake()} {advice}".strip(),
+        )
 
 
 def prepare_delivery(

@@ -27,7 +27,6 @@ from drengine.app.kit.messages import (
     read_call_file,
     send_reply,
 )
-from drengine.ceremony.documents.spoken import are_words_of, blob_words
 from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
 from drengine.kit.call import Call
@@ -97,10 +96,6 @@ class OpenGate:
         # The run keeps the roles of its start, which the kit may have changed since.
         roles = sorted(self.request.shown.get("roles", ()), key=lambda one: one not in me.roles)
         return role if role or answer.break_glass or not roles else str(roles[0])
-
-    def has_words(self, typed: str) -> bool:
-        """Whether these are the words of the blob that would be approved."""
-        return are_words_of(typed, blob_words(self.blob))
 
     def to_json(self) -> dict[str, Any]:
         """Return it for `-o json`."""

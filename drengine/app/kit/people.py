@@ -13,7 +13,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.publish import Proposal, proposals
 from drengine.app.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
 from drengine.ceremony.documents.fields import comparable
-from drengine.ceremony.documents.request import is_code_of
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import GuardError, InputFileError
 from drengine.files import require_new
 from drengine.kit import people as changes
@@ -76,20 +76,22 @@ def waiting(kit: Kit) -> list[JoinRequest]:
     return found
 
 
-def with_code(requests: Iterable[JoinRequest], code: str) -> JoinRequest:
+def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> JoinRequest:
     """Return the request whose code a person has read aloud.
 
     Raises:
         GuardError: none has it.
     """
-    for request in requests:
-        if is_code_of(code.replace(",", " "), request.digest):
-            return request
-    raise GuardError(
-        "no waiting request has this code; nobody was admitted",
-        hint="Have the twelve words read again. If they are right, the request was changed in the"
-        f" kit or is older than {_REQUEST_DAYS} days: the person runs 'drengine join' again.",
+    by_digest = {request.digest: request for request in requests}
+    comparison = compare_words(code, by_digest, accept_digits=True)
+    if comparison.matches:
+        return by_digest[comparison.digest]
+    hint = (
+        f"{comparison.describe_mistake(attempt)} Have the code read again. If it is right, the"
+        f" request was changed in the kit or is older than {_REQUEST_DAYS} days: the person runs"
+        " 'drengine join' again."
     )
+    raise GuardError("no waiting request has this code; nobody was admitted", hint=hint.strip())
 
 
 @dataclass(slots=True)

@@ -1,14 +1,98 @@
-"""Turn fingerprints into twelve words (96 bits) that people compare by voice."""
+"""Turn a digest into twelve words (96 bits) that people read aloud, and compare what was heard.
+
+`compare_words` is the only comparison: of the kit's words, a person's code and the three spoken
+checks of a ceremony.
+"""
 
 from __future__ import annotations
 
+import re
+import unicodedata
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
 from drengine.ceremony.documents.encoding import decode_base64url
-from drengine.ceremony.documents.request import CODE_BYTES, unknown_words, words_of
+
+CODE_BYTES: Final = 12
+_LETTERS: Final = 4
+"""How much of a word counts, so that nobody is refused for writing "harbour"."""
+_DIGITS_IN_GROUP: Final = 4
+_MAX_WRONG_WORDS: Final = 2
+_ATTEMPTS_WITH_POSITION: Final = 3
+# 256 plain words, which differ in their first four letters.
+_WORDS: Final = """
+    acorn actor agent alarm album amber angle apple april arena arrow atlas autumn bacon badge
+    bagel bakery bamboo banjo basil basket beach beard beaver bench berry birch bison blanket
+    bonnet border bottle bridge bronze bucket butter cabin cactus camel candle canoe canyon
+    carbon carpet castle cedar cello cherry chess cinema circus citrus clover cobalt coffee
+    comet cookie copper coral cotton cousin crater cricket crystal curtain daisy dancer dentist
+    desert diesel dinner doctor dolphin donkey dragon drawer eagle earth easel echo elbow elder
+    ember engine envoy estate fabric falcon farmer feather ferry fiddle finger flame flute
+    forest fossil fountain fridge galaxy garden garlic gazelle ginger glacier globe goblet
+    gorilla granite guitar hammer harbor hazel helmet heron hockey honey hotel hunter icicle
+    igloo impala indigo insect island ivory jacket jaguar jasmine jelly jigsaw jockey jungle
+    kayak kettle kidney kiosk kitten koala ladder lagoon lantern laurel lemon lentil library
+    lily lizard lobster locket lumber magnet mango maple marble meadow medal melon mirror mitten
+    monkey moose morning mosaic mustard napkin needle nephew nickel noodle novel nugget oasis
+    ocean olive onion opera orange orchid otter oyster paddle palace panda parrot pebble pelican
+    pepper piano pigeon pillow planet plum pocket pony potato puzzle quartz quiver rabbit radar
+    radish raven ribbon river robin rocket ruby saddle safari salmon sandal saturn scarf sister
+    sketch spider squash statue sugar summit sunset tango teapot temple tiger timber toast
+    tomato tractor trumpet tulip tundra turtle umbrella uncle unicorn valley vanilla velvet
+    violin volcano wagon walnut waltz wander window winter wizard wolf yacht yellow yogurt zebra
+    zipper zodiac
+""".split()  # noqa: SIM905 - 256 quoted words are harder to read
+_STARTS: Final = tuple(word[:_LETTERS] for word in _WORDS)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The result of comparing typed words. No text in it contains an expected word.
+
+    Attributes:
+        digest: the digest whose words were typed; empty if there is none.
+        typo: what is wrong whatever was expected, such as a word that isn't in the word list.
+        difference: where the words differ from those of a digest that they almost match.
+    """
+
+    digest: str = ""
+    typo: str = ""
+    difference: str = ""
+
+    @property
+    def matches(self) -> bool:
+        """Whether the words are those of one of the digests."""
+        return bool(self.digest)
+
+    def describe_mistake(self, attempt: int = 1) -> str:
+        """Return a sentence that says where the mistake is; empty if that isn't known.
+
+        Only the first attempts get a position, so that trying words doesn't replace hearing them.
+        """
+        if attempt <= _ATTEMPTS_WITH_POSITION:
+            return self.difference or self.typo
+        return self.typo or "Don't guess: have all twelve words read to you again."
+
+
+def words_of(digest: str) -> str:
+    """Return the twelve words of a digest."""
+    return " ".join(_WORDS[byte] for byte in _code_bytes(digest))
+
+
+def code_of(digest: str) -> str:
+    """Return the same code as six groups of four hex digits."""
+    return _code_bytes(digest).hex(" ", _DIGITS_IN_GROUP // 2)
+
+
+def exchange_digest(x5t_256: str) -> str:
+    """Return the thumbprint of an exchange certificate in hex digits."""
+    return decode_base64url(x5t_256, "the certificate's thumbprint").hex()
 
 
 def exchange_words(x5t_256: str) -> str:
     """Return the words of an exchange certificate, which the operator reads to the combiner."""
-    return words_of(decode_base64url(x5t_256, "the certificate's thumbprint").hex())
+    return words_of(exchange_digest(x5t_256))
 
 
 def blob_words(sha256: str) -> str:
@@ -16,21 +100,80 @@ def blob_words(sha256: str) -> str:
     return words_of(sha256)
 
 
-def are_words_of(typed: str, words: str) -> bool:
-    """Return whether a person typed these words. Four letters of each are enough."""
-    heard = _split(typed)
-    return bool(heard) and [one[:4] for one in heard] == [one[:4] for one in words.split()]
+def compare_words(typed: str, digests: Iterable[str], *, accept_digits: bool = False) -> Comparison:
+    """Return which digest's words a person typed, or else where the mistake is.
 
+    Case, blanks, punctuation and numbering don't count. A difference is named only if ten of the
+    twelve words are right. Whoever supplies the digests, such as a writer of the kit, therefore
+    can't lead a person from the words that they heard to other ones: finding a digest that is so
+    near takes more than 2**70 attempts.
 
-def misheard_positions(typed: str) -> list[int]:
-    """Return which of twelve typed words, counted from 1, aren't in the word list.
-
-    The expected words play no part, so nobody can guess a code word by word.
+    Args:
+        typed: what the person typed.
+        digests: the candidates, in hex digits.
+        accept_digits: also accept the form of `code_of`. Leave it off where the digest is on the
+            person's screen, because they could copy it without hearing anything.
     """
-    heard = _split(typed)
-    unknown = unknown_words(heard) if len(heard) == CODE_BYTES else []
-    return [at for at, word in enumerate(heard, 1) if word in unknown]
+    text = _plain_text(typed)
+    heard = _starts_of_words(text)
+    digits = "".join(re.findall(r"[^\W_]", text))
+    differences = []
+    for digest in digests:
+        code = _code_bytes(digest)
+        expected = [_STARTS[byte] for byte in code]
+        if heard == expected or (accept_digits and digits == code.hex()):
+            return Comparison(digest)
+        differences.append(_describe_difference(heard, expected))
+    is_in_digits = accept_digits and re.fullmatch(r"[0-9a-f]+", digits)
+    typo = "" if is_in_digits else _describe_typo(heard)
+    return Comparison(typo=typo, difference=next(filter(None, differences), ""))
 
 
-def _split(typed: str) -> list[str]:
-    return typed.lower().replace(",", " ").replace("-", " ").split()
+def _code_bytes(digest: str) -> bytes:
+    return bytes.fromhex(digest[: CODE_BYTES * 2])
+
+
+def _plain_text(typed: str) -> str:
+    """Undo what a PDF or a chat does to pasted text, such as ligatures and soft hyphens."""
+    return unicodedata.normalize("NFKC", typed).replace("\N{SOFT HYPHEN}", "").casefold()
+
+
+def _starts_of_words(text: str) -> list[str]:
+    return [word[:_LETTERS] for word in re.findall(r"[^\W\d_]+", text)]
+
+
+def _describe_typo(heard: Sequence[str]) -> str:
+    if len(heard) != CODE_BYTES:
+        return f"Expected twelve words, but got {len(heard)}."
+    unknown = [position for position, word in enumerate(heard, 1) if word not in _STARTS]
+    return f"{_name_positions(unknown)} not in the word list." if unknown else ""
+
+
+def _describe_difference(heard: list[str], expected: list[str]) -> str:
+    """Return where the words differ; empty if they differ too much to be a slip."""
+    if len(heard) != len(expected):
+        if missing := _position_of_extra_word(expected, heard):
+            return f"Word {missing} is missing."
+        if extra := _position_of_extra_word(heard, expected):
+            return f"Word {extra} is one too many."
+        return ""
+    wrong = [index for index, word in enumerate(heard) if word != expected[index]]
+    if len(wrong) > _MAX_WRONG_WORDS:
+        return ""
+    subject = _name_positions([index + 1 for index in wrong])
+    is_swap = sorted(heard) == sorted(expected)
+    return f"{subject} swapped." if is_swap else f"{subject} wrong."
+
+
+def _position_of_extra_word(longer: list[str], shorter: list[str]) -> int:
+    """Return the position, from 1, of the only word that `shorter` lacks; otherwise 0."""
+    if len(longer) == len(shorter) + 1:
+        for index in range(len(longer)):
+            if longer[:index] + longer[index + 1 :] == shorter:
+                return index + 1
+    return 0
+
+
+def _name_positions(positions: Sequence[int]) -> str:
+    *others, last = map(str, positions)
+    return f"Words {', '.join(others)} and {last} are" if others else f"Word {last} is"

@@ -16,12 +16,8 @@ from drengine.ceremony.documents.contribution import Contribution, parse_contrib
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.fields import require_text
-from drengine.ceremony.documents.request import (
-    CeremonyRequest,
-    is_code_of,
-    parse_request,
-    require_valid,
-)
+from drengine.ceremony.documents.request import CeremonyRequest, parse_request, require_valid
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.ceremony.workers.keys import find_certificate
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource, TokenSource, write_order
 from drengine.ceremony.workers.spawn import ask_holder
@@ -84,11 +80,14 @@ def check_request_and_domain(
 # call, and type it.
 def require_code(request: CeremonyRequest, typed: str) -> None:
     """Refuse any code but that of the request."""
-    if not is_code_of(typed, request.digest):
+    comparison = compare_words(typed, [request.digest], accept_digits=True)
+    if not comparison.matches:
+        hint = (
+            f"{comparison.describe_mistake()} Have the combiner read the code aloud again. If it"
+            " still differs, this request is not the combiner's: stop, and say so."
+        )
         raise CeremonyError(
-            "the typed code is not the code of this request; nothing was opened",
-            hint="Have the combiner read the code aloud again. If it still differs, this request "
-            "is not the combiner's: stop, and say so.",
+            "the typed code is not the code of this request; nothing was opened", hint=hint.strip()
         )
 
 

@@ -21,6 +21,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.cli import output
 from drengine.cli.decisions.request_text import request_text, wrapped
 from drengine.cli.decisions.sent import NOT_ACCEPTED
@@ -219,18 +220,24 @@ def _confirm_failed_checks(gate: OpenGate, choices: Choices) -> None:
 
 def _confirm_blob(gate: OpenGate, choices: Choices) -> None:
     """Require the blob's words. They are never shown here: people would copy them."""
-    if not gate.blob or gate.has_words(choices.blob_words):
+    if not gate.blob:
+        return
+    comparison = compare_words(choices.blob_words, [gate.blob])
+    if comparison.matches:
         return
     if choices.request and not choices.blob_words:
         hint = "Ask the combiner to read them aloud, and add --blob-words WORDS."
         raise GuardError("this approval needs the blob's words; nothing was signed", hint=hint)
     for _ in range(0 if choices.blob_words else _TRIES):
-        if gate.has_words(_prompt("Ask the combiner to read the blob's words aloud. Type them:")):
+        typed = _prompt("Ask the combiner to read the blob's words aloud. Type them:")
+        comparison = compare_words(typed, [gate.blob])
+        if comparison.matches:
             return
-        output.talk("✗ The words don't match.")
+        output.talk(f"✗ The words don't match. {comparison.describe_mistake()}".strip())
+    warning = "If you typed them correctly, the blob was swapped. Tell the operator now."
     raise GuardError(
         "these are not the words of the blob that the run would upload; nothing was signed",
-        hint="If you typed them correctly, the blob was swapped. Tell the operator now.",
+        hint=f"{comparison.describe_mistake()} {warning}".strip(),
     )
 
 

@@ -22,12 +22,7 @@ from drengine.app.status.view import read_run
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.result import CeremonyResult, parse_result
-from drengine.ceremony.documents.spoken import (
-    are_words_of,
-    blob_words,
-    exchange_words,
-    misheard_positions,
-)
+from drengine.ceremony.documents.spoken import blob_words, exchange_words
 from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.session.verify import prove
@@ -385,15 +380,3 @@ def test_the_session_ends_with_the_run(estate, exchange):
         carl.open(exchange_words(exchange.x5t))
         estate.call(is_open=False)
         assert carl.finish() == 15
-
-
-def test_all_twelve_words_are_needed_in_any_spelling():
-    words = blob_words("00" * 32)
-    assert are_words_of(" ACOR," * 12, words)
-    assert not any(are_words_of(one, words) for one in ("", "acorn " * 11, "acorn " * 11 + "actor"))
-
-
-def test_only_a_word_outside_the_word_list_is_pointed_out() -> None:
-    assert misheard_positions("ACOR, xyzzy " + "actor " * 10) == [2]
-    assert misheard_positions("acorn " * 11 + "actor") == []
-    assert misheard_positions("/no/such/file") == []

@@ -10,7 +10,7 @@ from drengine.app.ceremony.combiner import Collector, check_witness, finished_re
 from drengine.app.ceremony.mailbox import Mailbox, Need
 from drengine.app.kit.messages import Reply
 from drengine.ceremony.documents.result import CeremonyResult
-from drengine.ceremony.documents.spoken import are_words_of, blob_words, exchange_words
+from drengine.ceremony.documents.spoken import blob_words, exchange_digest
 from drengine.ceremony.session.session import SWAP_TEXT, Session
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.cli import output
@@ -74,16 +74,16 @@ def _confirmed_certificate(box: Mailbox) -> Need:
     def ready() -> Need | None:
         return need if (need := box.refresh()) and need.certificate else None
 
-    def matching(typed: str) -> Need | None:
+    def by_digest() -> dict[str, Need]:
         need = ready()
-        return need if need and are_words_of(typed, exchange_words(need.exchange)) else None
+        return {exchange_digest(need.exchange): need} if need else {}
 
     first = questions.wait_for(box, ready, "Waiting for Azure to create the new HSM.", _FILE)
     output.talk(f"The exchange certificate of {first.target} is here. Call {first.operator}.")
     return questions.ask_words(
         box,
         "Type the twelve words that the operator reads aloud",
-        matching,
+        by_digest,
         "These are not the certificate's words. Ask the operator to repeat them. If they still\n"
         "  don't match, it is outdated or was replaced: ask for request.json, and paste its path.",
     )

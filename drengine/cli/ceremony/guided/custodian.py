@@ -42,9 +42,10 @@ def guide_custodian(box: Mailbox, name: str) -> int:
     request = ask_words(
         box,
         "Type the twelve words that the combiner reads aloud",
-        requests.with_code,
+        lambda: {request.digest: request for request in requests.current()},
         "No request has these words, and nothing was opened. Ask the combiner to repeat them.\n"
         "  If they still don't match, ask for the request as a file, and paste its path here.",
+        accept_digits=True,
     )
     witnesses = ", ".join(request.witnesses) or "none"
     output.talk(

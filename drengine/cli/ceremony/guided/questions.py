@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -12,7 +12,7 @@ import click
 
 from drengine.app.ceremony.mailbox import Mailbox
 from drengine.app.ceremony.own_files import checked_domain, own_files, remember
-from drengine.ceremony.documents.spoken import misheard_positions
+from drengine.ceremony.documents.spoken import compare_words
 from drengine.cli import output
 from drengine.errors import DrError
 from drengine.system import has_input
@@ -75,16 +75,26 @@ def wait_for(box: Mailbox, find: Callable[[], T | None], line: str, file: str) -
     return found
 
 
-def ask_words(box: Mailbox, question: str, match: Callable[[str], T | None], mismatch: str) -> T:
-    """Ask for spoken words until they match. The path of a newer file is accepted, too."""
+def ask_words(
+    box: Mailbox,
+    question: str,
+    read_candidates: Callable[[], Mapping[str, T]],
+    mismatch: str,
+    *,
+    accept_digits: bool = False,
+) -> T:
+    """Ask for spoken words until they match a digest. The path of a newer file is accepted, too."""
+    attempt = 0
     while True:
         typed = click.prompt(f"{question} (four letters of each are enough)", err=True)
-        if not _carried(box, typed):
-            if found := match(typed):
-                return found
-            output.talk(f"✗ {mismatch}")
-            if misheard := ", ".join(f"word {at}" for at in misheard_positions(typed)):
-                output.talk(f"  Not in the word list, so probably misheard: {misheard}.")
+        if _carried(box, typed):
+            continue
+        attempt += 1
+        by_digest = read_candidates()
+        comparison = compare_words(typed, by_digest, accept_digits=accept_digits)
+        if comparison.matches:
+            return by_digest[comparison.digest]
+        output.talk(f"✗ {mismatch}\n  {comparison.describe_mistake(attempt)}".rstrip())
 
 
 def _carried(box: Mailbox, typed: str) -> bool:

@@ -9,14 +9,10 @@ import pytest
 
 from drengine.ceremony.documents.fields import read_canonical
 from drengine.ceremony.documents.request import (
-    _WORDS,
     CeremonyRequest,
     Invited,
     check_request,
-    code_of,
-    is_code_of,
     parse_request,
-    words_of,
 )
 from drengine.ceremony.documents.transcript import Transcript, read_transcript
 from drengine.errors import CeremonyError, InputFileError, QuorumError, VerificationError
@@ -49,32 +45,6 @@ def request_of(**changed):
         tool_sha256="0" * 64,
     )
     return dataclasses.replace(made, **changed)
-
-
-def test_the_words_are_256_and_told_apart_by_four_letters():
-    assert len(_WORDS) == 256
-    assert len({word[:4] for word in _WORDS}) == 256
-
-
-def test_a_code_has_96_bits_and_may_be_typed_in_many_ways():
-    code = code_of(DIGEST)
-    assert code == "00ff 7f80 00ff 7f80 00ff 7f80"
-    for typed in (code, code.replace(" ", ""), code.upper(), code.replace(" ", "-")):
-        assert is_code_of(typed, DIGEST)
-    words = words_of(DIGEST)
-    assert is_code_of(words, DIGEST)
-    assert is_code_of(" ".join(word[:4] for word in words.split()), DIGEST)
-
-
-@pytest.mark.parametrize("typed", ["", " ", "yes", "00ff 7f80", "x" * 24, "ünd " * 12, "acorn"])
-def test_anything_else_is_not_the_code(typed):
-    assert not is_code_of(typed, DIGEST)
-
-
-def test_swapped_words_are_not_the_code():
-    words = words_of(DIGEST).split()
-    words[0], words[1] = words[1], words[0]
-    assert not is_code_of(" ".join(words), DIGEST)
 
 
 @pytest.mark.parametrize(
