@@ -57,7 +57,8 @@ ZEROS = "0" * 64
 MAX_FILE, MAX_LINE, MAX_DOCUMENT, MAX_SUMS = 1 << 30, 1 << 20, 64 << 20, 32 << 20
 MAX_ENVELOPE, MAX_TOKEN = 8 << 20, 1 << 20
 MAX_SHOWN, MAX_DEPTH = 400, 40
-BACK_MS, SKEW_MS, LATE_MS = 5_000, 300_000, 900_000
+BACK_MS, EARLY_MS, LATE_MS = 5_000, 300_000, 900_000
+SKEW_MS = 900_000  # how far apart the clocks of two people's machines may be
 KEYS = {"actor", "at", "body", "mono", "prev", "run", "seq", "type"}
 STANDING = "urn:drengine:standing-approval:v1"
 DECISIONS = {
@@ -1238,7 +1239,7 @@ def check_stamps(files, tsa, chains):
     newest = max((chain.last[1] for chain in chains.values() if chain.last), default=0)
     sealed = stamps_over_the_seal(files, tsa)
     for token, at in sealed.items():
-        if newest - at > SKEW_MS:
+        if newest - at > EARLY_MS:
             fail(token, "is from before the newest record")
         else:
             anchor_ends(token, at, newest, chains)
@@ -1341,7 +1342,7 @@ def anchor(name, token, doc, at, chains):
             continue
         shown = chain.shown[seq]
         newest.append((shown, f"record {seq} of {head['run']}"))
-        if shown - at > SKEW_MS + corrected:
+        if shown - at > EARLY_MS + corrected:
             fail(name, f"was stamped before record {seq} of {head['run']} is said to be made")
         elif at - shown < LATE_MS:
             chain.anchored = max(chain.anchored, seq)

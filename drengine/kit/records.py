@@ -15,7 +15,7 @@ from drengine.kit.signed import (
 )
 from drengine.kit.version import OPERATOR, signing_keys
 from drengine.model.canonical import JsonObject, sha256_hex
-from drengine.model.times import HOUR_MS
+from drengine.model.times import HOUR_MS, describe_clock_ahead
 from drengine.trust.dsse import Envelope
 from drengine.trust.signatures import Signer
 
@@ -27,6 +27,12 @@ CHECKS: Final = "checks"
 
 _KIND: Final = "record"
 _END_OF_TIME_MS: Final = 10**14 - 1
+
+_MAX_AHEAD_MS: Final = HOUR_MS
+"""A result that is dated further ahead isn't used: it would outrank all that follow it."""
+
+_RUN_FOLDERS: Final = ("calls", "runs", "journals")
+"""A run dates each record after its previous one, so these count whatever the clocks show."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +54,14 @@ class KitRecord:
 
 class RevokedKeyError(ValueError):
     """A record is signed with a key that the newest version revokes."""
+
+
+class FutureRecordError(ValueError):
+    """A record is validly signed, but dated too far ahead of this machine's clock."""
+
+    def __init__(self, record: KitRecord, now_ms: int) -> None:
+        super().__init__(describe_clock_ahead(record.by, record.at_ms, now_ms))
+        self.by = record.by
 
 
 def _name(folder: str, at_ms: int, envelope: Envelope) -> str:
@@ -84,6 +98,16 @@ def verify_record(
     Raises:
         ValueError: says why it doesn't count.
     """
+    record = _verify_signature(name, data, chain, by_job=by_job, with_revoked=with_revoked)
+    is_of_a_run = name.partition("/")[0] in _RUN_FOLDERS
+    if record.at_ms > now_ms + _MAX_AHEAD_MS and not is_of_a_run:
+        raise FutureRecordError(record, now_ms)
+    return record
+
+
+def _verify_signature(
+    name: str, data: bytes, chain: Chain, *, by_job: bool, with_revoked: bool
+) -> KitRecord:
     with untrusted():
         envelope, doc = read_unverified(_KIND, data)
         at_ms, body = int(doc["at_ms"]), doc["body"]
@@ -91,8 +115,6 @@ def verify_record(
             raise ValueError("it belongs to another kit")
         if name != _name(doc["folder"], at_ms, envelope):
             raise ValueError("it was changed or renamed")
-        if at_ms > now_ms + HOUR_MS:
-            raise ValueError("it is dated in the future; check this machine's clock")
         found = _operator(envelope, chain)
     people = chain[-1].content.people
     if found:

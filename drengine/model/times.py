@@ -11,11 +11,14 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-from drengine.text import unquoted
+from drengine.text import spell_ms, unquoted
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
+
+SKEW_MS: Final = 15 * MINUTE_MS
+"""How far apart the clocks of two people's machines may be. `templates/verify.py` repeats it."""
 
 # Some versions of Python read 24:00 as the next midnight. Refuse it: each time has one text.
 _MINUTE: Final = re.compile(r"\d{4}-\d\d-\d\dT(?:[01]\d|2[0-3]):[0-5]\d:", re.ASCII)
@@ -51,6 +54,15 @@ def utc_text(ms: int) -> str:
 def utc_seconds(ms: int) -> str:
     """Return epoch milliseconds as `2026-11-22T10:00:00Z`, for people and for services."""
     return f"{utc_text(ms)[:19]}Z"
+
+
+def describe_clock_ahead(signer: str, signed_ms: int, now_ms: int) -> str:
+    """Say that a signer's clock is ahead of this machine's, by how much, and what to do."""
+    return (
+        f"the clock of {signer} is at least {spell_ms(signed_ms - now_ms)} ahead of this machine's,"
+        f" which shows {utc_seconds(now_ms)}. Correct the time and time zone of the machine that"
+        " is wrong"
+    )
 
 
 @lru_cache(maxsize=256)

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from drengine.errors import DrError
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import warnings_of
-from drengine.model.times import utc_text
+from drengine.model.times import SKEW_MS, describe_clock_ahead, utc_text
+from drengine.text import spell_ms
 from drengine.trust import passkeys
 from drengine.trust.approval import Approval, Asked, Judged, Terms, read_approval
 from drengine.trust.approvers import Approver, TrustedKey
@@ -20,9 +21,6 @@ from drengine.trust.keys import is_signed_by
 from drengine.trust.register import Register
 from drengine.trust.signatures import cms_verifies, ssh_verifies
 from drengine.trust.standing import is_standing, read_standing
-
-SKEW_MS = 5 * 60_000
-"""How far ahead an approver's clock may be."""
 
 
 def judge(doc: object, terms: Terms, register: Register) -> Judged:
@@ -191,9 +189,14 @@ def _glass(approval: Approval, terms: Terms) -> str:
 
 def _not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
     if approval.issued_ms > terms.at_ms + SKEW_MS:
-        return f"it is dated {utc_text(approval.issued_ms)}, which is in the future"
+        advice = describe_clock_ahead(approval.by, approval.issued_ms, terms.at_ms)
+        return f"it is dated {utc_text(approval.issued_ms)}: {advice}, and sign again"
     if approval.expires_ms < terms.at_ms:
-        return f"it expired at {utc_text(approval.expires_ms)}"
+        return (
+            f"it expired at {utc_text(approval.expires_ms)}, and was signed"
+            f" {spell_ms(terms.at_ms - approval.issued_ms)} ago by this machine's clock. If it is"
+            f" newer than that, correct this clock or that of {approval.by}, and sign again"
+        )
     return key.refuses(approval.issued_ms) or key.refuses(terms.at_ms)
 
 

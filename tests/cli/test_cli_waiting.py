@@ -22,6 +22,7 @@ from drengine.errors import GuardError, KitUnavailable
 from drengine.kit.call import Call, GateCall
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, remove
+from drengine.kit.records import sign_record
 from drengine.model.canonical import digest
 from drengine.trust.approval import REQUEST_SCHEMA, Asked
 from drengine.trust.check_approval import signer_in
@@ -241,3 +242,21 @@ def test_an_ssh_key_signs(night):
     envelope, answer = read_signed(*night.site.root.glob("replies/*/*/*"))
     register = night.site.chain[-1].content.people.register
     assert signer_in(envelope, answer.asked, register)[0].name == "sam"
+
+
+@pytest.mark.parametrize(
+    ("minutes_ahead", "expected"),
+    [
+        (120.9, "the clock of olga is at least 2h00m ahead of this machine's"),
+        (-20, "this machine's clock is 20m00s ahead of the operator's"),
+        (14, "Sent by olga less than a minute ago."),
+    ],
+)
+def test_a_request_from_another_clock_is_shown_with_the_difference(night, minutes_ahead, expected):
+    call = Call(RUN, "incident", "Recover", (GateCall(request(), ("ines",)),))
+    with night.site.open() as kit:
+        at_ms = kit.home.clock().now_ms() + int(minutes_ahead * 60_000)
+        kit.put_file(*sign_record(kit.id, f"calls/{RUN}", call.to_json(), at_ms, signer("olga")))
+        kit.flush()
+    assert expected in " ".join(night.types("y\n").out.split())
+    assert len(night.answers()) == 1

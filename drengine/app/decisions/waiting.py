@@ -31,11 +31,11 @@ from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
 from drengine.kit.call import Call
 from drengine.model.canonical import digest, sha256_hex
-from drengine.model.times import utc_text
+from drengine.model.times import SKEW_MS, utc_text
 from drengine.system import CARRIED_MODE
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.approvers import Approver
-from drengine.trust.check_approval import SKEW_MS, signer_in
+from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json
 
 _ASK_FOR_FILE: Final = "ask the operator for the request file, and run: drengine approve FILE"

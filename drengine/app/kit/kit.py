@@ -16,15 +16,22 @@ from typing import Any, Final, TypeVar
 from drengine.app.home import Home
 from drengine.app.kit.config_file import ConfigFile
 from drengine.app.kit.local_copy import VERSIONS, LocalCopy, stored_versions
-from drengine.app.kit.storage import Storage
+from drengine.app.kit.storage import Storage, is_same_content
 from drengine.app.reporter import Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
 from drengine.kit.chain import Chain, continued, with_words
 from drengine.kit.config import SIGNED_ONLY, Config
-from drengine.kit.records import KitRecord, RevokedKeyError, sign_record, verify_record
+from drengine.kit.records import (
+    FutureRecordError,
+    KitRecord,
+    RevokedKeyError,
+    sign_record,
+    verify_record,
+)
 from drengine.kit.signed import untrusted
 from drengine.kit.version import Content, Version
 from drengine.model.canonical import JsonObject, sha256_hex
+from drengine.text import utf8_bytes
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES
 from drengine.trust.signatures import Signer
 
@@ -57,6 +64,7 @@ class Kit:
     unconfirmed: int = 0
     skipped: dict[str, str] = field(default_factory=dict)
     _revoked: set[str] = field(default_factory=set)
+    _clocks_ahead: set[str] = field(default_factory=set)
 
     @property
     def id(self) -> str:
@@ -111,8 +119,9 @@ class Kit:
         return (name for name, _ in groupby(merged))
 
     def unverified(self, name: str) -> bytes | None:
-        """Return a file of this machine's copy, or else of the kit; None in an outage."""
-        return self.local.files.read(name) or self._remote(name, MAX_ENVELOPE_BYTES)
+        """Return a message of this machine's copy or the kit, as UTF-8; None in an outage."""
+        data = self.local.files.read(name) or self._remote(name, MAX_ENVELOPE_BYTES)
+        return None if data is None else utf8_bytes(data)
 
     def records(
         self, folder: str, *, by_job: bool = False, with_revoked: bool = False
@@ -130,6 +139,12 @@ class Kit:
                 if str(error) not in self._revoked:
                     self._revoked.add(str(error))
                     self.reporter.notice(f"Ignoring the kit's records that {error} signed.")
+            except FutureRecordError as error:  # a wrong clock must not get the kit refused
+                if error.by not in self._clocks_ahead:
+                    self._clocks_ahead.add(error.by)
+                    self.reporter.notice(
+                        f"⚠ Ignoring records that are dated in the future: {error}."
+                    )
             except ValueError as error:
                 self.skip(name, str(error))
             else:
@@ -193,7 +208,10 @@ class Kit:
         """Return whether a file that this machine has uploaded was since removed or changed."""
         if self.local.outbox.read(name) is not None:
             return False
-        return self._remote(name, MAX_ENVELOPE_BYTES) not in (None, self.local.files.read(name))
+        stored = self._remote(name, MAX_ENVELOPE_BYTES)
+        if stored is None:
+            return False
+        return not is_same_content(name, stored, self.local.files.read(name) or b"")
 
     def is_reachable(self) -> bool:
         """Return whether the kit itself is used; after an outage, try it again first."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.home import Home
-from drengine.app.kit.storage import Folder, Storage, is_container
+from drengine.app.kit.storage import Folder, Storage, has_content, is_container
 from drengine.app.reporter import SILENT
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import DaemonThreads, run_in_loop
@@ -136,7 +136,8 @@ class _Container:
         return self._call(lambda client: client.read(name, max_bytes), max_bytes)
 
     def create(self, name: str, data: bytes) -> bool:
-        return self._call(lambda client: client.create(name, data), len(data))
+        has_same_bytes = self._call(lambda client: client.create(name, data), len(data))
+        return has_same_bytes or has_content(self, name, data)
 
     def close(self) -> None:
         with suppress(RuntimeError):  # closed before

@@ -12,10 +12,11 @@ from typing import Final, Protocol
 from drengine.errors import InputError, InputFileError, KitUnavailable
 from drengine.files import LITTER, UNFINISHED, read_file, write_new
 from drengine.model.addresses import web_address
+from drengine.model.canonical import canonical
 from drengine.runbook.input_types import looks_secret
 from drengine.system import stays_below
-from drengine.text import unquoted
-from drengine.trust.dsse import MAX_ENVELOPE_BYTES
+from drengine.text import unquoted, utf8_bytes
+from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 
 _CONTAINER: Final = re.compile(r"https://[a-z0-9-]+\.blob\.[a-z0-9.-]+/[a-z0-9-]{3,63}")
 
@@ -34,6 +35,28 @@ class Storage(Protocol):
 
     def close(self) -> None:
         """Release the connections, if any."""
+
+
+def is_same_content(name: str, first: bytes, second: bytes) -> bool:
+    """Return whether two forms of a kit's file say the same.
+
+    Mail programs, editors and git change a message's line ends, encoding and indentation, which no
+    signature covers. Other files are named by their digest, so every byte of those counts.
+    """
+    if first == second:
+        return True
+    if not name.endswith(".json"):
+        return False
+    try:
+        return canonical(parse_json(utf8_bytes(first))) == canonical(parse_json(utf8_bytes(second)))
+    except (ValueError, RecursionError):
+        return False
+
+
+def has_content(storage: Storage, name: str, data: bytes) -> bool:
+    """Return whether a stored file says the same as `data`."""
+    stored = storage.read(name, max(len(data), MAX_ENVELOPE_BYTES))
+    return stored is not None and is_same_content(name, stored, data)
 
 
 def is_container(address: str) -> bool:
@@ -111,7 +134,7 @@ class Folder:
         except (OSError, InputFileError) as error:
             if not os.path.lexists(path):
                 raise self._unavailable(str(error)) from None
-        return self.read(name, len(data)) == data
+        return has_content(self, name, data)
 
     def close(self) -> None:
         """Do nothing: a folder has no connection."""

@@ -23,8 +23,8 @@ from drengine.errors import GuardError, InputError, KitUnavailable
 from drengine.evidence.report.readiness import Todo
 from drengine.model.canonical import sha256_hex
 from drengine.model.runbook import Runbook
-from drengine.model.times import DAY_MS, utc_seconds
-from drengine.trust.check_approval import SKEW_MS, signer_in
+from drengine.model.times import DAY_MS, SKEW_MS, describe_clock_ahead, utc_seconds
+from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json
 from drengine.trust.signatures import Signer
 from drengine.trust.standing import Standing, read_standing
@@ -150,7 +150,8 @@ def _verified(kit: Kit, data: bytes, runbook: Runbook, hsm: str) -> Stored:
     elif standing.expires_ms < now_ms:
         why = f"expired on {utc_seconds(standing.expires_ms)[:10]}"
     elif standing.issued_ms > now_ms + SKEW_MS:
-        why = "is dated in the future"
+        advice = describe_clock_ahead(person.name, standing.issued_ms, now_ms)
+        why = f"is dated in the future: {advice}"
     elif standing.runbook != {"name": runbook.name, "sha256": runbook.sha256}:
         why = "is for another version of the runbook; an upgrade or edit has voided it"
     elif f"{source} {target}".lower() != f"{hsm} {kit.config.standby}".lower():

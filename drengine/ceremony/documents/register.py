@@ -16,7 +16,7 @@ from drengine.ceremony.documents.contribution import HolderFacts
 from drengine.ceremony.documents.fields import Fields, comparable, json_of, read_document
 from drengine.ceremony.documents.thumbprints import thumbprints_of
 from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.times import utc_seconds
+from drengine.model.times import SKEW_MS, utc_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
@@ -295,10 +295,6 @@ def contested(x5t_256: str, line: Line) -> str:
     )
 
 
-CLOCK_LEEWAY_MS: Final = 5 * 60_000
-"""How far two machines' clocks may be apart before it is reported."""
-
-
 @dataclass(frozen=True, slots=True)
 class Line:
     """The entries of one certificate.
@@ -340,9 +336,7 @@ class Line:
     def keys_at(self, at_ms: int) -> frozenset[bytes]:
         """Return the signing keys that were valid at a time, as exactly as clocks agree."""
         earlier = (
-            one.key
-            for one, after in pairwise(self.accepted)
-            if after.at_ms > at_ms - CLOCK_LEEWAY_MS
+            one.key for one, after in pairwise(self.accepted) if after.at_ms > at_ms - SKEW_MS
         )
         return frozenset((*earlier, *(one.key for one in self.accepted[-1:])))
 
@@ -361,4 +355,4 @@ def line_of(entries: Iterable[Enrolment], *, at_ms: int) -> Line:
 
 def is_ahead(at_ms: int, now_ms: int) -> bool:
     """Return whether a time is after now, by more than clocks differ."""
-    return at_ms > now_ms + CLOCK_LEEWAY_MS
+    return at_ms > now_ms + SKEW_MS

@@ -16,7 +16,6 @@ from typing import Any, Final
 
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.fields import require_text
-from drengine.ceremony.documents.register import CLOCK_LEEWAY_MS
 from drengine.ceremony.documents.request import CeremonyRequest
 from drengine.ceremony.documents.transcript import Draft, Made, entries_of, remark, sentence_of
 from drengine.ceremony.session.contributions import Contributions, TranscriptWriter
@@ -35,6 +34,9 @@ from drengine.ceremony.workers.messages import JoinOrder
 from drengine.errors import CeremonyError, DrError, InternalError, QuorumError
 from drengine.files import replace_file, write_new
 from drengine.shell import command
+
+_UNNOTED_CHANGE_MS: Final = 5 * 60_000
+"""A change of this machine's clock up to this size isn't noted in the transcript."""
 
 _NAP_SECONDS: Final = 0.5
 _CLIENT_SECONDS: Final = 10.0
@@ -176,7 +178,7 @@ class Session:
             return
         shown_ms = self._shown_ms()
         set_by_ms = 0 if shown_ms is None else shown_ms - now_ms
-        if abs(set_by_ms - self._set_by_ms) <= CLOCK_LEEWAY_MS:
+        if abs(set_by_ms - self._set_by_ms) <= _UNNOTED_CHANGE_MS:
             return
         self._set_by_ms = set_by_ms
         noted = remark(

@@ -31,6 +31,7 @@ from drengine.cli.kit.person import Person as KeyOwner
 from drengine.cli.terminal import Terminal
 from drengine.errors import GuardError, InputError
 from drengine.kit.call import Call
+from drengine.model.times import SKEW_MS, describe_clock_ahead
 from drengine.text import spell_ms
 from drengine.trust.approvers import Approver
 from drengine.trust.signatures import Signer
@@ -41,7 +42,7 @@ _NOUNS: Final = {"approve": "approval", "reject": "rejection"}
 _OUTCOMES: Final = {
     Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
     Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
-    " the operator whether drengine is still running.",
+    " the operator whether drengine is still running, or has refused it.",
     Outcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
     Outcome.CLOSED: "✓ Your {noun} is sent, and the run no longer waits at this gate.",
     Outcome.CHANGED: "⚠ Your {noun} is sent, but the gate asks again. Run: drengine approve",
@@ -174,12 +175,24 @@ class _Session:
 
 def _age(call: Call | None, now_ms: int) -> Iterator[str]:
     """Say how old a request is: a run that was killed can't withdraw it."""
-    if call:
-        minutes = (now_ms - call.at_ms) // 60_000
-        age = spell_ms(minutes * 60_000) if minutes > 0 else "less than a minute"
-        text = f"Sent by {call.operator} {age} ago."
-        is_old = minutes >= _OLD_MINUTES
-        yield f"⚠ {text} Ask whether the run still needs it." if is_old else f"  {text}"
+    if call is None:
+        return
+    if call.at_ms > now_ms + SKEW_MS:
+        advice = describe_clock_ahead(call.operator, call.at_ms, now_ms)
+        yield f"⚠ Sent by {call.operator}, and dated in the future: {advice}."
+        return
+    minutes = (now_ms - call.at_ms) // 60_000
+    age = spell_ms(minutes * 60_000) if minutes > 0 else "less than a minute"
+    text = f"Sent by {call.operator} {age} ago."
+    if minutes >= _OLD_MINUTES:
+        yield f"⚠ {text} Ask whether the run still needs it."
+    else:
+        yield f"  {text}"
+    if now_ms > call.at_ms + SKEW_MS:
+        yield (
+            f"  If it was sent just now, this machine's clock is {age} ahead of the operator's."
+            " Correct the clock that is wrong first, or the run refuses your answer."
+        )
 
 
 def _ask(gate: OpenGate, answer: Answer) -> Answer | None:

@@ -24,7 +24,7 @@ from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook
-from drengine.model.times import utc_seconds
+from drengine.model.times import SKEW_MS, utc_seconds
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,
@@ -34,7 +34,7 @@ from drengine.trust.approval import (
     asked_to_deliver,
     asked_to_note,
 )
-from drengine.trust.check_approval import SKEW_MS, judge, terms_of
+from drengine.trust.check_approval import judge, terms_of
 from drengine.trust.register import Register
 
 _BACK_MS: Final = 5_000

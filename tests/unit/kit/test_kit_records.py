@@ -43,7 +43,7 @@ def test_a_renamed_foreign_or_future_record_is_skipped(site):
     shutil.copy(write(site, 5), site.root / "checks/00000000000000-0.json")
     write(site, 6, kit_id="0" * 64)
     write(site, 10**13)
-    assert read(site) == ([5], 3)
+    assert read(site) == ([5], 2)
 
 
 def test_a_machine_keeps_a_record_that_was_deleted_from_the_kit(site):

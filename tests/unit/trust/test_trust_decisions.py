@@ -107,6 +107,19 @@ def test_an_approval_from_the_future_is_refused(place):
     assert_refused(place.decide(place.people[0], issued_ms=issued, expires_ms=issued + 1), "dated")
 
 
+@pytest.mark.parametrize("minutes", [-15, 15])
+def test_an_approver_s_clock_may_differ_by_fifteen_minutes(place, minutes):
+    issued = place.clock.now + minutes * 60_000
+    record = place.decide(place.people[0], issued_ms=issued, expires_ms=issued + HOUR)
+    assert record.type is R.GATE_APPROVED
+
+
+def test_a_clock_that_is_further_ahead_is_named_with_the_difference(place):
+    ada, issued = place.people[0], place.clock.now + 16 * 60_000 + 30_000
+    record = place.decide(ada, issued_ms=issued, expires_ms=issued + HOUR)
+    assert_refused(record, f"the clock of {ada.name} is at least 16m")
+
+
 def test_a_nonce_counts_once_whatever_carries_it(place):
     ada = place.people[0]
     said, envelope = place.say(ada)

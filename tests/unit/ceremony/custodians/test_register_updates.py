@@ -122,9 +122,9 @@ def test_a_key_counts_until_it_was_replaced_and_no_longer(ada, keys):
         return register.line(ada.x5t, at_ms).keys_at(at_ms)
 
     assert counted(NOW - 2 * DAY_MS) == frozenset()
-    assert counted(NOW - 6 * MINUTE) == {first.key}
+    assert counted(NOW - 16 * MINUTE) == {first.key}
     assert counted(NOW) == {first.key, second.key}  # clocks differ by minutes
-    assert counted(NOW + 5 * MINUTE) == {second.key}
+    assert counted(NOW + 15 * MINUTE) == {second.key}
 
 
 def test_a_replaced_key_consents_to_nothing_more(write, ada, keys):
@@ -234,7 +234,7 @@ def test_a_proof_dated_after_now_says_clock_wrong(write, ada, keys):
     assert (found.standing, found.days_since_proof) == ("clock wrong", None)
     assert "after this machine's clock" in register.remarks(NOW)[0]
     assert standing(register, ada, NOW + 730 * DAY_MS).standing == "ready"
-    within = write(proof(ada, keys[0], NOW + 4 * MINUTE))
+    within = write(proof(ada, keys[0], NOW + 15 * MINUTE))
     assert standing(within, ada).standing == "ready"
 
 
