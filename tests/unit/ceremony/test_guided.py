@@ -349,6 +349,19 @@ def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exc
     assert prove(parse_result(Path(carl.result_file).read_bytes()).transcript).channel == "offline"
 
 
+def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estate, exchange):
+    estate.begin("offline")
+    estate.call(exchange)
+    with Combiner(estate.env("carl")) as carl:
+        carl.open(exchange_words(exchange.x5t))
+        for name in ("ben", "cleo"):
+            carl.type(estate.write(f"{name}.json", estate.share(name, carl)))
+            carl.expect(f"Received the share of {name}")
+        carl.result()
+    assert "take this file to olga, who saves it next to request.json" in carl.said
+    assert estate.replies(Reply.CEREMONY_RESULT) == []
+
+
 def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissions(
     estate, exchange
 ):

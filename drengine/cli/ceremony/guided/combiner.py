@@ -17,6 +17,7 @@ from drengine.cli import output
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.ceremony.open import catch_ends
 from drengine.errors import CeremonyError, DrError
+from drengine.kit.config import CONNECTED
 from drengine.model.canonical import sha256_hex
 from drengine.shell import command
 
@@ -99,6 +100,7 @@ def _collect(box: Mailbox, session: Session) -> bool:
         output.talk(f"✓ The words match. The ceremony for {request.target} is open.")
         who = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
         output.talk(f"  {who} need this file:\n  {file}")
+        output.talk(f"  They run: drengine ceremony --file {file.name}")
         output.talk(f"\nRead these words aloud to the custodians:\n  {request.words}\n")
         names = ", ".join(one.name for one in request.custodians if one.name) or "the custodians"
         output.talk(
@@ -132,10 +134,10 @@ def _return(box: Mailbox, need: Need, result: CeremonyResult) -> None:
     if need.rejected:
         deliver = command("drengine deliver {} {} FILE", need.run, need.step)
         output.say(f"Next: send this file to {need.operator}, who runs: {deliver}")
-    elif box.send(Reply.CEREMONY_RESULT, result.to_bytes()):
+    elif box.channel == CONNECTED and box.send(Reply.CEREMONY_RESULT, result.to_bytes()):
         output.say("✓ Sent through the kit. If it doesn't arrive, send this file:")
     else:
-        output.say(f"Next: take this file to {need.operator}:")
+        output.say(f"Next: take this file to {need.operator}, who saves it next to request.json:")
     output.say(f"  {file}")
     output.say("\nRead these words aloud to the approver of the upload:")
     output.say(f"  {blob_words(sha256_hex(result.blob))}")

@@ -70,7 +70,9 @@ def guide_custodian(box: Mailbox, name: str) -> int:
     if sent["sent"]:
         output.say("✓ Sent through the kit. If it doesn't arrive, send this file:")
     else:
-        output.say(f"Next: take this file to {request.combiner}:")
+        output.say(
+            f"Next: take this file to {request.combiner}, who pastes its path at the prompt:"
+        )
     output.say(f"  {sent['file']}")
     output.say("Stay reachable: if the combiner has to start again, repeat this command.")
     return 0
