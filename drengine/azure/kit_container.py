@@ -13,13 +13,17 @@ from drengine.errors import AzureError, UnknownOutcome
 
 _PART_BYTES: Final = MAX_BODY_BYTES // 2
 _SINGLE_PUT_BYTES: Final = 5000 * 1024 * 1024
-_EXISTS: Final = ("BlobAlreadyExists", "ConditionNotMet")
+_ARCHIVED: Final = ("BlobArchived", "BlobBeingRehydrated")
+_EXISTS: Final = ("BlobAlreadyExists", "ConditionNotMet", *_ARCHIVED)
 _FIRST_PAGE: Final = 50
 """Most readers want only the newest record, which is listed first."""
 
 
 class KitContainer:
-    """One blob container. Every method raises `AzureError` if the service refuses."""
+    """One blob container. Every method raises `AzureError` if the service refuses.
+
+    A blob in the archive tier counts as missing: it can't be read for hours, and the others can.
+    """
 
     def __init__(self, pipeline: Pipeline, url: str) -> None:
         self._pipeline, self._url = pipeline, url
@@ -41,7 +45,7 @@ class KitContainer:
             size = None if marker else _FIRST_PAGE
             blobs = self._client.list_blobs(prefix, include=["metadata"], results_per_page=size)
             pages: Any = blobs.by_page(marker or None)
-            names = [one.name async for one in await anext(pages) if not _is_directory(one)]
+            names = [blob.name async for blob in await anext(pages) if _is_readable(blob)]
             return names, pages.continuation_token or ""
 
         return await self._pipeline.read(f"listing {self._url}/{prefix}", listed)
@@ -54,7 +58,12 @@ class KitContainer:
             return await stream.readall() if stream.size <= max_bytes else None
 
         what = f"reading {self._url}/{name}"
-        return await self._pipeline.find(what, downloaded, absent=("BlobNotFound",))
+        try:
+            return await self._pipeline.find(what, downloaded, absent=("BlobNotFound",))
+        except AzureError as error:
+            if error.service_code not in _ARCHIVED:
+                raise
+            return None
 
     async def create(self, name: str, data: bytes) -> bool:
         """Create a blob unless it exists; return whether it now has this content."""
@@ -71,6 +80,10 @@ class KitContainer:
                 raise
             return await self.read(name, len(data)) == data
         return True
+
+
+def _is_readable(blob: BlobProperties) -> bool:
+    return blob.blob_tier != "Archive" and not _is_directory(blob)
 
 
 def _is_directory(blob: BlobProperties) -> bool:

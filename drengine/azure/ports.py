@@ -41,6 +41,7 @@ from drengine.model.cloud import (
 from drengine.model.findings import Findings
 from drengine.model.hsm_presence import HsmSurvey, HsmTrace
 from drengine.model.key_users import KeyUsers, ResourceListing
+from drengine.model.lifecycle import LifecycleRule
 from drengine.model.listing import Listing
 from drengine.model.plan import CloudIdentity
 from drengine.model.restrictions import Restriction
@@ -166,6 +167,9 @@ class Subscription(Protocol):
 
     async def storage_account(self, name: str) -> StorageAccount | None:
         """Return a storage account of any readable subscription, None if there is none."""
+
+    async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
+        """Return the rules that delete or archive blobs of the storage account with this id."""
 
     async def permissions(self, scope: str) -> Sequence[Permission]:
         """Return what the roles of the signed-in principal allow on a group or resource, by id."""

@@ -17,6 +17,7 @@ from drengine.azure.tenant import Tenant, permission_of
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmDeletion, HsmOffer, NewHsm, Permission, StorageAccount
 from drengine.model.ids import group_id, part_of_id, region_key
+from drengine.model.lifecycle import LifecycleRule, expiring_rules
 from drengine.model.listing import Listing
 from drengine.model.restrictions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
 
@@ -117,6 +118,12 @@ class ArmSubscription:
                 return storage_account_of(doc)
         listing.require_all()  # it may be in a subscription that could not be read
         return None
+
+    async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
+        what = f"reading the lifecycle rules of {account.rpartition('/')[2]}"
+        path, absent = f"{quote(account)}/managementPolicies/default", ("ManagementPolicyNotFound",)
+        policy = await self._documents.find(what, path, _STORAGE_API, absent=absent)
+        return expiring_rules(policy or {})
 
     async def blob_addresses(self, *, everywhere: bool = False) -> Listing[str]:
         listing = await self._storage_accounts(_blob_address, everywhere=everywhere)

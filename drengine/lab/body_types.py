@@ -49,7 +49,8 @@ _MEMBERS: Final = {
 }
 _EXPECTED: Final = {name: kind for kind, names in _MEMBERS.items() for name in names.split()}
 _DIGITS: Final = re.compile("[0-9]+")
-_MAPS: Final = frozenset({"tags", "userAssignedIdentities"})
+_MAPS: Final = frozenset({"tags", "userAssignedIdentities", "definition"})
+"""Their members' names say nothing about types: a lifecycle rule's `actions` is an object."""
 
 
 def misfit(document: object, depth: int = 0) -> str:

@@ -19,7 +19,7 @@ from drengine.lab.arm import (
 )
 from drengine.lab.blob import immutability
 from drengine.lab.blob.routes import ROUTES as BLOB_ROUTES
-from drengine.lab.consumers import accounts, disk_sets, resource_graph, scopes
+from drengine.lab.consumers import accounts, disk_sets, lifecycle, resource_graph, scopes
 from drengine.lab.hsm.routes import JOBS as HSM_JOBS
 from drengine.lab.hsm.routes import ROUTES as HSM_ROUTES
 from drengine.lab.service import Route
@@ -41,6 +41,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *BLOB_ROUTES,
     *immutability.ROUTES,
     *accounts.ROUTES,
+    *lifecycle.ROUTES,
     *disk_sets.ROUTES,
     *resource_graph.ROUTES,
     *scopes.ROUTES,

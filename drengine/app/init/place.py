@@ -16,7 +16,7 @@ from drengine.app.kit.job_key import job_key_file
 from drengine.app.kit.local_copy import VERSIONS, stored_versions
 from drengine.app.kit.remote import remote_storage
 from drengine.app.kit.storage import is_container
-from drengine.app.kit.survival import why_lost_with_hsm, why_lost_with_machine
+from drengine.app.kit.survival import LIFECYCLE, why_lost_with_hsm, why_lost_with_machine
 from drengine.errors import AzureError, GuardError, InputError, KitUnavailable
 from drengine.kit.signed import is_signed
 from drengine.kit.version import Version
@@ -99,12 +99,14 @@ def check_survival(
     elif address.lower() == backups.lower().rstrip("/"):
         raise GuardError("the kit can't be in the backup container", hint="Use another one.")
     else:
-        setup.warn("Without the HSM, the region and key of the kit's account were not checked.")
+        unchecked = "the region, key and lifecycle rules of the kit's account"
+        setup.warn(f"Without the HSM, {unchecked} were not checked.")
 
 
 def _report(setup: Setup, findings: Iterable[Finding], *, refuses: bool) -> None:
     for one in findings:
-        if refuses and one.severity is Severity.WARN:
+        # A lifecycle rule takes days to act, and is corrected without moving the kit.
+        if refuses and one.severity is Severity.WARN and one.rule != LIFECYCLE:
             text = f"{one.message}: the kit could be lost when you need it; nothing was written"
             raise GuardError(text, hint=one.advice)
         setup.warn(f"{one.message}. {one.advice}")

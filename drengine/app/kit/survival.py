@@ -1,4 +1,4 @@
-"""Find out whether a kit would be lost with the HSM, its region or the operator's machine."""
+"""Find out whether a kit would be lost: with the HSM, its region or this machine, or by its age."""
 
 from __future__ import annotations
 
@@ -17,8 +17,13 @@ from drengine.model.backup_folders import account_of, secondary_url
 from drengine.model.cloud import HsmResource, StorageAccount
 from drengine.model.findings import Finding, Severity, warn
 from drengine.model.ids import region_key
+from drengine.model.lifecycle import LifecycleRule
 
 RULE: Final = "kit-storage"
+LIFECYCLE: Final = "kit-lifecycle"
+_DISPOSABLE: Final = "recovery-plans/"
+"""The daily check writes a new edition of the plan each month, and nothing reads an old one."""
+
 _ELSEWHERE: Final = "Use a container of its own, in a storage account in another region."
 _LOCAL: Final = re.compile(
     r"ext[234]|xfs|btrfs|zfs|f2fs|bcachefs|tmpfs|ramfs|rootfs|overlay|fuse\.fuse-overlayfs|ecryptfs"
@@ -32,6 +37,7 @@ async def why_lost_with_hsm(
 ) -> list[Finding]:
     """Return a warning for each reason, and a `Severity.INFO` for what could not be checked.
 
+    Lifecycle rules that would remove the kit's files are among them, under the rule `LIFECYCLE`.
     A folder has none: see `why_lost_with_machine`, which an owner may have overruled in `init`.
     `for_setup` adds what people need to hear only once: how to read the kit without its region.
     """
@@ -43,13 +49,55 @@ async def why_lost_with_hsm(
     name = account_of(kit_address)
     account, _ = await try_read(cloud.subscription.storage_account(name))
     if account is None:
-        text = f"the kit's storage account {name} can't be read, so its region and encryption key"
-        return [_note(f"{text} were not checked", "Get the Reader role on it.")]
+        text = f"the kit's storage account {name} can't be read, so its region, encryption key"
+        return [_note(f"{text} and lifecycle rules were not checked", "Get the Reader role on it.")]
     found = list(_account_findings(name, account, hsm))
     if for_setup and not found and _shares_region(account, hsm):
         text = "If the HSM's region is lost, the kit is read-only"
         found.append(_note(text, f"Then use --kit {secondary_url(kit_address)}"))
-    return found
+    return [*found, *await _lifecycle_findings(cloud, kit_address, account)]
+
+
+async def _lifecycle_findings(
+    cloud: Cloud, kit_address: str, account: StorageAccount
+) -> list[Finding]:
+    name, container = account_of(kit_address), kit_address.rpartition("/")[2]
+    rules, why_unread = await try_read(cloud.subscription.lifecycle_rules(account.id))
+    if rules is None:
+        text = f"it is not known whether a lifecycle rule removes the kit's files ({why_unread})"
+        advice = (
+            "Reading the rules needs Microsoft.Storage/storageAccounts/managementPolicies/read on"
+            f" {name}, which the Reader role has."
+        )
+        return [_note(text, advice, LIFECYCLE)]
+    return [_describe_rule(rule, name, container) for rule in rules if _covers(rule, container)]
+
+
+def _covers(rule: LifecycleRule, container: str) -> bool:
+    # Azure has no wildcards in a prefix, and no file of a kit has an asterisk in its name.
+    return any(
+        not folder.startswith(_DISPOSABLE) and "*" not in folder
+        for folder in rule.folders_in(container)
+    )
+
+
+def _describe_rule(rule: LifecycleRule, account: str, container: str) -> Finding:
+    verbs = {"archives": rule.archives, "deletes": rule.deletes}
+    effect = " or ".join(verb for verb, applies in verbs.items() if applies)
+    text = (
+        f"the lifecycle rule '{rule.name}' of the storage account {account} {effect} blobs in the"
+        f" kit's container {container} after {rule.days:g} days"
+    )
+    if rule.needs_tags:
+        advice = "drengine sets no index tags. Make sure that nothing else tags the kit's blobs."
+        return _note(f"{text}, if they have certain index tags", advice, LIFECYCLE)
+    advice = (
+        "Disable the rule, or limit it to other containers with prefix filters such as 'logs/'"
+        " (Azure portal: the account's Lifecycle management). A rule can't exclude a container."
+    )
+    if rule.archives:
+        advice += " Move blobs that it has already archived back to the hot tier."
+    return warn(LIFECYCLE, text, advice)
 
 
 def _shares_region(account: StorageAccount, hsm: HsmResource) -> bool:
@@ -93,5 +141,5 @@ def _file_system(folder: Path, mounts: Path) -> str:
     return next((kinds[one] for one in (folder, *folder.parents) if one in kinds), "")
 
 
-def _note(text: str, advice: str) -> Finding:
-    return replace(warn(RULE, text, advice), severity=Severity.INFO)
+def _note(text: str, advice: str, rule: str = RULE) -> Finding:
+    return replace(warn(rule, text, advice), severity=Severity.INFO)

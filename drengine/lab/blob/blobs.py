@@ -225,6 +225,8 @@ def get_blob(target: Target) -> Response:
     """Return a blob's bytes, all or a range."""
     doc = target.existing_blob("r")
     check_read_conditions(target, doc)
+    if doc.get("tier") == "Archive":
+        raise fault("BlobArchived")
     headers = property_headers(target, doc)
     asked = target.header("x-ms-range") or target.header("range")
     span = _range(asked, doc["length"])
@@ -323,6 +325,17 @@ def set_properties(target: Target) -> Response:
     doc["metadata"] = metadata
     content.touch(target.tx, doc)
     return _saved(target, doc, "blob.set-properties", 200, {})
+
+
+def set_tier(target: Target) -> Response:
+    """Change a block blob's access tier. Azure takes hours to leave the archive; the lab none."""
+    doc = _changeable(target, "w", "BlockBlob")
+    tier = target.header("x-ms-access-tier").capitalize()
+    if tier not in ("Hot", "Cool", "Cold", "Archive"):
+        raise fault("InvalidHeaderValue")
+    is_rehydrated = doc.get("tier") == "Archive" and tier != "Archive"
+    doc["tier"] = tier
+    return _saved(target, doc, "blob.set-tier", 202 if is_rehydrated else 200, {})
 
 
 def _changeable(target: Target, any_of: str, kind: str = "") -> content.Blob:

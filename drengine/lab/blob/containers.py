@@ -157,6 +157,7 @@ def _add_entry(target: Target, group: ET.Element, name: str, doc: content.Blob |
             "Content-Length": str(doc["length"]),
             **{tag: doc["headers"].get(name, "") for name, tag in _LISTED_HEADERS.items()},
             "BlobType": doc["type"],
+            "AccessTier": doc.get("tier", ""),
             **_listed_lease(doc, target.tx.now_ms),
             "Sealed": "true" if doc["sealed"] else "",
             "LegalHold": "true" if doc["legal_hold"] else "",

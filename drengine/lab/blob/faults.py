@@ -33,6 +33,7 @@ _TEXTS: Final = {
         "ContainerNotFound": "The specified container does not exist.",
     },
     409: {
+        "BlobArchived": "This operation is not permitted on an archived blob.",
         "BlobImmutableDueToPolicy": "This operation is not permitted as the blob is immutable due "
         "to a policy.",
         "BlobIsSealed": "The specified blob is sealed and its contents can't be modified unless "

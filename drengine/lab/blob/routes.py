@@ -48,6 +48,7 @@ _BLOB: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
     ("PUT", "", "immutabilitypolicies"): blobs.set_immutability,
     ("DELETE", "", "immutabilitypolicies"): blobs.delete_immutability,
     ("PUT", "", "legalhold"): blobs.set_legal_hold,
+    ("PUT", "", "tier"): blobs.set_tier,
     ("GET", "", ""): blobs.get_blob,
     ("HEAD", "", ""): blobs.head_blob,
     ("GET", "", "metadata"): blobs.head_blob,

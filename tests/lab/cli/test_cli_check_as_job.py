@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 from support.checked_estate import checked_estate
 from support.lab_identity import add_identity
+from support.lifecycle import expiring_blobs
 from support.managed_identity import managed_identity
 
 from drengine.app.kit.inventories import newest_inventory
@@ -87,9 +88,13 @@ def test_the_printed_roles_are_enough_and_fewer_lose_nothing_that_was_recorded(
 
         lost = (subscriptions["dns"], subscriptions["workloads"])
         fewer = [(name, scope) for name, scope in roles if not scope.endswith(lost)]
-        with as_job(lab, estate, fewer, data_actions) as job:
+        with (
+            as_job(lab, estate, fewer, data_actions) as job,
+            expiring_blobs(lab, lab.status["storage"]["second_account"]),
+        ):
             findings = check_tomorrow(lab, job)["findings"]
-            assert sorted(finding["rule"] for finding in findings) == ["gap", "inventory"]
+            rules = sorted(finding["rule"] for finding in findings)
+            assert rules == ["gap", "inventory", "kit-lifecycle"]
             estate.work_as("olga")
             for finding in findings:
                 estate.machine.do("check", "--accept", finding["id"], "--note", "asked for")

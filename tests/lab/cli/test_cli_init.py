@@ -5,14 +5,19 @@ from __future__ import annotations
 import json
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
 import click
 import pytest
 from click.testing import CliRunner
+from support.lifecycle import expiring_blobs
 
+from drengine.app.home import Home
 from drengine.app.kit.config_file import load_config
+from drengine.app.kit.remote import remote_storage
+from drengine.app.sign_in import SignIn
 from drengine.cli.kit.init import init_command
 from drengine.cli.kit.join import join_command
 from drengine.cli.kit.people import people_command
@@ -75,6 +80,38 @@ def test_it_finds_the_estate_and_changes_only_the_kit(zone):
     assert on_storage == ["Microsoft.Storage/storageAccounts/write"]  # to switch contoso-files
     again = run("init")
     assert (again["result"], again["version"], again["written"]) == ("unchanged", 1, [])
+
+
+def send_to_storage(lab, method, url, **headers):
+    token = lab.token("https://storage.azure.com")
+    status, _, body = lab.call(
+        method, url, token=token, **{"x-ms-version": "2021-12-02"}, **headers
+    )
+    assert status < 300, body
+
+
+def test_a_lifecycle_rule_is_reported_and_does_not_stop_it(zone, running_lab):
+    lab = running_lab(zone)
+    send_to_storage(lab, "PUT", f"{ACCOUNT}/expiring?restype=container")
+    with expiring_blobs(lab, "contoso-restore-points"):
+        made = run("init", "--kit", f"{ACCOUNT}/expiring", *FIRST)
+    assert made["result"] == "created"
+    (warning,) = (text for text in made["warnings"] if "lifecycle" in text)
+    assert warning.startswith("the lifecycle rule 'expire' of the storage account contoso-restore")
+    assert "deletes blobs in the kit's container expiring after 30 days. Disable" in warning
+    assert [text for text in run("init")["warnings"] if "lifecycle" in text] == []
+
+
+def test_an_archived_blob_is_a_missing_file_and_the_others_are_still_read(zone, running_lab):
+    lab, address = running_lab(zone), f"{ACCOUNT}/archived"
+    send_to_storage(lab, "PUT", f"{address}?restype=container")
+    with closing(remote_storage(Home(Path("olga"), zone), address, SignIn("environment"))) as kit:
+        for name, tier in (("files/old", "Archive"), ("files/new", "Cold")):
+            assert kit.create(name, b"content")
+            send_to_storage(lab, "PUT", f"{address}/{name}?comp=tier", **{"x-ms-access-tier": tier})
+        assert list(kit.names("files")) == ["files/new"]
+        assert (kit.read("files/old"), kit.read("files/new")) == (None, b"content")
+        assert not kit.create("files/old", b"content")
 
 
 def test_what_is_missing_or_unsafe_is_named_before_anything_is_written():

@@ -17,6 +17,7 @@ from drengine.app.sign_in import SignIn
 from drengine.errors import AzureError, KitUnavailable, NotAuthorized
 from drengine.model.cloud import StorageAccount
 from drengine.model.findings import Severity
+from drengine.model.lifecycle import expiring_rules
 
 HSM = SimpleNamespace(name="one", uri="https://one.managedhsm.azure.net/", location="West Europe")
 KIT, SECONDARY = (f"https://{one}.blob.core.windows.net/kit" for one in ("a", "a-secondary"))
@@ -40,7 +41,8 @@ def test_an_account_is_judged_by_its_region_and_key(account, expected):
     async def read(name):
         return account and StorageAccount(name, shuts_out=False, **account)
 
-    cloud = SimpleNamespace(subscription=SimpleNamespace(storage_account=read))
+    subscription = SimpleNamespace(storage_account=read, lifecycle_rules=AsyncMock(return_value=[]))
+    cloud = SimpleNamespace(subscription=subscription)
     found = asyncio.run(why_lost_with_hsm(cloud, KIT, HSM, ""))
     assert [one.severity for one in found] == expected
     found = asyncio.run(why_lost_with_hsm(cloud, KIT, HSM, "", for_setup=True))
@@ -70,3 +72,70 @@ def test_a_folder_is_judged_by_its_file_system(tmp_path, folder, expected):
     mounts = tmp_path / "mounts"
     mounts.write_text("sda / ext4 rw\n//a/b /dr\\040share cifs rw\nc /host 9p rw\n")
     assert [one.severity for one in why_lost_with_machine(Path(folder), mounts)] == expected
+
+
+AFTER_30_DAYS = {"daysAfterModificationGreaterThan": 30}
+
+
+def lifecycle_rule(actions=None, *, enabled=None, **filters):
+    definition = {
+        "actions": actions or {"baseBlob": {"delete": AFTER_30_DAYS}},
+        "filters": {"blobTypes": ["blockBlob"], **filters},
+    }
+    state = {} if enabled is None else {"enabled": enabled}
+    return {"name": "tidy", "type": "Lifecycle", "definition": definition, **state}
+
+
+def lifecycle_findings(*rules, error=None):
+    policy = {"properties": {"policy": {"rules": rules}}}
+    subscription = SimpleNamespace(
+        storage_account=AsyncMock(return_value=StorageAccount("a", shuts_out=False)),
+        lifecycle_rules=AsyncMock(return_value=expiring_rules(policy), side_effect=error),
+    )
+    return asyncio.run(why_lost_with_hsm(SimpleNamespace(subscription=subscription), KIT, HSM, ""))
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"),
+    [
+        (lifecycle_rule(), LOST),
+        (lifecycle_rule(enabled=True, prefixMatch=[]), LOST),
+        (lifecycle_rule(enabled=False), []),
+        (lifecycle_rule(prefixMatch=["logs/", "kit/"]), LOST),
+        (lifecycle_rule(prefixMatch=["k"]), LOST),
+        (lifecycle_rule(prefixMatch=["kit/versions/"]), LOST),
+        (lifecycle_rule(prefixMatch=["kit/recovery-plans/"]), []),
+        (lifecycle_rule(prefixMatch=["k/", "kitchen", "Kit/", "versions/", "kit/*", "*"]), []),
+        (lifecycle_rule(blobTypes=["appendBlob"]), []),
+        (lifecycle_rule(blobIndexMatch=[{"name": "temp", "op": "==", "value": "1"}]), UNKNOWN),
+        (lifecycle_rule({"baseBlob": {"tierToArchive": AFTER_30_DAYS}}), LOST),
+        (
+            lifecycle_rule(
+                {"baseBlob": dict.fromkeys(("tierToCool", "tierToCold"), AFTER_30_DAYS)}
+            ),
+            [],
+        ),
+        (lifecycle_rule({kind: {"delete": AFTER_30_DAYS} for kind in ("version", "snapshot")}), []),
+    ],
+)
+def test_only_a_rule_that_makes_the_kits_blobs_unreadable_is_reported(rule, expected):
+    assert [finding.severity for finding in lifecycle_findings(rule)] == expected
+
+
+def test_the_finding_names_the_rule_its_earliest_effect_and_the_remedy():
+    archive = {"daysAfterModificationGreaterThan": 90.0, "daysAfterLastTierChangeGreaterThan": 7}
+    actions = {"tierToArchive": archive, "delete": {"daysAfterCreationGreaterThan": 365}}
+    (finding,) = lifecycle_findings(lifecycle_rule({"baseBlob": actions}))
+    assert finding.rule == "kit-lifecycle"
+    assert finding.message == (
+        "the lifecycle rule 'tidy' of the storage account a archives or deletes blobs in the kit's"
+        " container kit after 90 days"
+    )
+    assert "prefix filters" in finding.advice
+    assert "hot tier" in finding.advice
+
+
+def test_rules_that_cannot_be_read_are_unknown_and_the_permission_is_named():
+    (finding,) = lifecycle_findings(error=NotAuthorized("refused", status=403))
+    assert finding.severity is Severity.INFO
+    assert "Microsoft.Storage/storageAccounts/managementPolicies/read" in finding.advice
