@@ -14,7 +14,7 @@ from drengine.kit.version import OPERATOR, OWNER
 from drengine.model.runbook import Gate
 from drengine.runbook.suggest import did_you_mean, shown
 from drengine.trust import passkeys
-from drengine.trust.approvers import who_lacks
+from drengine.trust.approvers import Approver, TrustedKey, who_lacks
 
 
 def gates_of(kit: Kit | None) -> list[Gate]:
@@ -61,7 +61,11 @@ def roles_with_counts(gates: Sequence[Gate]) -> Iterator[str]:
 
 
 class Unfilled(NamedTuple):
-    """A role that too few people have; `blocks` if none of its gates could be approved."""
+    """A role that too few people have.
+
+    Attributes:
+        blocks: none of its gates could be approved, even if the best placed operator starts.
+    """
 
     role: str
     text: str
@@ -69,32 +73,52 @@ class Unfilled(NamedTuple):
 
 
 def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[Unfilled]:
-    """Yield each role that too few people have for a gate.
+    """Yield each role that too few people have for a gate, whichever operator starts the run.
 
-    No one approves a run that they started, so at least one operator must be dispensable.
+    No one approves a run that they started, and any operator may be the one who is on call.
     """
-    people, now_ms = kit.content.people, kit.home.clock().now_ms()
-    has_page = bool(people.register.addresses)
-    able = [
-        one
-        for one in people.register.people
-        if not one.simulated
-        and any(not k.refuses(now_ms) and (has_page or k.kind != passkeys.KIND) for k in one.keys)
-    ]
+    able = _able_people(kit)
     easiest_first = sorted(gates, key=lambda gate: (gate.roles, gate.approvals))
 
     def lacking(starter: str) -> list[Gate]:
-        others = [one for one in able if one.name != starter]
+        others = [person for person in able if person.name != starter]
         return [gate for gate in easiest_first if who_lacks(gate, others)]
 
-    operators = [one.name for one in people.with_role(OPERATOR)]
+    operators = [person.name for person in kit.content.people.with_role(OPERATOR)]
     if not operators:
         yield Unfilled(OPERATOR, f"nobody has the role {OPERATOR}", blocks=False)
-    starter = min(operators, key=lambda name: len(lacking(name)), default="")
-    for roles, (gate, *_) in groupby(lacking(starter), key=lambda gate: gate.roles):
-        role = " or ".join(roles) or "of an approver"
-        text = f"some gates need {gate.approvals} people with the role {role}, and there are fewer"
-        text = f"nobody has the role {role}" if gate.approvals == 1 else text
-        text += "" if who_lacks(gate, able) else f", not counting {starter}, who starts the runs"
-        easiest = next(one for one in easiest_first if one.roles == roles)
-        yield Unfilled(next(iter(roles), ""), text, blocks=gate is easiest)
+    best_placed = min(operators, key=lambda name: len(lacking(name)), default="")
+    reported = lacking(best_placed)
+    for gate in _first_of_each_role(reported):
+        text = _too_few(gate, "nobody")
+        if not who_lacks(gate, able):
+            text += f", not counting {best_placed}, who starts the runs"
+        is_easiest = gate in _first_of_each_role(easiest_first)
+        yield Unfilled(next(iter(gate.roles), ""), text, blocks=is_easiest)
+    for operator in operators:
+        for gate in _first_of_each_role(gate for gate in lacking(operator) if gate not in reported):
+            text = f"if {operator} starts a run, {_too_few(gate, 'nobody else')}"
+            yield Unfilled(next(iter(gate.roles), ""), text, blocks=False)
+
+
+def _able_people(kit: Kit) -> list[Approver]:
+    """Return the real people who have a key with which they could approve now."""
+    register, now_ms = kit.content.people.register, kit.home.clock().now_ms()
+
+    def can_sign(key: TrustedKey) -> bool:
+        lacks_page = key.kind == passkeys.KIND and not register.addresses
+        return not lacks_page and not key.refuses(now_ms)
+
+    real_people = [person for person in register.people if not person.simulated]
+    return [person for person in real_people if any(map(can_sign, person.keys))]
+
+
+def _first_of_each_role(gates: Iterable[Gate]) -> list[Gate]:
+    return [next(group) for _, group in groupby(gates, key=lambda gate: gate.roles)]
+
+
+def _too_few(gate: Gate, nobody: str) -> str:
+    role = " or ".join(gate.roles) or "of an approver"
+    if gate.approvals == 1:
+        return f"{nobody} has the role {role}"
+    return f"some gates need {gate.approvals} people with the role {role}, and there are fewer"
