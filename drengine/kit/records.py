@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -13,7 +15,7 @@ from drengine.kit.signed import (
     sign_document,
     untrusted,
 )
-from drengine.kit.version import OPERATOR, signing_keys
+from drengine.kit.version import OPERATOR, People, has_end, signing_keys
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.times import HOUR_MS, describe_clock_ahead
 from drengine.trust.dsse import Envelope
@@ -76,6 +78,23 @@ def record_name(data: bytes) -> str:
     return _name(doc["folder"], int(doc["at_ms"]), envelope)
 
 
+def kit_id_in(name: str, data: bytes, people: People, *, by_job: bool) -> str:
+    """Return the kit's id in a record that the daily job, or else an operator, has signed.
+
+    Only current keys count. It is empty for any other file.
+    """
+    if by_job:
+        keys = [key for key in people.job_keys if not has_end(key)]
+    else:
+        keys = [key for person in people.with_role(OPERATOR) for key in signing_keys(person)]
+    with suppress(ValueError), untrusted():
+        envelope, doc = read_unverified(_KIND, data)
+        is_in_place = name == _name(doc["folder"], int(doc["at_ms"]), envelope)
+        if is_in_place and re.fullmatch("[0-9a-f]{64}", doc["kit"]) and is_signed(envelope, keys):
+            return str(doc["kit"])
+    return ""
+
+
 def sign_record(
     kit_id: str, folder: str, body: JsonObject, at_ms: int, signer: Signer
 ) -> tuple[str, bytes]:
@@ -111,7 +130,7 @@ def _verify_signature(
     with untrusted():
         envelope, doc = read_unverified(_KIND, data)
         at_ms, body = int(doc["at_ms"]), doc["body"]
-        if doc["kit"] != chain[0].digest:
+        if doc["kit"] != chain[-1].kit_id:
             raise ValueError("it belongs to another kit")
         if name != _name(doc["folder"], at_ms, envelope):
             raise ValueError("it was changed or renamed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -162,6 +163,9 @@ class Version:
     Attributes:
         previous: the digest of the version before; empty for the first.
         digest: SHA-256 of what was signed, without the signatures.
+        protects_runbooks: from this version on, a change of runbooks needs two owners too.
+        kit_id: the digest of version 1. Later versions that an earlier release signed don't show
+            it, so it is empty until `verify_chain` has found it.
     """
 
     number: int
@@ -170,6 +174,8 @@ class Version:
     content: Content
     envelope: Envelope
     digest: str
+    protects_runbooks: bool = False
+    kit_id: str = field(default="", compare=False)
 
     @property
     def words(self) -> str:
@@ -197,6 +203,8 @@ def sign_version(previous: Version | None, content: Content, at_ms: int, signer:
     doc = {
         "number": previous.number + 1 if previous else 1,
         "previous": previous.digest if previous else "",
+        "kit": previous.kit_id if previous else "",
+        "protects_runbooks": True,
         "at_ms": at_ms,
         **content.to_json(),
     }
@@ -213,4 +221,9 @@ def read_version(data: bytes) -> Version:
         envelope, doc = read_unverified(_KIND, data)
         number, previous, at_ms = int(doc["number"]), str(doc["previous"]), int(doc["at_ms"])
         content = Content.from_json(doc)
-    return Version(number, previous, at_ms, content, envelope, sha256_hex(envelope.payload))
+        digest = sha256_hex(envelope.payload)
+        kit_id = {1: digest, 2: previous}.get(number, doc.get("kit", ""))
+        if number < 1 or not re.fullmatch("([0-9a-f]{64})?", kit_id):  # the id names a folder
+            raise ValueError("its number or its kit's id is invalid")
+        protects_runbooks = doc.get("protects_runbooks") is True
+    return Version(number, previous, at_ms, content, envelope, digest, protects_runbooks, kit_id)

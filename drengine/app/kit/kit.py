@@ -8,27 +8,31 @@ from __future__ import annotations
 
 import heapq
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from enum import Enum
+from itertools import groupby, islice
 from typing import Any, Final, TypeVar
 
 from drengine.app.home import Home
 from drengine.app.kit.config_file import ConfigFile
-from drengine.app.kit.local_copy import VERSIONS, LocalCopy, stored_versions
+from drengine.app.kit.local_copy import VERSIONS, LocalCopy, stored_versions, version_name
+from drengine.app.kit.lock import Lock
 from drengine.app.kit.storage import Storage, is_same_content
 from drengine.app.reporter import Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
-from drengine.kit.chain import Chain, continued, with_words
+from drengine.kit.chain import ASK_AN_OWNER, Chain, Verified, verify_chain, with_words
 from drengine.kit.config import SIGNED_ONLY, Config
 from drengine.kit.records import (
+    CHECKS,
     FutureRecordError,
     KitRecord,
     RevokedKeyError,
     sign_record,
     verify_record,
 )
-from drengine.kit.signed import untrusted
+from drengine.kit.signed import file_bytes, untrusted
 from drengine.kit.version import Content, Version
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.text import utf8_bytes
@@ -40,6 +44,15 @@ T = TypeVar("T")
 MAX_OBJECT_BYTES: Final = 256 * 1024 * 1024
 _OBJECTS: Final = "objects"
 _MAX_SKIPPED: Final = 100
+_REPAIR: Final = "'drengine explain kit' says how to repair a kit from this machine's copy."
+
+
+class Anchor(Enum):
+    """Why this machine trusts a kit's versions. A value continues "verified against"."""
+
+    SEEN = "what this machine has seen"
+    WORDS = "the typed words"
+    FINGERPRINT = "the fingerprint in drengine.yaml"
 
 
 @dataclass(slots=True)
@@ -52,6 +65,9 @@ class Kit:
         problem: why the kit itself isn't used now; None if it is.
         unconfirmed: how many newer versions are ignored, because no one has confirmed their words.
         skipped: name -> why that file is not used.
+        anchor_version: the version that the words or the fingerprint name, if one is the anchor.
+        lock: what was read of the `drengine.lock` beside `file`.
+        deleted: the verified versions that the kit itself lacked. `flush` puts them back.
     """
 
     home: Home
@@ -63,13 +79,18 @@ class Kit:
     problem: KitRefused | KitUnavailable | None = None
     unconfirmed: int = 0
     skipped: dict[str, str] = field(default_factory=dict)
+    anchor: Anchor = Anchor.SEEN
+    anchor_version: Version | None = None
+    lock: Lock | None = None
+    deleted: Chain = ()
+    _put_back: set[str] = field(default_factory=set)
     _revoked: set[str] = field(default_factory=set)
     _clocks_ahead: set[str] = field(default_factory=set)
 
     @property
     def id(self) -> str:
-        """The digest of the first version."""
-        return self.chain[0].digest
+        """The digest of the first version, which need not exist any more."""
+        return self.version.kit_id
 
     @property
     def version(self) -> Version:
@@ -196,13 +217,54 @@ class Kit:
 
     def refresh(self) -> None:
         """Follow the versions that owners have signed since the kit was opened."""
-        if sum(1 for _ in self._remote_names(VERSIONS)) > len(self.chain):
+        known_names = {version_name(version) for version in self.chain}
+        if not self.unconfirmed and set(self._remote_names(VERSIONS)) - known_names:
             try:
-                versions = stored_versions(self.storage, VERSIONS, self.skip)
-                self.chain = continued(self.chain, versions, self.skip)
-                self.local.remember(self.chain, self.address)
+                self.follow_versions()
             except (KitRefused, KitUnavailable) as error:
                 self.fall_back(error)
+
+    def follow_versions(self) -> None:
+        """Read the kit's versions again, and remember the new ones. Raises as `check_stored`."""
+        stored = stored_versions(self.storage, VERSIONS, self.skip)
+        verified = verify_chain(stored, seen=self.chain)
+        self.chain = verified.chain
+        self.local.remember(self.chain, "")
+        self.check_stored(stored, verified)
+
+    def check_stored(self, stored: Mapping[str, Version], verified: Verified) -> None:
+        """Compare the versions in the kit itself with the verified chain, and report differences.
+
+        Raises:
+            KitUnavailable: nothing of the kit is there, as when a share isn't mounted.
+            KitRefused: another kit is there, or a fork may hide a removal.
+        """
+        digests = {version.digest for version in stored.values()}
+        deleted = tuple(version for version in self.chain if version.digest not in digests)
+        if len(deleted) == len(self.chain) and not self._has_own_record():
+            if stored:
+                hint = (
+                    f"If the owners have started a new kit, give its words with --words. {_REPAIR}"
+                )
+                text = "the kit is foreign: it has none of the versions that this machine knows"
+                raise KitRefused(text, hint=hint)
+            hint = f"Check the address, and that a share is mounted. {_REPAIR}"
+            raise KitUnavailable("there is no kit at this address any more", hint=hint)
+        for name in filter(stored.__contains__, verified.unused):
+            if name in verified.forks and name not in self.skipped:
+                self.reporter.warning(
+                    f"⚠ The kit is forked. This machine keeps version {self.version.number}."
+                    " Tell the owners."
+                )
+            self.skip(name, verified.unused[name])
+        if verified.outdated:
+            raise KitRefused(verified.outdated, hint=ASK_AN_OWNER)
+        if self.version in deleted and self.version not in self.deleted:
+            self.reporter.warning(
+                f"⚠ The kit lacks its newest version, {self.version.number}. The verified copy is"
+                " used. Tell the owners."
+            )
+        self.deleted = deleted
 
     def lacks(self, name: str) -> bool:
         """Return whether a file that this machine has uploaded was since removed or changed."""
@@ -228,7 +290,9 @@ class Kit:
         names = sorted(outbox.names(""), key=lambda name: not name.startswith(_OBJECTS))
         try:
             if self.problem is not None:  # what is at the address now has not been verified
-                continued(self.chain, stored_versions(self.storage, VERSIONS, self.skip), self.skip)
+                stored = stored_versions(self.storage, VERSIONS, self.skip)
+                self.check_stored(stored, verify_chain(stored, seen=self.chain))
+            self.put_versions_back()
             for name in names:
                 data = outbox.read(name, MAX_OBJECT_BYTES)
                 if data is None or self.storage.create(name, data):
@@ -242,10 +306,31 @@ class Kit:
         self.problem = None
         return is_complete
 
+    def put_versions_back(self) -> None:
+        """Write the deleted versions again, so that other machines can't miss them."""
+        for version in self.deleted:
+            if version.digest in self._put_back:
+                continue
+            # If another file has the name, that one was reported when it was read.
+            if self.storage.create(version_name(version), file_bytes(version.envelope)):
+                self.reporter.notice(f"Put version {version.number} back into the kit.")
+            self._put_back.add(version.digest)
+
     def put_file(self, name: str, data: bytes) -> None:
         """Queue a file for `flush` as it is. Whoever reads it must verify it."""
         self.local.outbox.create(name, data)
         self.local.keep(name, data)
+
+    def _has_own_record(self) -> bool:
+        """Return whether the storage has a record of this kit, even if its versions are gone."""
+        now_ms = self.home.clock().now_ms()
+        for folder in ("inventories", CHECKS):
+            for name in islice(self.storage.names(folder), _MAX_SKIPPED):
+                with suppress(ValueError):
+                    data = self.storage.read(name) or b""
+                    verify_record(name, data, self.chain, now_ms, by_job=True)
+                    return True
+        return False
 
     def _remote_names(self, folder: str) -> Iterator[str]:
         try:

@@ -9,21 +9,22 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from drengine.app.home import Home
 from drengine.app.kit.storage import Folder, Storage
-from drengine.errors import InputFileError
+from drengine.errors import InputFileError, KitRefused
 from drengine.files import replace_file
-from drengine.kit.chain import Chain, Skip, first_digest, follow, read_versions, with_words
+from drengine.kit.chain import Chain, Skip, read_versions, verify_chain, with_words
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import Version
 from drengine.model.canonical import digest, sha256_hex
 from drengine.system import FOLDER_MODE
 
 VERSIONS: Final = "versions"
+_ID_FILE: Final = "id"
 
 
 def version_name(version: Version) -> str:
@@ -50,21 +51,26 @@ class LocalCopy:
         self.files, self.outbox = Folder(self.folder / "files"), Folder(self.folder / "outbox")
 
     def chain(self) -> Chain:
-        """Return the versions that this machine has seen."""
+        """Return the newest version that this machine has seen, after those that lead to it."""
         if not self.files.root.is_dir():
             return ()
         versions = stored_versions(self.files, VERSIONS, lambda *_: None)
-        first = next(iter(versions.values()), None)
-        return follow(versions, first_digest(versions, first), lambda *_: None) if first else ()
+        kit_id = (Folder(self.folder).read(_ID_FILE) or b"").decode(errors="replace")
+        for newest in sorted(versions.values(), key=lambda version: -version.number):
+            with suppress(KitRefused):  # it was damaged here
+                return verify_chain(versions, words=newest.words, kit_id=kit_id).chain
+        return ()
 
     def remember(self, chain: Chain, address: str) -> None:
-        """Keep verified versions, and note which kit is at an address."""
+        """Keep verified versions, and note which kit is at an address, if one is given."""
         with self._writing():
             for folder in (self._home.folder, self.files.root, self.outbox.root):
                 folder.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
+        if chain and chain[0].number > 1:
+            Folder(self.folder).create(_ID_FILE, chain[0].kit_id.encode())
         for version in chain:
             self.keep(version_name(version), file_bytes(version.envelope))
-        if chain and _id_at(self._home, address) != self.folder.name:
+        if chain and address and _id_at(self._home, address) != self.folder.name:
             replace_file(_address_file(self._home, address), self.folder.name.encode())
 
     def keep(self, name: str, data: bytes) -> None:
@@ -110,6 +116,18 @@ def remembered_chain(home: Home, address: str, words: str) -> Chain:
         if with_words(chain := LocalCopy(home, folder.parent.name).chain(), words):
             return chain
     return LocalCopy(home, kit_id).chain() if (kit_id := _id_at(home, address)) else ()
+
+
+def related_chain(home: Home, chain: Chain) -> Chain:
+    """Return what this machine has seen of the kit that has a chain's id or one of its versions."""
+    if chain[-1].kit_id and (seen := LocalCopy(home, chain[-1].kit_id).chain()):
+        return seen
+    digests = {chain[0].previous, *(version.digest for version in chain)}
+    for folder in sorted((home.folder / "kits").glob("*/files")):
+        seen = LocalCopy(home, folder.parent.name).chain()
+        if any(version.digest in digests for version in seen):
+            return seen
+    return ()
 
 
 def _address_file(home: Home, address: str) -> Path:

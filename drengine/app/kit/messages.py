@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.kit.kit import Kit
-from drengine.errors import InputFileError, KitUnavailable
+from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import MAX_CALL_FILE_BYTES, Call
-from drengine.kit.chain import continued
+from drengine.kit.chain import verify_chain
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
 from drengine.kit.version import read_version
@@ -115,9 +115,14 @@ def _unpacked(kit: Kit, data: bytes) -> bytes:
     if not isinstance(doc, dict) or doc.get("schema") != _CALL_FILE:
         raise ValueError("it is another kind of file")
     if kit.problem:  # otherwise the kit itself has just said what is current
-        known = {version.digest: version for version in kit.chain}
         carried = {one.digest: one for one in map(read_version, map(canonical, doc["versions"]))}
-        kit.chain = continued(kit.chain, carried | known, lambda *_: None)
+        verified = verify_chain(carried, seen=kit.chain)
+        if verified.forks:
+            text = (
+                "the kit is forked: the request's versions aren't those that this machine has seen"
+            )
+            raise KitRefused(text, hint="Tell the owners.")
+        kit.chain = verified.chain
         kit.local.remember(kit.chain, kit.address)
     return canonical(doc["call"]) + b"\n"
 

@@ -2,29 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from enum import Enum, auto
-from typing import Final
 
 from drengine.app.home import Home
+from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
 from drengine.app.kit.config_file import ConfigFile, load_config
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.local_copy import VERSIONS, LocalCopy, remembered_chain, stored_versions
+from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.options import CONFIG_FILE, KitOptions
 from drengine.app.kit.remote import remote_storage
 from drengine.app.kit.storage import kit_address
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import KitRefused, KitUnavailable, LabMismatch, UsageError
-from drengine.kit.chain import Chain, continued, first_digest, follow, with_words
+from drengine.kit.chain import Chain
 from drengine.kit.config import SIGNED_ONLY
-from drengine.kit.version import Version
-
-# No message shows the words that the kit itself has: people would copy them from there.
-_ASK_AN_OWNER: Final = (
-    "Ask an owner for the twelve words that 'drengine people' shows, and give them with --words."
-)
 
 
 class Use(Enum):
@@ -37,7 +31,7 @@ class Use(Enum):
     """The kit or, if that is down or refused, this machine's copy."""
 
     UNATTENDED = auto()
-    """As `READ`; an empty machine stops at the version that `drengine.yaml` names."""
+    """As `READ`; with outdated words, an empty machine stops before the owners change."""
 
 
 @contextmanager
@@ -66,15 +60,17 @@ def open_kit(
     with closing(remote_storage(home, address, sign_in, _known_hsm(remembered, file))) as storage:
         kit = Kit(home, address, file, storage, reporter, remembered)
         try:
-            kit.chain = _verified(kit, options, use)
+            verify_kit(kit, options, is_unattended=use is Use.UNATTENDED)
         except (KitRefused, KitUnavailable) as error:
             if use is Use.CHANGE or not kit.chain:
                 raise
             kit.fall_back(error)
         _require_same_world(kit)
-        if kit.problem is None:
-            # Had it remembered an outdated version, the next command would follow the newer ones.
-            kit.local.remember(() if kit.unconfirmed else kit.chain, address)
+        report_anchor(kit)
+        remember_chain(kit)
+        if use is Use.CHANGE:
+            with suppress(KitUnavailable):  # the command may only need to read
+                kit.put_versions_back()
         ignored = [name for name in kit.edits if name in SIGNED_ONLY]
         if file and ignored and use is not Use.CHANGE:
             reporter.warning(
@@ -89,69 +85,6 @@ def _known_hsm(remembered: Chain, file: ConfigFile | None) -> str:
     if remembered:
         return remembered[-1].content.config.hsm
     return file.config.hsm if file else ""
-
-
-def _verified(kit: Kit, options: KitOptions, use: Use) -> Chain:
-    versions = stored_versions(kit.storage, VERSIONS, kit.skip)
-    in_file = kit.file.config.fingerprint if kit.file else ""
-    if options.words and versions:
-        chain = _confirmed(kit, versions, options.words)
-    elif kit.chain:
-        chain = continued(kit.chain, versions, kit.skip)
-    else:
-        chain = _first_use(kit, versions, options, use)
-    if kit.file and not with_words(chain, in_file):
-        raise KitRefused(
-            f"the kit is older, forked or foreign: it lacks the version that {kit.file.path} names",
-            hint=f"Check the address, and that {kit.file.path} is this estate's current file.",
-        )
-    return chain
-
-
-def _first_use(kit: Kit, versions: Mapping[str, Version], options: KitOptions, use: Use) -> Chain:
-    if not versions:
-        raise KitUnavailable(
-            f"there is no kit at {kit.address}",
-            hint="Check the address, and that a share is mounted.",
-        )
-    why = "this machine hasn't used the kit before"
-    if kit.file:
-        chain, trusted = _chain_with(kit, versions, kit.file.config.fingerprint)
-        if trusted == len(chain) or use is Use.UNATTENDED:
-            kit.unconfirmed = len(chain) - trusted
-            return chain[:trusted]
-        why += f", and {kit.file.path} doesn't name its newest version"
-    if options.ask_words is None:
-        raise KitRefused(why, hint=_ASK_AN_OWNER)
-    return _confirmed(kit, versions, options.ask_words())
-
-
-# An owner who was removed can still sign a successor of an old version. So only the words of the
-# newest version prove anything to a machine that hasn't seen the removal.
-def _confirmed(kit: Kit, versions: Mapping[str, Version], words: str) -> Chain:
-    chain, trusted = _chain_with(kit, versions, words)
-    if not chain:
-        raise KitRefused(
-            "no version of the kit has these words: they are mistyped, or the kit is older, forked"
-            " or foreign",
-            hint=_ASK_AN_OWNER,
-        )
-    if trusted < len(chain):
-        text = f"these are the words of version {trusted}, but the newest is version {len(chain)}"
-        raise KitRefused(text, hint=_ASK_AN_OWNER)
-    return chain
-
-
-def _chain_with(kit: Kit, versions: Mapping[str, Version], words: str) -> tuple[Chain, int]:
-    """Return the chain that has a version with these words, and how many versions are trusted."""
-    if (named := with_words(versions.values(), words)) is None:
-        return (), 0
-    kit_id = first_digest(versions, named)
-    seen = LocalCopy(kit.home, kit_id).chain()
-    chain = continued(seen, versions, kit.skip) if seen else follow(versions, kit_id, kit.skip)
-    if not with_words(chain, words):
-        return (), 0
-    return chain, len(chain) if seen else named.number
 
 
 def _require_same_world(kit: Kit) -> None:

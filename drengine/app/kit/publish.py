@@ -15,7 +15,7 @@ from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError, KitRefused
-from drengine.kit.chain import continued, signatures_needed, why_not_after
+from drengine.kit.chain import needs_two, signatures_needed, why_not_after
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import OWNER, Content, Version, sign_version
 from drengine.trust.signatures import Signer
@@ -67,7 +67,7 @@ def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> P
     """Apply a change to the newest version; return a proposal if a second owner must sign.
 
     If another owner was faster, the change is applied again to their version. A change of people
-    is added to the signer's open proposal.
+    or runbooks is added to the signer's open proposal.
 
     Raises:
         GuardError: the signer isn't an owner, or the change isn't allowed.
@@ -75,7 +75,7 @@ def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> P
     while True:
         planned = planned_by(kit, require_owner(kit.content, signer.keyid))
         content = change(planned)
-        if content.people == planned.people and change(kit.content).people == kit.content.people:
+        if not (needs_two(planned, content) or needs_two(kit.content, change(kit.content))):
             planned, content = kit.content, change(kit.content)  # it needn't wait for the proposal
         if content == planned == kit.content:
             return None
@@ -120,7 +120,7 @@ def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
     """
     require_owner(kit.content, signer.keyid)
     version = proposal.version.countersigned(signer)
-    if why := why_not_after(kit.version, version):
+    if why := why_not_after(kit.chain, version):
         raise GuardError(f"the proposal wasn't accepted: {why}", hint="Ask another owner to sign.")
     if not _append(kit, version) and all(one.digest != version.digest for one in kit.chain):
         raise GuardError(
@@ -168,11 +168,10 @@ def _append(kit: Kit, version: Version) -> bool:
     """Write a version and read the chain again; return False if another one has its number."""
     name = version_name(version)
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
-    kit.chain = continued(kit.chain, stored_versions(kit.storage, VERSIONS, kit.skip), kit.skip)
-    if len(kit.chain) < version.number:
+    kit.follow_versions()
+    if kit.version.number < version.number:
         raise KitRefused(
             f"{name} exists in the kit, but isn't a valid version; it wasn't overwritten",
             hint="Find out who wrote it, remove it, and repeat the command.",
         )
-    kit.local.remember(kit.chain, kit.address)
     return is_ours

@@ -93,7 +93,7 @@ class Relay:
 
     def _take_carried_replies(self) -> Call | None:
         """Submit the replies in the exchange folder; return the call, if the run has started."""
-        view, version = self._follower.view, len(self._local.chain)
+        view, version = self._follower.view, self._local.version.number
         if self._follower.advance() or version != self._version:
             self._call, self._version = None, version
         if not view.states:
@@ -132,7 +132,7 @@ class Relay:
 
     def _follow_versions(self) -> None:
         self._remote.refresh()
-        if len(self._remote.chain) > len(self._local.chain):
+        if self._remote.version.number > self._local.version.number:
             self._opened.chain = self._local.chain = self._remote.chain
 
     def _report_outage(self) -> None:

@@ -226,7 +226,7 @@ def _countersign(kit: Kit, person: Person, proposal: publish.Proposal, *, asks: 
 
 def _listing(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
     def described(one: publish.Proposal) -> dict[str, Any]:
-        base = kit.chain[one.version.number - 2].content
+        base = next(link.content for link in kit.chain if link.digest == one.version.previous)
         return {"id": one.id, "by": one.by, "changes": describe_changes(base, one.version.content)}
 
     proposed = [] if kit.problem else publish.proposals(kit)

@@ -62,7 +62,7 @@ def refusal(site, name="olga", use=Use.CHANGE, **options):
     return caught.value.message
 
 
-def test_an_empty_machine_needs_the_words_of_the_newest_version(site):
+def test_an_empty_machine_needs_words_from_after_the_last_change_of_owners(site):
     assert site.words not in refusal(site, "new", Use.READ)
     assert "version 1" in refusal(site, "new", Use.READ, words=site.chain[0].words)
     with site.open("new", words=f"  {site.words.upper().replace(' ', ', ')} ") as kit:
@@ -99,7 +99,6 @@ def test_an_edited_version_is_refused_and_named(site, edit):
     refusal(site, "new", Use.READ, words=site.words)
     with site.open(use=Use.READ) as kit:
         assert (kit.chain, list(kit.skipped)) == (site.chain, ["versions/000002.json"])
-        assert isinstance(kit.problem, KitRefused)
 
 
 @pytest.mark.parametrize(
@@ -122,21 +121,26 @@ def test_the_jobs_key_changes_no_configuration_and_becomes_no_person(site):
         assert kit.version.number == 2
 
 
-def test_a_replayed_older_kit_is_refused_also_with_its_words_or_at_another_address(site):
+def test_a_machine_keeps_its_version_in_an_older_kit_also_with_its_words_or_elsewhere(site):
     (site.root / "versions/000002.json").unlink()
-    assert "older" in refusal(site)
-    assert "older" in refusal(site, words=site.chain[0].words)
-    assert "older" in refusal(site, "runner", Use.UNATTENDED, config=site.write_config())
-    site.address = str(shutil.copytree(site.root, site.folder / "elsewhere"))
-    assert "older" in refusal(site, words=site.chain[0].words)
+    assert "lacks the version" in refusal(
+        site, "runner", Use.UNATTENDED, config=site.write_config()
+    )
+    for address in (site.address, str(shutil.copytree(site.root, site.folder / "elsewhere"))):
+        site.address = address
+        with site.open(use=Use.READ, words=site.chain[0].words) as kit:
+            assert (kit.chain, kit.deleted, kit.problem) == (site.chain, site.chain[1:], None)
 
 
 @pytest.mark.parametrize("name", ["000002.json", "000002 (conflicted copy).json"])
-def test_a_fork_by_a_removed_owner_is_refused(site, name):
+def test_a_removed_owners_fork_is_named_and_the_anchored_chain_is_kept(site, name):
     site.change(without("olga"), by="ada", second="ben")
     plant(site, name, site.chain[0], add("eve", "owner")(site.content), "olga")
-    assert "forked" in refusal(site)
-    assert "forked" in refusal(site, "new", Use.READ, words=site.words)
+    with site.open() as kit:
+        assert (kit.chain, kit.problem) == (site.chain, None)
+        assert kit.skipped == {f"versions/{name}": "it is one of two different versions 2"}
+    with site.open("new", Use.READ, words=site.words) as kit:
+        assert (kit.version, kit.id) == (site.chain[-1], site.chain[0].digest)
 
 
 def test_a_removed_owner_signs_no_later_version(site):
@@ -146,13 +150,15 @@ def test_a_removed_owner_signs_no_later_version(site):
         assert kit.version.number == 3
 
 
-def test_an_empty_runner_stays_at_the_version_that_its_file_names(site):
+def test_an_empty_runner_follows_a_removal_and_stops_before_the_owners_change(site):
+    site.change(add("ines", "security-officer"), second="ada")
     config = site.write_config()
-    site.change(setting(standby="spare"))
+    site.change(without("ines"), second="ada")
+    site.change(without("ben"), second="ada")
     for _ in range(2):
         with site.open("runner", Use.UNATTENDED, config=config) as kit:
-            assert (kit.version.number, kit.unconfirmed, kit.config.standby) == (2, 1, "")
-    refusal(site, "runner", Use.READ, config=config)
+            assert (kit.version.number, kit.unconfirmed) == (4, 1)
+    assert "in version 4, ines lost a key" in refusal(site, "runner", Use.READ, config=config)
 
 
 def test_a_foreign_kit_is_not_used_or_overwritten_until_its_words_are_given(site, tmp_path):

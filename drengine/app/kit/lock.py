@@ -1,0 +1,93 @@
+"""Read and write `drengine.lock`, the copy of a kit's versions that belongs in git.
+
+Each version is one line, so a new version only appends, and a damaged line or a merge conflict
+takes nothing else with it. Nothing in the file is trusted: `verify_chain` decides what counts.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from drengine.app.kit.options import CONFIG_FILE
+from drengine.errors import InputFileError
+from drengine.files import read_file, replace_file
+from drengine.kit.chain import Chain
+from drengine.kit.signed import file_bytes
+from drengine.kit.version import Version, read_version
+from drengine.model.times import utc_seconds
+from drengine.text import utf8_bytes
+
+REWRITE_LOCK: Final = (
+    "Restore it from git, or have an owner run 'drengine people' in its folder and commit it."
+)
+
+_HEADER: Final = (
+    "# The signed versions of a drengine kit. Commit this file, and don't edit it.\n"
+    "# 'drengine init' and 'drengine people' write it. Format: drengine/lock/v1\n"
+)
+_KIT_LINE: Final = re.compile(rb"kit ([0-9a-f]{64})")
+_MERGE_MARKERS: Final = (b"<<<<<<<", b"|||||||", b"=======", b">>>>>>>")
+_MAX_BYTES: Final = 256 * 1024 * 1024
+_WHAT: Final = "the kit's versions"
+
+
+@dataclass(slots=True)
+class Lock:
+    """What a lock file says, unverified.
+
+    Attributes:
+        versions: by the file's name and line.
+        problem: what is wrong with the file, as the end of a sentence; empty if nothing is.
+    """
+
+    path: Path
+    versions: dict[str, Version] = field(default_factory=dict)
+    kit_id: str = ""
+    problem: str = ""
+
+
+def lock_path(config_path: Path | None) -> Path:
+    """Return the lock beside a configuration. Two configurations in one folder have one each."""
+    return (config_path or Path(CONFIG_FILE)).with_suffix(".lock")
+
+
+def read_lock(path: Path) -> Lock:
+    """Return what can be read of a lock file. A missing one has no versions and no problem."""
+    lock = Lock(path)
+    try:
+        data = read_file(path, _WHAT, max_bytes=_MAX_BYTES) if path.exists() else b""
+    except (InputFileError, OSError):
+        lock.problem = "can't be read"
+        return lock
+    for number, line in enumerate(map(bytes.strip, utf8_bytes(data).splitlines()), start=1):
+        if not line or line.startswith(b"#"):
+            continue
+        if line.startswith(_MERGE_MARKERS):
+            lock.problem = lock.problem or f"has a merge conflict in line {number}"
+        elif kit_line := _KIT_LINE.fullmatch(line):
+            lock.kit_id = kit_line[1].decode()
+        else:
+            try:
+                lock.versions[f"{path}:{number}"] = read_version(line)
+            except ValueError:
+                lock.problem = lock.problem or f"is damaged in line {number}"
+    return lock
+
+
+def write_lock(path: Path, chain: Chain) -> bool:
+    """Write a chain to a lock file; return whether that changed more than its line endings."""
+    parts = [f"{_HEADER}kit {chain[-1].kit_id}\n".encode()]
+    for version in chain:
+        parts.append(f"\n# Version {version.number}, {utc_seconds(version.at_ms)}\n".encode())
+        parts.append(file_bytes(version.envelope))
+    data = b"".join(parts)
+    try:
+        if utf8_bytes(read_file(path, _WHAT, max_bytes=_MAX_BYTES)).split() == data.split():
+            return False
+    except InputFileError:
+        pass  # it is missing or unreadable, and is written again
+    replace_file(path, data, _WHAT, mode=0o644)
+    return True
