@@ -729,6 +729,11 @@ class Chain:
             self.say(0, "is of another class or cloud than the plan")
         if body["inputs_digest"] != sha(canonical(body["inputs"])):
             self.say(0, "the digest of the inputs is not theirs")
+        if "unverified_operator" in body and body["parent"] is None:
+            notes.append(
+                "Independence is not shown: no admitted operator's key started the run, so the"
+                " person who started it could be one of its approvers."
+            )
 
     def decided(self, record, at, nonces):
         seq, kind, body = record["seq"], record["type"], record["body"]
@@ -833,6 +838,8 @@ class Chain:
             if record["type"] == "gate.approved":
                 asked["by"].add(person["name"])
                 asked["urgent"] |= said["break_glass"]
+                if asked.get("roles") and said["role"] not in asked["roles"]:
+                    asked["second_person"] = False  # only one approval can be without the role
         return why
 
     def differs(self, record, at):
@@ -906,6 +913,8 @@ class Chain:
             return "the person started the run"
         if said["role"] and said["role"] not in person.get("roles", []):
             return "the person does not hold the role"
+        if asked.get("second_person") is True and said["decision"] == "approve":
+            return ""
         if asked.get("roles") and said["role"] not in asked["roles"]:
             return "the gate asks for another role"
         return ""

@@ -14,6 +14,7 @@ from drengine.model.known import KIT
 from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import RecordType
 from drengine.model.runbook import Objectives, Runbook, RunClass
+from drengine.model.unverified import UNVERIFIED, UnverifiedOperator
 
 
 def targets_of(
@@ -62,11 +63,13 @@ def create_run(
     item: JsonObject | None = None,
     parent: RunId | None = None,
     targets: Sequence[str] = (),
+    unverified: UnverifiedOperator | None = None,
 ) -> None:
     """Write record 0 of a run or child run; do nothing if the run exists.
 
     Parameters:
         targets: reserved in the same commit, so a crash can't leave a reservation without its run.
+        unverified: who starts the run, if it has a kit and no operator's key was opened.
 
     Raises:
         Locked: a run of that id exists with another record 0, or another run holds a target.
@@ -105,5 +108,7 @@ def create_run(
         body |= {k: v for k, v in env.plan.summary.items() if k in ("origin", "child_actions")}
     if env.approvers:
         body["approvers"] = env.approvers
+    if unverified:
+        body[UNVERIFIED] = unverified.to_json()
     record = draft(env.clock, RecordType.RUN_CREATED, body, actor=initiator)
     env.store.create(run, runbook.title, str(env.plan.run_class), record, targets)

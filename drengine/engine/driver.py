@@ -50,6 +50,7 @@ from drengine.model.ids import RunId, child_id
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import unverified_operator
 from drengine.runbook.expressions import resolve
 from drengine.runbook.inputs import bind_child_inputs
 
@@ -407,6 +408,7 @@ class _Driver:
             path=path,
             item=item,
             parent=self._chain.run,
+            unverified=unverified_operator(first_record),
         )
         parent = ParentStep(self._active, step_id, self._only_waits)
         outcome = await drive(self._env, run, self._stop, parent)

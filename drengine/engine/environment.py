@@ -80,6 +80,7 @@ class Environment(RunSetup):
         holder: the expected value of the target HSM's holder tag; the root run's driver sets it.
         acts_as: the principal that is signed in, if it isn't the plan's; only in a fleet.
         begun_by: the starters that the root run has recorded; its driver sets it.
+        unverified_keyid: the key that signs the requests to people, if it isn't an operator's.
     """
 
     cloud: Cloud
@@ -98,6 +99,7 @@ class Environment(RunSetup):
     commands: Commands = field(default_factory=NoCommands)
     acts_as: str = ""
     begun_by: frozenset[str] = frozenset()
+    unverified_keyid: str = ""
 
     @property
     def where(self) -> CloudIdentity:

@@ -236,6 +236,7 @@ def check_signature(
         at_ms=at_ms,
         warnings=st.gate.warnings,
         begun_by=state.begun_by,
+        takes_any_role=st.gate.takes_any_role,
     )
     return _check_envelope(signal, approvers, terms)
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from drengine.engine.context import RunContext, evaluate_rules, fail, observe, with_exchanges
 from drengine.engine.core.scope import scope_of, text_of
+from drengine.engine.second_person import unverified_terms
 from drengine.errors import DrError
 from drengine.model.canonical import digest
 from drengine.model.excerpts import excerpted
@@ -44,6 +45,7 @@ async def request_gate(active: RunContext, step_id: str) -> None:
     }
     if gate.break_glass:
         shown["break_glass"] = True
+    shown |= unverified_terms(active.env, active.chain.state, step_id, gate)
     inputs = active.chain.state.first_record["inputs"]
     hsms = {name: inputs.get(active.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")}
     if context := gate_context(plan, "/".join(path), hsms, active.env.acts_as):

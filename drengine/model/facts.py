@@ -187,8 +187,9 @@ class DecisionFacts:
         page: where a passkey signed it, and which machine served that page; else empty.
         break_glass: given in an emergency, in place of all required approvers.
         by_initiator: whether this person started the run, according to the run's register of
-            approvers; None without a register.
+            approvers; None without a register, or if the operator was unverified.
         standing: when a standing approval was signed and how long it is valid; else empty.
+        operator_unverified: no admitted operator's key started the run.
     """
 
     actor: str
@@ -204,6 +205,7 @@ class DecisionFacts:
     break_glass: bool = False
     by_initiator: bool | None = None
     standing: str = ""
+    operator_unverified: bool = False
 
 
 @dataclass(frozen=True, slots=True)

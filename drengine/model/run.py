@@ -115,6 +115,9 @@ class GateState:
         break_glass: one person approved in an emergency, in place of all required approvers.
         roles: the roles that may approve; a person needs one of them.
         warnings: findings that a person should read before deciding.
+        unverified_keyid: the key of an unverified operator, or empty; None for any other operator.
+        needs_second_person: it needs two approvals, and only one of them needs a role.
+        has_second_person: someone without one of `roles` has approved.
     """
 
     seq: int
@@ -126,10 +129,22 @@ class GateState:
     break_glass: bool = False
     roles: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    unverified_keyid: str | None = None
+    needs_second_person: bool = False
+    has_second_person: bool = False
+
+    @property
+    def takes_any_role(self) -> bool:
+        """Whether the next approval can be in any role, or in none."""
+        return self.needs_second_person and not self.has_second_person
+
+    def approvals_needed(self, required: int) -> int:
+        """Return how many people must approve, given the number that the runbook requires."""
+        return max(required, 2) if self.needs_second_person else required
 
     def suffices(self, required: int) -> bool:
         """Whether the gate has the required number of approvals."""
-        return len(self.approvers) >= (1 if self.break_glass else required)
+        return len(self.approvers) >= (1 if self.break_glass else self.approvals_needed(required))
 
 
 @dataclass(frozen=True, slots=True)

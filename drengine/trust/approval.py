@@ -196,6 +196,7 @@ class Terms:
         at_ms: when the decision is used.
         warnings: what the gate warned of, for which no standing approval is enough.
         begun_by: who counts as having started the run, besides the initiator in record 0.
+        takes_any_role: an approval can be that of the second person, who needs none of `roles`.
     """
 
     asked: Asked
@@ -205,6 +206,7 @@ class Terms:
     at_ms: int
     warnings: Sequence[str] = ()
     begun_by: frozenset[str] = frozenset()
+    takes_any_role: bool = False
 
 
 @dataclass(frozen=True, slots=True)

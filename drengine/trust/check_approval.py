@@ -166,6 +166,8 @@ def _not_allowed(approval: Approval, person: Approver, terms: Terms) -> str:
         return ""
     if approval.role and approval.role not in person.roles:
         return f"{person.name} does not hold the role {approval.role[:40]!r}"
+    if terms.takes_any_role and approval.decision == "approve":
+        return ""
     if terms.roles and approval.role not in terms.roles:
         return f"the gate asks for {' or '.join(terms.roles)}, not for {approval.role!r}"
     return ""

@@ -27,6 +27,7 @@ from drengine.model.canonical import JsonObject, digest, parse_file, plain, sha2
 from drengine.model.excerpts import documents_of, whole
 from drengine.model.ids import RunId
 from drengine.model.records import Signal
+from drengine.model.unverified import SECOND_PERSON
 from drengine.shell import command
 from drengine.system import CARRIED_MODE
 from drengine.trust.approval import REQUEST_SCHEMA, Approval, Asked, read_approval
@@ -141,6 +142,8 @@ def check_offline_answer(request: RequestFile, answer: Answer) -> None:
         GuardError: the gate would not accept them.
     """
     roles, glass = request.shown.get("roles", ()), request.shown.get("break_glass") is True
+    if answer.kind == "approve" and request.shown.get(SECOND_PERSON):
+        roles = ()
     if unfit := check_role_and_reason(request.asked.step, roles, _body(answer), glass=glass):
         raise GuardError(f"{unfit.why}; nothing was signed", hint=unfit.hint)
 

@@ -13,6 +13,7 @@ from drengine.app.decisions.offline import RequestFile
 from drengine.app.decisions.question import request_lines
 from drengine.cli import output
 from drengine.model.findings import counted
+from drengine.model.unverified import SECOND_PERSON
 from drengine.text import one_line
 
 details_option = click.option(
@@ -32,6 +33,8 @@ def request_text(
         yield f"Request   record {asked.seq}, digest {asked.digest}"
     passed = counted(sum(one["severity"] == "ok" for one in shown.get("findings", ())), "check")
     roles = one_line(" or ".join(shown.get("roles", ()))) or "any approver"
+    if shown.get(SECOND_PERSON):
+        roles += ", and a second person"
     needs = f"  Needs {counted(shown.get('approvals', 1), 'approval')} ({roles}). {passed} passed"
     lines = [*prose.marked(), *notes, prose.question]
     lines.insert(len(prose.lines), f"{needs}{'' if details else '; --details shows everything'}.")

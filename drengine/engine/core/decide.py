@@ -591,8 +591,8 @@ def _reasons(case: _Case) -> tuple[str, ...]:
         elif case.rolls_back and st.status in (S.AWAITING_APPROVAL, S.AWAITING_DELIVERY):
             continue  # a rollback waits for no one
         elif st.status is S.AWAITING_APPROVAL and step.gate and st.gate:
-            have = len(st.gate.approvers)
-            out.append(f"{step.id}: {have} of {step.gate.approvals} approvals")
+            have, needed = len(st.gate.approvers), st.gate.approvals_needed(step.gate.approvals)
+            out.append(f"{step.id}: {have} of {needed} approvals")
         elif st.status is S.AWAITING_DELIVERY and step.delivery:
             so_far = f"{st.progress}; " if st.progress else ""
             out.append(f"{step.id}: {so_far}{st.ask or step.delivery.kind}")

@@ -21,6 +21,7 @@ from drengine.model.run import (
     StepState,
     StepStatus,
 )
+from drengine.model.unverified import SECOND_PERSON, unverified_operator
 
 Changes = dict[str, Any]
 StepChange = Callable[[StepState, Mapping[str, Any], Record], Changes]
@@ -199,6 +200,9 @@ def _succeeded(step: StepState, body: Mapping[str, Any], record: Record) -> Chan
 def _gate_requested(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
     gate = GateState(record.seq, body["digest"], body["facts"], sha256=record.sha256)
     roles = tuple(str(role) for role in body.get("roles", ()))
+    if operator := unverified_operator(body):
+        needs_second = body.get(SECOND_PERSON) is True
+        gate = replace(gate, unverified_keyid=operator.keyid, needs_second_person=needs_second)
     return {
         "gate": replace(gate, roles=roles, warnings=warnings_of(body)),
         "began_ms": _first_began(step, record),
@@ -218,6 +222,8 @@ def _gate_approved(step: StepState, body: Mapping[str, Any], record: Record) -> 
         expires_ms=min(ends, default=None),
         break_glass=gate.break_glass or body.get("break_glass") is True,
     )
+    if gate.needs_second_person and gate.roles and body.get("role") not in gate.roles:
+        approved = replace(approved, has_second_person=True)
     return {"gate": approved}
 
 

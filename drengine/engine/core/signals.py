@@ -247,9 +247,9 @@ def _decision(case: _Case) -> Judgement:
             Reason.NOT_ALLOWED,
         )
     breaks_glass = said.get("break_glass") is True
-    if refusal := check_role_and_reason(
-        case.st.id, gate.roles, said, glass=allows_break_glass(case.step)
-    ):
+    roles = () if signal.kind == "approve" and gate.takes_any_role else gate.roles
+    glass = allows_break_glass(case.step)
+    if refusal := check_role_and_reason(case.st.id, roles, said, glass=glass):
         return refusal
     if signal.kind == "approve" and signal.actor in gate.approvers:
         return Ignored(f"{signal.actor} approved gate {case.st.id} already", Reason.NO_CHANGE)

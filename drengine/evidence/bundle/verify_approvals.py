@@ -25,6 +25,7 @@ from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook
 from drengine.model.times import SKEW_MS, utc_seconds
+from drengine.model.unverified import NOT_INDEPENDENT, SECOND_PERSON, unverified_operator
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,
@@ -60,6 +61,11 @@ class _Request:
     sha256: str
     approvers: set[str] = field(default_factory=set)
     urgent: bool = False
+    has_second_person: bool = False
+
+    @property
+    def takes_any_role(self) -> bool:
+        return self.body.get(SECOND_PERSON) is True and not self.has_second_person
 
     def suffices(self) -> bool:
         required = self.body.get("approvals", 1)
@@ -94,7 +100,7 @@ class BundleWatch:
         artifacts: file name -> digest of what steps read back; attached: digests of documents
             that records name.
         unregistered: runs that asked for decisions without a register of approvers.
-        notes: where the machine's clock was set back while a process ran.
+        notes: where the machine's clock was set back, and whether the operator was unverified.
         set_back_ms: by how much at most: a record from before may be dated so far ahead.
     """
 
@@ -125,6 +131,8 @@ class BundleWatch:
             chain = self.chains[record.run] = _Chain(
                 record.body, record.sha256, self._runbook(record), records_to_check
             )
+            if unverified_operator(record.body) and NOT_INDEPENDENT not in self.notes:
+                self.notes.append(NOT_INDEPENDENT)
         if "begun_by" in record.body:
             chain.begun_by = chain.begun_by.union(texts(record.body["begun_by"]))
         shown = _shown(record)
@@ -245,7 +253,7 @@ class BundleWatch:
     def _counts(self, chain: _Chain, request: _Request, asked: Asked, record: Record) -> str:
         first_record, seq = chain.first_record, asked.seq
         terms = terms_of(asked, request.body, first_record, record.at_ms)
-        terms = replace(terms, begun_by=chain.begun_by)
+        terms = replace(terms, begun_by=chain.begun_by, takes_any_role=request.takes_any_role)
         judged = judge(record.body["envelope"], terms, self._people(first_record))
         approval, person = judged.approval, judged.person
         if judged.why or approval is None or person is None:
@@ -262,6 +270,8 @@ class BundleWatch:
         if record.type is R.GATE_APPROVED:
             request.approvers.add(person.name)
             request.urgent = request.urgent or approval.break_glass
+            if terms.roles and approval.role not in terms.roles:
+                request.has_second_person = True
         return ""
 
     def _people(self, first_record: Mapping[str, Any]) -> Register:
@@ -391,9 +401,10 @@ def _success_problems(chain: _Chain, record: Record) -> Iterator[str]:
         request = chain.requests.get(chain.newest.get(step_id, -1))
         if request is None or not request.suffices():
             have = len(request.approvers) if request else 0
+            needed = request.body.get("approvals", 1) if request else step.gate.approvals
             yield (
                 f"record {record.seq}: gate {step_id} passed with {have} valid approvals of"
-                f" {step.gate.approvals} that it needs"
+                f" {needed} that it needs"
             )
         return
     found = record.body.get("findings")

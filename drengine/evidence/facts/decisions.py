@@ -31,6 +31,7 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import utc_seconds
+from drengine.model.unverified import unverified_operator
 from drengine.trust.approvers import Approver
 from drengine.trust.standing import is_standing, read_standing
 
@@ -117,6 +118,7 @@ class PeopleLog:
             break_glass=body.get("break_glass") is True,
             by_initiator=self.deciders.began(record),
             standing=_standing_of(body.get("envelope")),
+            operator_unverified=self.deciders.is_operator_unverified,
         )
         self._change_gate(record, lambda g: replace(g, decisions=(*g.decisions, decision)))
         if record.type is R.GATE_REJECTED:
@@ -249,6 +251,7 @@ class Deciders:
 
     def __init__(self, first_record: JsonObject, register: JsonObject | None) -> None:
         self.starters = {text(first_record.get("initiator"))}
+        self.is_operator_unverified = unverified_operator(first_record) is not None
         named = text(first_record.get("approvers"))
         is_named = register is not None and named and digest(register) == named
         people = objects(register.get("people")) if is_named and register is not None else []
@@ -263,7 +266,9 @@ class Deciders:
         if person(record.actor) in map(person, self.starters):
             return True
         who = self._owners.get(text(record.body.get("signer")))
-        return None if who is None else who.is_initiator(*self.starters)
+        if who is not None and who.is_initiator(*self.starters):
+            return True
+        return None if who is None or self.is_operator_unverified else False
 
     def set_aside(self, record: Record, request: JsonObject) -> Iterator[str]:
         """Yield which rules a break-glass set aside, each as a part of a sentence."""

@@ -24,6 +24,7 @@ class Part:
         signed: whether a key of theirs signed it; None if nothing is signed.
         is_other: whether someone else began the run; None if unknown.
         page: where it was signed with a passkey, and which machine served that page.
+        operator_unverified: `is_other` is unknown because no admitted key started the run.
     """
 
     name: str
@@ -37,6 +38,7 @@ class Part:
     page: str = ""
     reason: str = ""
     is_decision: bool = False
+    operator_unverified: bool = False
 
 
 _WORDS_OF_PEOPLE: Final = {
@@ -71,6 +73,7 @@ def people_of(facts: EvidenceFacts) -> tuple[Part, ...]:
                     is_decision=True,
                     signed=bool(each.signer),
                     is_other=None if each.by_initiator is None else not each.by_initiator,
+                    operator_unverified=each.operator_unverified,
                     break_glass=each.break_glass,
                     page=each.page,
                     reason=each.reason,

@@ -11,13 +11,14 @@ from drengine.app.decisions.prose.context import CONTEXT, OTHER_WAY, SAID_BY_FAC
 from drengine.app.decisions.prose.facts import FACTS
 from drengine.app.decisions.prose.wording import describe, first_rows, in_full
 from drengine.evidence.text import visible
+from drengine.model.unverified import SECOND_PERSON, UNVERIFIED, unverified_operator
 from drengine.shell import command
 from drengine.text import one_line
 from drengine.trust.approval import Asked
 
 _MEMBERS: Final = frozenset(
     {"step", "ask", "facts", "findings", "context", "generation", "approvals", "roles"}
-    | {"break_glass"}
+    | {"break_glass", SECOND_PERSON, UNVERIFIED}
 )
 _ANNOUNCING: Final = ("like-source", "endpoints")
 """The rules whose passed checks say what the run creates or replaces."""
@@ -69,10 +70,21 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         lines += in_full(name, shown[name])
     passed = (one for one in findings if one["severity"] == "ok" and one["rule"] in _ANNOUNCING)
     lines += (_finding(one, names) for one in passed if not _NO_NEWS.search(one["message"]))
+    warnings += _unverified_warnings(shown)
     warnings += (_finding(one, names) for one in findings if one["severity"] in ("warn", "info"))
     failed = (_finding(one, names) for one in findings if one["severity"] not in _NOT_FAILED)
     (question,) = _safe([str(shown.get("ask", ""))])
     return Prose(_safe(lines), _safe(dict.fromkeys(warnings)), _safe(failed), question)
+
+
+def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
+    if operator := unverified_operator(shown):
+        yield (
+            f"An unverified person, who gave the name {operator.name}, started this run without"
+            " an operator's key."
+        )
+    if shown.get(SECOND_PERSON):
+        yield "This gate therefore also needs a second admitted person, in any role."
 
 
 def _finding(finding: Mapping[str, Any], names: set[str]) -> str:

@@ -1,0 +1,41 @@
+"""Mark a run that someone started with a kit, but without an operator's admitted key.
+
+That person could be one of the approvers, so the first gate needs a second admitted person.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+UNVERIFIED: Final = "unverified_operator"
+"""The member of record 0, and of each gate's request, that has an `UnverifiedOperator`."""
+
+SECOND_PERSON: Final = "second_person"
+"""The member of a gate's request which says that one of its two approvals needs no role."""
+
+NOT_INDEPENDENT: Final = (
+    "Independence is not shown: no admitted operator's key started the run, so the person who"
+    " started it could be one of its approvers."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class UnverifiedOperator:
+    """What such a person says about themselves; `keyid` is empty if they have no key."""
+
+    name: str
+    keyid: str = ""
+
+    def to_json(self) -> dict[str, str]:
+        """Return it as it is recorded."""
+        return {"name": self.name, "keyid": self.keyid}
+
+
+def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
+    """Return the mark in a record 0 or in a gate's request, if it has one."""
+    mark = body.get(UNVERIFIED)
+    if not isinstance(mark, Mapping):
+        return None
+    return UnverifiedOperator(str(mark.get("name", "")), str(mark.get("keyid", "")))
