@@ -86,6 +86,11 @@ class Site:
             self.chain = kit.chain
         return proposal
 
+    def sign_config(self, **settings):
+        """Have olga sign settings, and return the file that has them."""
+        self.change(lambda old: replace(old, config=replace(old.config, **settings)))
+        return self.write_config()
+
     def write_config(self, **edits):
         path, config = self.folder / "drengine.yaml", self.chain[-1].content.config
         save_config(path, replace(config, kit=self.address, fingerprint=self.words, **edits))

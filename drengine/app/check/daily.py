@@ -32,6 +32,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
 from drengine.evidence.report.readiness import Check, Drill, HsmReadiness, Todo, compared, undrilled
 from drengine.evidence.text import utc
+from drengine.kit.edits import without_secrets
 from drengine.kit.succession import Serving
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity
@@ -78,12 +79,20 @@ def _in_tenant_of(job: Job, hsm: str) -> Job:
 
 
 def _without_kit(job: Job, file: ConfigFile, why: DrError) -> HsmReadiness:
-    config, sas = file.config, absolute_reference(file, file.config.storage_sas)
+    config = without_secrets(file.config)
     inputs = {"source_hsm": config.hsm_name, "container_url": config.container_url}
-    inputs |= {"storage_identity": config.storage_identity, "storage_sas": sas}
-    check = compared(job.back_up(inputs, why), (), ())
+    inputs |= {"storage_identity": config.storage_identity, "storage_sas": config.storage_sas}
+    more = []
+    if withheld := config.changes_from(file.config):
+        text = (
+            f"the secrets of {', '.join(withheld)} aren't used: without the kit, this machine can't"
+            f" tell whether an owner has signed {file.path.name}"
+        )
+        advice = "An owner runs 'drengine init', and commits drengine.lock with that file."
+        more.append(Todo("unsigned", text, advice))
+    check = compared(job.back_up(inputs, why), (), more)
     found = HsmReadiness(check.hsm, (check,), check.todo)
-    notify_without_kit(job.home, file, found, job.reporter)
+    notify_without_kit(job.home, replace(file, config=config), found, job.reporter)
     return found
 
 

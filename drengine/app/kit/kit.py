@@ -23,7 +23,8 @@ from drengine.app.kit.storage import Storage, is_same_content
 from drengine.app.reporter import Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
 from drengine.kit.chain import ASK_AN_OWNER, Chain, Verified, verify_chain, with_words
-from drengine.kit.config import SIGNED_ONLY, Config
+from drengine.kit.config import Config
+from drengine.kit.edits import effective_edits
 from drengine.kit.records import (
     CHECKS,
     FutureRecordError,
@@ -122,11 +123,15 @@ class Kit:
         return {name: value for name, value in edited.items() if name in unsigned}
 
     @property
+    def effective_edits(self) -> dict[str, Any]:
+        """Those of the edits that count without a signature."""
+        return effective_edits(self.content.config, self.edits)
+
+    @property
     def config(self) -> Config:
         """The configuration in effect: the signed one, with the edits that need no signature."""
-        edits = {name: value for name, value in self.edits.items() if name not in SIGNED_ONLY}
         signed = replace(self.content.config, kit=self.address, fingerprint=self.version.words)
-        return replace(signed, **edits)
+        return replace(signed, **self.effective_edits)
 
     def skip(self, name: str, why: str) -> None:
         """Name a bad file, once."""

@@ -71,11 +71,14 @@ def open_kit(
         if use is Use.CHANGE:
             with suppress(KitUnavailable):  # the command may only need to read
                 kit.put_versions_back()
-        ignored = [name for name in kit.edits if name in SIGNED_ONLY]
+        ignored = sorted(kit.edits.keys() - kit.effective_edits.keys())
         if file and ignored and use is not Use.CHANGE:
+            rule = ""
+            if any(name not in SIGNED_ONLY for name in ignored):
+                rule = " An edit can't name a secret, or change where one is sent."
             reporter.warning(
                 f"⚠ Ignored in {file.path}, because no owner has signed the change:"
-                f" {', '.join(ignored)}. An owner signs it with: drengine init"
+                f" {', '.join(ignored)}.{rule} An owner signs it with: drengine init"
             )
         yield kit
 

@@ -82,7 +82,7 @@ def serving(kit: Kit) -> Serving:
     # An approver has signed these too, so one stolen key doesn't void them.
     found = kit.parsed(_SUCCESSIONS, partial(_succession, kit), with_revoked=True)
     now = serving_after(kit.chain, filter(None, found))
-    kept = {*kit.edits, *(["storage_identity"] if kit.config.storage_sas else [])}
+    kept = {*kit.effective_edits, *(["storage_identity"] if kit.config.storage_sas else [])}
     return replace(now, storage={k: v for k, v in now.storage.items() if k not in kept})
 
 

@@ -338,7 +338,7 @@ def test_status_reads_the_kit_before_it_calls_a_check_overdue(site):
 
 def test_an_overdue_check_is_queued_once_for_each_lapse(site):
     address = {"webhook": "env:NOT_SET", "secret": "env:NOT_SET"}
-    laptop, options = site.home("laptop"), KitOptions(site.write_config(notify=[address]))
+    laptop, options = site.home("laptop"), KitOptions(site.sign_config(notify=[address]))
     for days in (0, 2, 3):
         laptop.clock().days = days
         estate_status(laptop, options)

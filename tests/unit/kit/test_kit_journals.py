@@ -153,7 +153,7 @@ def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(it,
 
 def test_a_missing_secret_of_a_notification_is_only_noted(it):
     address = {"webhook": "http://127.0.0.1:9/", "secret": "env:NOT_SET"}
-    it.site.write_config(notify=(address,))
+    it.site.sign_config(notify=(address,))
     it.place = Place(role="other")
     found, start = opened(it)
     assert start.approvers.is_dir()

@@ -210,7 +210,7 @@ def test_the_github_job_renews_its_token_while_drengine_runs(site, server, tmp_p
 def test_each_address_has_its_own_result_and_a_failure_only_warns(site, server, monkeypatch):
     monkeypatch.setattr("drengine.app.notify.entries._FIRST_PAUSE_MS", 60_000)
     hooks = [{"webhook": f"{server.url}/{path}", "secret": "env:HOOK"} for path in ("no", "ok")]
-    with site.open(config=site.write_config(notify=hooks + NOTIFY)) as kit:
+    with site.open(config=site.sign_config(notify=hooks + NOTIFY)) as kit:
         kit.reporter = NoticesTo((warnings := []).append)
         assert [not why for _, why in send_test(kit)] == [False, True, False]
         notify_findings(kit, "contoso-hsm", "Protected", [])
@@ -226,24 +226,30 @@ def test_a_test_message_needs_an_address(tmp_path):
 
 
 def test_a_refused_refresh_sends_a_message(site, server):
-    config = site.write_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
+    config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
     with site.open(config=config) as kit, pytest.raises(GuardError):
         refresh_standby(kit, SignIn(), Stop(), if_due=False)
     assert [one["data"]["findings"][0]["rule"] for one in server.events] == ["refresh"]
 
 
-def test_an_empty_runner_notifies_although_the_kit_is_down(site, server, monkeypatch):
+def test_a_runner_that_can_verify_no_version_sends_no_secret_and_says_why(
+    site, server, monkeypatch
+):
     monkeypatch.setattr(Job, "back_up", lambda job, _, why: job.not_run("hsm", why.message, ""))
-    config = site.write_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
+    config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
     site.root.rename(site.folder / "away")
-    check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
-    assert [one["type"] for one in server.events] == ["drengine.check.findings"]
+    config.with_suffix(".lock").unlink(missing_ok=True)
+    result = check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
+    (finding,) = (todo for todo in result.todo if todo.rule == "unsigned")
+    assert server.events == []
+    assert finding.message.startswith("the secrets of notify aren't used")
+    assert "drengine.lock" in finding.advice
 
 
 @pytest.mark.parametrize("scheduler", ["systemd", "cron", "github"])
 def test_a_job_gets_the_heartbeats_secret_by_name(site, monkeypatch, scheduler):
     monkeypatch.setenv("BEAT_URL", "http://localhost/t0ken")
-    with site.open(config=site.write_config(heartbeat="env:BEAT_URL")) as kit:
+    with site.open(config=site.sign_config(heartbeat="env:BEAT_URL")) as kit:
         found = write.write_schedule(kit, scheduler, SignIn())
     for text in (found.install, "".join(one.read_text() for one in found.files)):
         assert ("BEAT_URL" in text, "t0ken" in text) == (True, False)
