@@ -21,7 +21,7 @@ from typing import BinaryIO, Final
 
 from drengine.errors import InputFileError
 from drengine.system import FOLDER_MODE, IS_WINDOWS, O_BINARY, O_NONBLOCK, create_file
-from drengine.text import decode_text, plain_blanks
+from drengine.text import decode_text, plain_blanks, unquoted
 
 UNFINISHED: Final = ".writing-"
 """How the name of an unfinished file begins; one is left where its writer died."""
@@ -126,6 +126,11 @@ def read_up_to(descriptor: int, most: int) -> bytes:
         pieces.append(piece)
         left -= len(piece)
     return b"".join(pieces)
+
+
+def typed_path(text: str) -> Path:
+    """Return a path that no shell has expanded."""
+    return Path(os.path.expanduser(unquoted(text)))  # noqa: PTH111 - never raises
 
 
 def require_new(path: Path, what: str, *, option: str = "--out") -> None:

@@ -29,6 +29,8 @@ _SECRET_HINT: Final = (
     "Remove it, and replace the secret if the file was shared. Refer to a secret as env:NAME or"  # noqa: S105 - advice
     " file:PATH."
 )
+_NUMBERED_ESCAPES: Final = {r"\t": r"\u0009", r"\n": r"\u000a", r"\r": r"\u000d"}
+_FREE_TEXT: Final = ("kit", "runbooks", "notify", "heartbeat", "contacts", "storage_sas")
 _PLAIN: Final = re.compile(r"(?!(?:true|false|null)$)[A-Za-z/](?:[\w./() -]|:(?! ))*\w")
 
 
@@ -172,6 +174,15 @@ def read_config(tree: Tree) -> Config:
     return replace(config, kit=config.kit.strip(), fingerprint=" ".join(config.fingerprint.split()))
 
 
+def ambiguities_in(tree: Tree) -> list[RunbookError]:
+    """Return the ambiguous values. After a duration or an id, `#4711` can only be a comment."""
+    return [
+        error
+        for path, error in tree.ambiguous.items()
+        if path[0] in _FREE_TEXT or path[:2] == ("check", "expires")
+    ]
+
+
 def refuse(tree: Tree, path: Path, message: str, hint: str = _HINT) -> NoReturn:
     """Raise an error that names the line of a key."""
     line, column = tree.place(path).key
@@ -249,4 +260,6 @@ def _lines(name: str, value: object) -> Iterator[str]:
 def _flow(value: object) -> str:
     if isinstance(value, str) and _PLAIN.fullmatch(value):
         return value
-    return json.dumps(value, ensure_ascii=False)
+    # "K:\team" is reported as ambiguous, so a real tab or line break is written by its number.
+    text = json.dumps(value, ensure_ascii=False)
+    return re.sub(r"\\.", lambda escape: _NUMBERED_ESCAPES.get(escape[0], escape[0]), text)

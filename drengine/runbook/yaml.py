@@ -42,8 +42,20 @@ _FLOAT: Final = re.compile(r"[-+]?(?:[0-9]+\.[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)
 _SPECIAL_FLOAT: Final = re.compile(r"[-+]?\.inf|\.nan", re.IGNORECASE)
 _NUMBER_START: Final = frozenset("0123456789+-.")
 _MAX_DIGITS: Final = 18
+
+# YAML takes " #" for a comment. It is reported only where it reads as a part of the text.
 _TICKET: Final = re.compile(r" #[A-Z]*-?[0-9]+")
-_ESCAPED_PATH: Final = re.compile(r'"[A-Za-z]:\\[a-z_]')
+_HASH_WORD: Final = re.compile(r" #\w[\w-]*")
+_CHANNEL_NAME: Final = re.compile(r" #[a-z0-9]+(?:[-_][a-z0-9]+)+(?= *\r?$|[,;)])", re.MULTILINE)
+_BEFORE_CHANNEL: Final = re.compile(
+    r"(?:^| )(?:channel|chat|room|slack|teams|in|on|or|via)$", re.IGNORECASE
+)
+_VARIABLE: Final = re.compile(r"env:\w+")
+
+_QUOTED_WINDOWS_PATH: Final = re.compile(r'"(?:file:)?(?:[A-Za-z]:|\.\.?|~|\\)\\')
+_ESCAPE: Final = re.compile(r"\\(.)")
+_LOST_LETTERS: Final = frozenset("tnrx_")
+"""After a backslash, these start a folder's name and a valid escape. The others are refused."""
 
 # libyaml is a hundred times faster; the pure reader obeys the same caps where it is missing.
 _Loader: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -252,11 +264,11 @@ class _Reader:
 
     def _note_ambiguity(self, event: yaml.ScalarEvent, path: Path) -> None:
         start, end = (mark.index if mark else 0 for mark in (event.start_mark, event.end_mark))
-        if not event.style and (found := _TICKET.match(self.text, end)):
-            message = f"{shown(found[0].strip())} starts a YAML comment, and would be left out"
+        if not event.style and (cut_off := _find_cut_off_text(event.value, self.text, end)):
+            message = f"{shown(cut_off)} starts a YAML comment, so it is not part of the value"
             hint = "Put the whole text in quotes. If it is a comment, add a space after the #."
             self.ambiguous[path] = self._refuse(event, message, hint)
-        elif _ESCAPED_PATH.match(self.text, start):
+        elif _loses_backslash(self.text[start:end]):
             message = "this path would lose its backslash"
             self.ambiguous[path] = self._refuse(event, message, BACKSLASH_HINT)
 
@@ -330,6 +342,24 @@ class _Reader:
                 "Write a whole number, or put it in quotes if it is text (a version, say).",
             )
         return text
+
+
+def _find_cut_off_text(value: str, document: str, end: int) -> str:
+    """Return the ticket, extension or channel that follows a plain value; empty for a comment."""
+    if _VARIABLE.fullmatch(value):
+        return ""
+    patterns = [_TICKET]
+    if _BEFORE_CHANNEL.search(value):
+        patterns.append(_HASH_WORD)
+    elif " " in value or not value:
+        patterns.append(_CHANNEL_NAME)
+    matches = (pattern.match(document, end) for pattern in patterns)
+    return next((match[0].strip() for match in matches if match), "")
+
+
+def _loses_backslash(written: str) -> bool:
+    is_path = _QUOTED_WINDOWS_PATH.match(written) is not None
+    return is_path and not _LOST_LETTERS.isdisjoint(_ESCAPE.findall(written))
 
 
 def _mark(event: yaml.Event) -> tuple[int, int]:

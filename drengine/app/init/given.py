@@ -9,21 +9,21 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from drengine.app.ambiguous_yaml import refuse_ambiguities
 from drengine.app.init.request import InitRequest, Setup
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import signed_runbooks
 from drengine.app.library import Document, Library, catalogue, find_document, find_shipped
-from drengine.app.notify.addresses import address_problem
+from drengine.app.notify.addresses import address_problem, expand_short_form
 from drengine.app.runbooks.validate import validate
 from drengine.ceremony.documents.domain import describe_domain, parse_security_domain
 from drengine.ceremony.domain_file import read_domain_file
 from drengine.errors import DrError, InputError, UsageError
-from drengine.files import read_file
+from drengine.files import typed_path
 from drengine.kit.config import Config
 from drengine.kit.version import Content
 from drengine.model.runbook import InputSpec, InputType
 from drengine.runbook.input_types import MistypedInput, typed_value
-from drengine.runbook.yaml import parse_yaml
 from drengine.text import unquoted, utf8_bytes
 
 
@@ -36,11 +36,6 @@ def typed(flag: str, kind: InputType, text: str) -> str:
     return str(value).rstrip("/")
 
 
-def typed_path(text: str) -> Path:
-    """Return a path that no shell has expanded."""
-    return Path(os.path.expanduser(unquoted(text)))  # noqa: PTH111 - never raises
-
-
 def _from_file(request: InitRequest, text: str) -> str:
     """Return a typed path as `drengine.yaml` must have it."""
     return text if text.startswith(("/", "~")) else os.path.relpath(text, request.path.parent)
@@ -49,16 +44,12 @@ def _from_file(request: InitRequest, text: str) -> str:
 def notify_addresses(request: InitRequest, text: str) -> list[dict[str, Any]]:
     """Return the addresses in a file of `run --notify`, or the one that a reference stands for."""
     hint = "drengine explain notifications   # has examples"
-    if "://" in text or ("@" in text and not typed_path(text).exists()):
-        raise InputError(
-            "--notify: a chat's URL is a secret, and a mail address needs a server",
-            hint=f"Give the URL as env:NAME or file:PATH, or give a file of addresses.\n{hint}",
-        )
-    found: Any = [{"apprise": text}] if text else []
-    if text and not text.startswith(("env:", "file:")):
-        found = parse_yaml(read_file(typed_path(text), "the addresses to notify"), text).value
-    if not isinstance(found, list):
-        raise InputError(f"{text} is not a list of addresses", hint=hint)
+    try:
+        found, ambiguities = expand_short_form(text) if text else ([], [])
+    except InputError as error:
+        error.message = f"--notify: {error.message}"
+        raise
+    refuse_ambiguities(ambiguities)
     for one in found:
         if why := address_problem(one):
             raise InputError(f"--notify: an address {why}", hint=hint)

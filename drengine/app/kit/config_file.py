@@ -2,26 +2,35 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from drengine.app.kit.storage import kit_address
-from drengine.app.notify.addresses import address_problem
-from drengine.errors import DrError, InputError
+from drengine.app.ambiguous_yaml import refuse_ambiguities, warn_of_ambiguities
+from drengine.app.kit.storage import find_address_mistake, resolve_address
+from drengine.app.notify.addresses import address_problem, expand_short_form
+from drengine.app.reporter import Reporter
+from drengine.errors import DrError, InputError, InputFileError
 from drengine.files import read_file, replace_file
-from drengine.kit.config import Config, config_text, read_config, refuse
+from drengine.kit.config import Config, ambiguities_in, config_text, read_config, refuse
 from drengine.model.addresses import hsm_name
+from drengine.model.canonical import Json
 from drengine.runbook.yaml import Tree, parse_yaml
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """A valid file; `address` is its kit's, with a relative path resolved."""
+    """A valid file.
+
+    Attributes:
+        address: its kit's, with a relative path resolved.
+        ambiguities: what was read, but was probably meant differently.
+    """
 
     path: Path
     config: Config
     address: str
     tree: Tree
+    ambiguities: tuple[InputError, ...] = ()
 
 
 def load_config(path: Path) -> ConfigFile:
@@ -31,16 +40,60 @@ def load_config(path: Path) -> ConfigFile:
         InputError: it is missing or invalid; the message has the line.
     """
     data = read_file(path, "the configuration", if_missing="'drengine init' writes one.")
-    tree = parse_yaml(data, str(path))
+    tree, in_addresses = _expand_notify(parse_yaml(data, str(path)), path.parent)
     config = read_config(tree)
     for index, address in enumerate(config.notify):
         if why := address_problem(address):
             hint = "drengine explain notifications   # has examples"
             refuse(tree, ("notify", index), f"notify: this address {why}", hint)
     try:
-        return ConfigFile(path, config, kit_address(config.kit, path.parent), tree)
+        # The file may name a share as Windows does, while this machine gives its mount with --kit.
+        address = resolve_address(config.kit, path.parent)
     except InputError as error:
         refuse(tree, ("kit",), error.message, error.hint)
+    return ConfigFile(path, config, address, tree, (*ambiguities_in(tree), *in_addresses))
+
+
+def _expand_notify(tree: Tree, folder: Path) -> tuple[Tree, list[InputError]]:
+    """Replace what `init --notify` takes by its addresses; also return what is unclear in them."""
+    if not isinstance(tree.value, dict):
+        return tree, []
+    written = tree.value.get("notify")
+    entries = [written] if isinstance(written, str) else written
+    if not isinstance(entries, list):
+        return tree, []
+    addresses: list[Json] = []
+    problems: list[InputError] = []
+    for index, entry in enumerate(entries):
+        if not isinstance(entry, str):
+            addresses.append(entry)
+            continue
+        try:
+            expanded, ambiguities = expand_short_form(entry.strip(), folder)
+        except InputFileError as error:  # a missing file of addresses must not block a recovery
+            problems.append(error)
+        except InputError as error:
+            refuse(tree, ("notify", index), f"notify: {error.message}", error.hint)
+        else:
+            addresses += expanded
+            problems += ambiguities
+    return replace(tree, value={**tree.value, "notify": addresses}), problems
+
+
+def require_unambiguous(path: Path | None) -> None:
+    """Refuse a file with an ambiguous value, before anything is signed or the file is rewritten."""
+    if path is not None and path.exists():
+        refuse_ambiguities(load_config(path).ambiguities)
+
+
+def warn_of_misreading(file: ConfigFile | None, address: str, reporter: Reporter) -> None:
+    """Warn of ambiguous values in the file, and of an address that is taken for a local folder."""
+    warn_of_ambiguities(file.ambiguities if file else (), reporter)
+    written = file.config.kit if file and file.address == address else address
+    if mistake := find_address_mistake(written):
+        move = "To move a kit out of that folder, see: drengine explain kit"
+        text = f"⚠ The kit's address is read as a local folder: {mistake.message}. {mistake.hint}"
+        reporter.notice_once(mistake.message, f"{text} {move}")
 
 
 def save_config(path: Path, config: Config) -> bool:

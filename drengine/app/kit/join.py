@@ -12,6 +12,7 @@ from drengine.app.kit.unpack import REQUESTS
 from drengine.ceremony.documents.domain import SecurityDomain, parse_security_domain
 from drengine.ceremony.domain_file import read_domain_file
 from drengine.ceremony.register.enroll import Keys, NewKeys, enroll, make_keys
+from drengine.ceremony.session.contribute import with_digest
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.errors import DomainError, InputError, KitRefused, ShareError
 from drengine.kit.join_request import Custody, JoinRequest, read_request
@@ -37,7 +38,8 @@ def shown_domain(kit: Kit | None, path: Path) -> SecurityDomain:
         DomainError: it isn't the file that the kit describes.
     """
     expected = kit.content.domain["sha256"] if kit else ""
-    domain = parse_security_domain(read_domain_file(path, sha256=expected))
+    # An editor may have changed the encoding or line ends of this copy, or of the one init read.
+    domain = parse_security_domain(with_digest(read_domain_file(path, sha256=expected), expected))
     if expected and domain.sha256 != expected:
         raise DomainError(
             f"{path} isn't this estate's security domain file: its SHA-256 is {domain.sha256}, and"

@@ -8,6 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
+from drengine.app.ambiguous_yaml import warn_of_ambiguities
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import runbook_for, signed_runbooks
 from drengine.app.library import Document, Library, catalogue, find_document, find_shipped, shipped
@@ -17,6 +18,7 @@ from drengine.model.canonical import Json
 from drengine.model.runbook import InputSpec, Runbook, Step
 from drengine.runbook.check_whole import unfit_inputs
 from drengine.runbook.extension_gates import with_children
+from drengine.runbook.yaml import parse_yaml
 
 USE_SHIPPED: Final = "To use the runbook that comes with drengine, add --shipped-runbook."
 
@@ -143,6 +145,8 @@ class Runbooks:
                 error.hint = f"{error.hint}\n{USE_SHIPPED}".strip()
             raise
         for each, document in found.own.items():
+            tree = parse_yaml(document.text, document.file)
+            warn_of_ambiguities(tree.ambiguous.values(), reporter)
             if self.kit and each in self.signed and document.file == self._signed(each).file:
                 runbook_for(self.kit, each)  # warns if the local file differs
                 reporter.notice(f"Using the signed copy of {self.signed[each]} in place of {each}")

@@ -14,11 +14,17 @@ from drengine.files import LITTER, UNFINISHED, read_file, write_new
 from drengine.model.addresses import web_address
 from drengine.model.canonical import canonical
 from drengine.runbook.input_types import looks_secret
-from drengine.system import stays_below
-from drengine.text import unquoted, utf8_bytes
+from drengine.system import IS_WINDOWS, stays_below
+from drengine.text import one_line, unquoted, utf8_bytes
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 
 _CONTAINER: Final = re.compile(r"https://[a-z0-9-]+\.blob\.[a-z0-9.-]+/[a-z0-9-]{3,63}")
+_BLOB_WITHOUT_SCHEME: Final = re.compile(
+    r"(?:https?[:;]?[/\\]*|//)?(?P<address>[a-z0-9-]+\.blob\.[a-z0-9-]+\.[a-z0-9.-]+(?:/[\w-]+)?)",
+    re.IGNORECASE,
+)
+# A shell removes unquoted backslashes, so K:\kit may arrive as K:kit.
+_WINDOWS_PATH: Final = re.compile(r"\\|^[A-Za-z]:|/[A-Za-z]:(?:/|$)")
 
 
 class Storage(Protocol):
@@ -64,7 +70,36 @@ def is_container(address: str) -> bool:
     return "://" in address
 
 
-def kit_address(typed: str, base: Path = Path()) -> str:
+def kit_address(typed: str) -> str:
+    """Return the address that a person means, as `resolve_address` does.
+
+    Raises:
+        InputError: it is malformed, or would be a local folder only by mistake. A kit that is
+            already in such a folder can still be named.
+    """
+    address, mistake = resolve_address(typed), find_address_mistake(typed)
+    if mistake and not os.path.isdir(Path(address, "versions")):  # noqa: PTH112 - never raises
+        raise mistake
+    return address
+
+
+def find_address_mistake(typed: str) -> InputError | None:
+    """Return why an address that has the form of a folder is probably not meant as one."""
+    text = unquoted(typed)
+    if is_container(text):
+        return None
+    if blob := _BLOB_WITHOUT_SCHEME.match(text):
+        hint = f"Write https://{blob['address']}"
+        return InputError("the address of a blob container must start with https://", hint=hint)
+    if not IS_WINDOWS and _WINDOWS_PATH.search(text):
+        return InputError(
+            f"{one_line(text)} is a Windows path, which this system can't open",
+            hint="Mount the share, and give its mount point, such as --kit /mnt/dr/kit.",
+        )
+    return None
+
+
+def resolve_address(typed: str, base: Path = Path()) -> str:
     """Return a container's URL, or the absolute path of a folder that is relative to `base`.
 
     Raises:

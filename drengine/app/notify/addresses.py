@@ -5,6 +5,7 @@ An address contains no secret, only a reference to it: `env:NAME` or `file:PATH`
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -14,10 +15,12 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit
 
+from drengine.app.ambiguous_yaml import warn_of_ambiguities
 from drengine.app.notify.send import Address, is_local, key_of
+from drengine.app.reporter import SILENT, Reporter
 from drengine.app.secrets import SecretResolver
-from drengine.errors import InputError, InputFileError
-from drengine.files import read_file
+from drengine.errors import InputError, InputFileError, RunbookError
+from drengine.files import read_file, typed_path
 from drengine.installation import install_command
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
@@ -45,14 +48,39 @@ _TOKEN: Final = re.compile(r"(?=[A-Za-z]*\d)[A-Za-z\d]{12}|[A-Za-z]{22}")
 """A random-looking part of a path: Slack, Teams and Discord put their secret there."""
 
 
-def read_addresses(file: Path) -> list[Address]:
+def read_addresses(file: Path, reporter: Reporter = SILENT) -> list[Address]:
     """Read the file of `--notify`.
 
     Raises:
         InputFileError: it is not such a file; the message says which entry is wrong, and why.
     """
-    found: Any = parse_yaml(read_file(file, "the addresses for notifications"), str(file)).value
-    return checked_addresses(found, file)
+    tree = parse_yaml(read_file(file, "the addresses for notifications"), str(file))
+    warn_of_ambiguities(tree.ambiguous.values(), reporter)
+    return checked_addresses(tree.value, file)
+
+
+def expand_short_form(text: str, folder: Path = Path()) -> tuple[list[Any], list[RunbookError]]:
+    """Return the unchecked addresses that `init --notify TEXT` means, and its ambiguous YAML.
+
+    Parameters:
+        text: a reference to a chat's URL, or the path of a file of addresses.
+        folder: where a relative path starts.
+
+    Raises:
+        InputError: it is neither.
+    """
+    if text.startswith(("env:", "file:")):
+        return [{"apprise": text}], []
+    file = folder / typed_path(text)
+    if "://" in text or ("@" in text and not os.path.lexists(file)):
+        raise InputError(
+            "a chat's URL is a secret, and a mail address needs a server",
+            hint=f"Give the URL as env:NAME or file:PATH, or give a file of addresses.\n{_HINT}",
+        )
+    tree = parse_yaml(read_file(file, "the addresses to notify"), str(file))
+    if not isinstance(tree.value, list):
+        raise InputError(f"{text} is not a list of addresses", hint=_HINT)
+    return tree.value, list(tree.ambiguous.values())
 
 
 def checked_addresses(found: Any, file: Path) -> list[Address]:

@@ -55,7 +55,7 @@ def notifying(
         InputFileError: the file is not a valid list of addresses.
     """
     if file is not None:
-        store_addresses(store, run, read_addresses(file))
+        store_addresses(store, run, read_addresses(file, reporter))
     addresses = stored_addresses(store, run)
     if not addresses and (home.worker or not store.outbox.entries()):
         yield None

@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from drengine.app.ambiguous_yaml import warn_of_ambiguities
+from drengine.app.reporter import Reporter
 from drengine.ceremony.domain_file import split_reference
 from drengine.errors import InputError, InputFileError
 from drengine.files import read_file
@@ -30,12 +32,17 @@ _STRING_PATHS: Final = ("register", "terraform")
 
 
 def read_inputs(
-    file: Path | None, typed: Mapping[str, Json], runbook: Runbook | None = None
+    file: Path | None,
+    typed: Mapping[str, Json],
+    runbook: Runbook | None = None,
+    *,
+    warn: Reporter | None = None,
 ) -> dict[str, Json]:
     """Return the inputs of a file, overridden by the typed ones, with their paths resolved.
 
     Parameters:
         runbook: says which inputs are paths. Without one, the standard inputs are assumed.
+        warn: is told of ambiguous YAML, which is then read and not refused.
 
     Raises:
         InputError: the file is invalid, or a path in it is ambiguous.
@@ -48,12 +55,16 @@ def read_inputs(
     if not isinstance(tree.value, dict):
         raise InputFileError(f"{file}: expected an object of inputs, NAME: VALUE")
     used = {name: value for name, value in tree.value.items() if name not in typed}
-    refuse_ambiguous(used, runbook, tree)
+    refuse_ambiguous(used, runbook, tree, warn=warn)
     return with_paths(used, file, runbook) | with_paths(typed, None, runbook)
 
 
 def refuse_ambiguous(
-    inputs: Mapping[str, Json], runbook: Runbook | None, tree: Tree, *at: str | int
+    inputs: Mapping[str, Json],
+    runbook: Runbook | None,
+    tree: Tree,
+    *at: str | int,
+    warn: Reporter | None = None,
 ) -> None:
     """Refuse values that were probably meant differently; `at` is their place in the file."""
     errors = {p[len(at)]: error for p, error in tree.ambiguous.items() if p[:-1][: len(at)] == at}
@@ -62,7 +73,9 @@ def refuse_ambiguous(
         # `recover` has no runbook yet; `soak` is the only duration of its ways that isn't known.
         kind = known.type if known else InputType.DURATION if name == "soak" else InputType.STRING
         if name in errors and kind in _FREE_TEXTS:
-            raise errors[name]
+            if warn is None:
+                raise errors[name]
+            warn_of_ambiguities([errors[name]], warn)
         try:
             require_unit(InputSpec(name, kind), value, strict=True)
         except MistypedInput as wrong:

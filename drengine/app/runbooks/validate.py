@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, catalogue, find_document
-from drengine.errors import RunbookError
+from drengine.errors import InputError, RunbookError
 from drengine.model.runbook import Runbook
 from drengine.runbook.check_whole import Load, check_children, check_drill, error_at
 from drengine.runbook.extension_gates import with_children
 from drengine.runbook.loader import check
-from drengine.runbook.yaml import parse_yaml
+from drengine.runbook.yaml import Tree, parse_yaml
 from drengine.shell import command
 
 
@@ -38,12 +40,38 @@ def _later_errors(
     library = Library(catalogue(), Path(document.file).parent)
     runbook = library.load(document)
     found = [*check_children(runbook, library.by_name)]
-    found += parse_yaml(document.text, document.file).ambiguous.values()
+    for own in _with_own_children(document, library):
+        tree = parse_yaml(own.text, own.file)
+        found += [*tree.ambiguous.values(), *_empty_placements(tree)]
     if drill:
         found += check_drill(runbook, catalogue())
     if approvers is not None and not found:
         found += _impassable_gates(runbook, library.by_name, approvers, home.clock().now_ms())
     return list({error.message: error for error in found}.values())
+
+
+def _with_own_children(document: Document, library: Library) -> list[Document]:
+    """Return a runbook and the company's files that it runs, at every depth."""
+    documents, beside = [document], Path(document.file).parent
+    for parent in documents:
+        for step in library.load(parent).steps:
+            with suppress(InputError):  # `check_children` reports a child that doesn't load
+                child = library.find_child(step.runbook, beside) if step.runbook else document
+                if not child.is_shipped and all(child.file != seen.file for seen in documents):
+                    documents.append(child)
+    return documents
+
+
+def _empty_placements(tree: Tree) -> Iterator[RunbookError]:
+    """Yield each `before` and `after` without a value. Signed extensions with one still load."""
+    document: Any = tree.value
+    for index, step in enumerate(document.get("steps") or ()):
+        for key in ("before", "after"):
+            if key in step and not step[key]:
+                line, column = tree.place(("steps", index, key)).key
+                hint = "Name a phase or step, or remove the key to follow the previous step."
+                message = f"`{key}` of step '{step['id']}' is empty"
+                yield RunbookError(message, file=tree.file, line=line, column=column, hint=hint)
 
 
 def _impassable_gates(

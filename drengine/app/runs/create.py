@@ -98,7 +98,7 @@ def create(
         Locked: another run has reserved one of its targets.
         GuardError: the approvers can't approve every gate.
     """
-    addresses = read_addresses(outputs.notify) if outputs.notify else None
+    addresses = read_addresses(outputs.notify, reporter) if outputs.notify else None
     is_new = not store.exists(plan.run_id)
     if is_new or outputs.copy_to:
         check_copy_folder(

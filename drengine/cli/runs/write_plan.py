@@ -14,6 +14,7 @@ from drengine.app.library import find_document, shipped
 from drengine.app.plans.incident import typed_incident
 from drengine.app.plans.inputs_file import read_inputs
 from drengine.app.plans.make_plan import PlanRequest, lacks_incident_time, load_runbook, make_plan
+from drengine.app.reporter import Reporter
 from drengine.app.sign_in import USUAL_AUTH, SignIn
 from drengine.cli import output
 from drengine.cli.options import named_values
@@ -86,14 +87,18 @@ def typed_request(
 
 
 def given_inputs(
-    file: Path | None, pairs: Sequence[str], runbook: Runbook | None = None
+    file: Path | None,
+    pairs: Sequence[str],
+    runbook: Runbook | None = None,
+    *,
+    warn: Reporter | None = None,
 ) -> dict[str, Json]:
     """Return the inputs of a file and of `--input NAME=VALUE`, which override it.
 
     Raises:
         InputError: one of them has another form.
     """
-    return read_inputs(file, named_values("--input", pairs), runbook)
+    return read_inputs(file, named_values("--input", pairs), runbook, warn=warn)
 
 
 def ask_incident(now_ms: int) -> str:
