@@ -60,6 +60,8 @@ MAX_SHOWN, MAX_DEPTH = 400, 40
 BACK_MS, EARLY_MS, LATE_MS = 5_000, 300_000, 900_000
 SKEW_MS = 900_000  # how far apart the clocks of two people's machines may be
 KEYS = {"actor", "at", "body", "mono", "prev", "run", "seq", "type"}
+KIT_VERSION = "application/vnd.drengine.kit-version.v1+json"
+KIT_PEOPLE = ("approvers", "sealers", "tsa", "custodians", "contacts", "job_keys")
 STANDING = "urn:drengine:standing-approval:v1"
 DECISIONS = {
     "gate.approved": "approve",
@@ -539,10 +541,92 @@ class Tree:
         return top.hex()
 
 
+class KitVersion:
+    """A version of the kit that a journal attaches: people and configuration, signed by owners."""
+
+    def __init__(self, envelope):
+        if envelope["payloadType"] != KIT_VERSION:
+            raise ValueError("attaches another kind of file than a version of the kit")
+        payload, kind = base64.b64decode(envelope["payload"], validate=True), KIT_VERSION.encode()
+        self.pae = b"DSSEv1 %d %s %d %s" % (len(kind), kind, len(payload), payload)
+        self.signatures, self.content = envelope["signatures"], parse(payload)
+        self.label = {"number": self.content["number"], "digest": sha(payload)}
+        self.protects_runbooks = self.content.get("protects_runbooks") is True
+        named = {1: self.label["digest"], 2: self.content["previous"]}
+        self.kit = named.get(self.content["number"], self.content.get("kit", ""))
+        self.people, self.keys = {}, {}
+        for person in self.content["approvers"]["people"]:
+            for row in person["keys"]:
+                public = row["public"].encode()
+                keyid = key_id(row["kind"], public)
+                if keyid in self.keys:
+                    raise ValueError("attaches a version that lists one key twice")
+                limits = {name: limit(row[name]) for name in LIMITS if row.get(name) is not None}
+                self.people[keyid] = person
+                self.keys[keyid] = {"kind": row["kind"], "public": public, **limits}
+
+    def owners(self):
+        """Return key id -> name for each key that may sign the next version."""
+        return {
+            keyid: self.people[keyid]["name"]
+            for keyid, key in self.keys.items()
+            if "owner" in self.people[keyid]["roles"]
+            and key["kind"] != "passkey"
+            and not key.keys() & {"not_after", "revoked"}
+        }
+
+    def signers_of(self, following):
+        """Return the names of this version's owners who have signed another version."""
+        owners, names = self.owners(), set()
+        for row in following.signatures:
+            if row["keyid"] in owners:
+                key, signature = self.keys[row["keyid"]], base64.b64decode(row["sig"])
+                if verifies(key["kind"], key["public"], signature, following.pae):
+                    names.add(owners[row["keyid"]])
+        return names
+
+    def needs_two_owners(self, previous):
+        """A change of people does; so does one of runbooks, once any version has had that rule."""
+        new, old = self.content, previous.content
+        if any(new[name] != old[name] for name in KIT_PEOPLE):
+            return True
+        if not (self.protects_runbooks or previous.protects_runbooks):
+            return False
+        replaced = [set(content["config"].get("runbooks", ())) for content in (new, old)]
+        return new["runbooks"] != old["runbooks"] or replaced[0] != replaced[1]
+
+    def why_not_after(self, previous):
+        """Say why this version doesn't follow the previous one; empty if it does."""
+        expected = (previous.label["number"] + 1, previous.label["digest"])
+        if (self.content["number"], self.content["previous"]) != expected:
+            return "it doesn't follow a version of this kit"
+        if self.kit and previous.kit not in ("", self.kit):
+            return "it has the id of another kit"
+        needed = 1
+        if self.needs_two_owners(previous):
+            needed = min(2, len(set(previous.owners().values())))
+        signed = len(previous.signers_of(self))
+        if signed < max(needed, 1):
+            return f"it needs the signature of {needed} of the owners, and has {signed}"
+        if not self.owners():
+            return "the kit would have no owner"
+        taken = {*self.keys, *(row["keyid"] for row in self.content["sealers"])}
+        if any(row["keyid"] in taken for row in self.content["job_keys"]):
+            return "the daily job's key can't belong to a person, or seal evidence"
+        return ""
+
+    def refuses(self, keyid, at):
+        """Say why a key doesn't count in this version, even if the owner's clock was ahead."""
+        if keyid not in self.keys:
+            return f"its key is not in version {self.label['number']} of the kit"
+        return out_of_time(self.keys[keyid], max(at, self.content["at_ms"] + 1))
+
+
 class Chain:
     """One journal while it is followed."""
 
-    def __init__(self, run_id, trust, plan, register):
+    def __init__(self, run_id, trust, plan, register, files):
+        self.files, self.version = files, None
         self.run, self.trust, self.plan, self.register = run_id, trust, plan, register
         self.genesis, self.requests, self.newest = {}, {}, {}
         self.last, self.heads, self.envelopes, self.children = None, [], {}, {}
@@ -593,6 +677,7 @@ class Chain:
             if body["digest"] != sha(canonical(rest)):
                 self.say(seq, "the digest of what the gate shows is not its own")
             self.requests[seq] = {**body, "sha256": self.heads[seq], "by": set(), "urgent": False}
+            self.requests[seq]["signers"] = set()
             self.newest[body["step"]] = seq
         elif kind == "delivery.requested":
             self.deliveries[seq] = body
@@ -777,10 +862,34 @@ class Chain:
     def noted(self, record, at, nonces):
         """Judge who signed a note; no one asked for it, so record 0 stands for the request."""
         body = record["body"]
+        if "kit_version" in body and (why := self.follow_version(body)):
+            self.say(record["seq"], f"its version of the kit does not count: {why}")
         if "envelope" in body:
             facts = {name: body[name] for name in ("sha256", "size", "file") if name in body}
             asked = {"step": "", "digest": sha(canonical(self.genesis)), "sha256": self.heads[0]}
             self.weigh(record, at, {**asked, "facts": {"text": body["why"], **facts}}, 0, nonces)
+
+    def follow_version(self, note):
+        """Use the people of an attached version from now on, or return why they don't count."""
+        data = read_file(self.files, f"artifacts/attached/{note['sha256']}", MAX_ENVELOPE)
+        version = KitVersion(parse_line(data))
+        if note["kit_version"] != version.label:
+            return "the record names another version than it attaches"
+        if self.version is None:
+            named = (self.genesis.get("kit_version"), self.genesis.get("approvers"))
+            if named != (version.label, sha(canonical(version.content["approvers"]))):
+                return "it is not the version that the run began with"
+        elif why := version.why_not_after(self.version):
+            return why
+        else:  # the kit's id and its rule last, even if a version leaves them out
+            version.kit = version.kit or self.version.kit
+            version.protects_runbooks |= self.version.protects_runbooks
+        self.version = version
+        revoked = {keyid for keyid, key in version.keys.items() if "revoked" in key}
+        for request in self.requests.values():
+            if request["signers"] & revoked:  # the gate must ask again
+                request["by"].clear()
+        return ""
 
     def signed(self, record, at, asked, asked_seq, nonces):
         seq, body = record["seq"], record["body"]
@@ -804,11 +913,17 @@ class Chain:
             return "its key is not trusted"
         person, key = self.trust.owner[keyid]
         digest, then = self.register
+        if self.version is not None:
+            then = self.version.people
+            if why := self.version.refuses(keyid, at):
+                return why
         if digest and digest == self.genesis.get("approvers"):
             if keyid not in then:
                 return "its key was not in the register that the run began with"
             # Whose the key is, the trust folder says; which role its owner held then, the run.
             person = {**person, **{each: then[keyid].get(each, []) for each in HELD}}
+        if record["type"] == "gate.approved":
+            asked["signers"].add(keyid)
         if key["kind"] == "passkey":
             lab, run_class = self.genesis["cloud"].get("lab") is True, self.genesis["class"]
             practice, where = lab or run_class == "drill", self.trust.addresses
@@ -979,7 +1094,7 @@ def check_journals(files, trust):
             names[name[len("journals/") : -len(".jsonl")].replace("~", "/")] = files[name]
     tree, nonces, chains, register = Tree(), {}, {}, register_of_run(files)
     for run_id in sorted(names):
-        chains[run_id] = chain = Chain(run_id, trust, plan, register)
+        chains[run_id] = chain = Chain(run_id, trust, plan, register, files)
         try:
             chain.follow(names[run_id], tree, nonces)
         except ODD as error:

@@ -1,7 +1,7 @@
 """Store the register of approvers with a run, and check signatures against it.
 
-The register is stored with the journal and can't change later, so that every host accepts the
-same signatures.
+The register is stored with the journal, so that every host accepts the same signatures. One from a
+trust folder can't change later. One from a kit is replaced by each newer version that owners sign.
 """
 
 from __future__ import annotations
@@ -12,10 +12,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from drengine.app.reporter import Reporter
+from drengine.app.run_versions import first_record_of, versions_of
+from drengine.app.status.unfilled import how_to_add_approvers
 from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import Checked
 from drengine.engine.environment import Judge, RunSetup
 from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
+from drengine.engine.kit_versions import add_version, current_register, version_numbers
 from drengine.engine.starters import stored_starters
 from drengine.errors import (
     DrError,
@@ -27,13 +31,18 @@ from drengine.errors import (
 )
 from drengine.files import read_text
 from drengine.journal.store import JournalStore
+from drengine.kit.run_versions import judge_in_version, version_label
+from drengine.kit.version import OWNER, Version
 from drengine.model.canonical import parse_file
 from drengine.model.ids import RunId, root_of
+from drengine.model.kit_version import KIT_VERSION
+from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import Signal
 from drengine.model.run import RunState
 from drengine.model.runbook import Gate, Runbook, RunClass
 from drengine.shell import command
+from drengine.trust.approval import Judged, Terms
 from drengine.trust.approvers import Approver, who_lacks
 from drengine.trust.check_approval import judge
 from drengine.trust.passkeys import KIND, why_not_at
@@ -83,9 +92,31 @@ def with_approvers(
     if not known:
         return env
     register = kept_register(env.store, run, known)
+    versions = versions_of(env.store, run)
     if begun_by:
-        _check_later_submit(register, env, begun_by)
-    return _with_register(env, register)
+        _check_later_submit(current_approvers(env.store, run), env, begun_by)
+    kit_version = version_label(versions[0]) if versions else None
+    return replace(_with_register(env, register), kit_version=kit_version)
+
+
+def with_kit_approvers(
+    env: Setup, version: Version, starters: Sequence[str], reporter: Reporter
+) -> Setup:
+    """Return `env` for a new run that follows its kit from a version on.
+
+    A role that nobody can fill is only a warning, because owners can fill it during the run.
+    """
+    run, people = env.plan.run_id, version.content.people
+    lacking, roles = _unfilled_gates(people.register, env, starters)
+    if lacking:
+        owners = [person.name for person in people.with_role(OWNER)]
+        remedy = how_to_add_approvers(roles, owners, SignedEstate.of_plan(env.plan.summary).address)
+        reporter.warning(f"⚠ The run starts, but will wait for more approvers: {lacking}.")
+        for line in remedy:
+            reporter.warning(f"  {line}")
+    env.store.put_document(run, DOCUMENT, people.register.to_json())
+    add_version(env.store, run, version.number, version.envelope.to_json())
+    return replace(_with_register(env, people.register), kit_version=version_label(version))
 
 
 def _check_later_submit(register: Register, env: RunSetup, names: Sequence[str]) -> None:
@@ -157,6 +188,24 @@ def check_gates(register: Register, folder: Path, env: RunSetup, *begun_by: str)
     Raises:
         GuardError: names the gates, the missing roles, and the command that adds a person.
     """
+    lacking, roles = _unfilled_gates(register, env, begun_by)
+    if not lacking:
+        return
+    options = ["--public", "FILE", *(word for role in roles for word in ("--role", role))]
+    hint = command("drengine key trust {} NAME {}   # for each missing person", folder, options)
+    if folder.match("kits/*/trust-*"):
+        hint = "An owner admits the missing people with 'drengine people'."
+    raise GuardError(
+        f"checking the approvers in {folder}: {lacking}. The run was not started, and nothing was"
+        " sent",
+        hint=hint,
+    )
+
+
+def _unfilled_gates(
+    register: Register, env: RunSetup, begun_by: Sequence[str]
+) -> tuple[str, list[str]]:
+    """Return which gates lack approvers, as a text that is empty if none does, and their roles."""
     plan, eligible = env.plan, _eligible(register, env)
     others = [person for person in eligible if not person.is_initiator(*begun_by)]
     starters = [person.name for person in eligible if person not in others]
@@ -169,20 +218,8 @@ def check_gates(register: Register, folder: Path, env: RunSetup, *begun_by: str)
         lacking.append(f"gate {step} {why}")
         roles |= dict.fromkeys(gate.roles[:1])
     if lacking:
-        began = "".join(f"; {name} starts the run and cannot approve it" for name in starters)
-        options = [word for role in roles for word in ("--role", role)]
-        raise GuardError(
-            f"checking the approvers in {folder}: {'; '.join(lacking)}{began}. The run was not"
-            " started, and nothing was sent",
-            hint="An owner admits the missing people with 'drengine people'. If that can't be done"
-            " now, plan again with --no-kit: that run accepts unsigned decisions."
-            if folder.match("kits/*/trust-*")
-            else command(
-                "drengine key trust {} NAME {}   # for each missing person",
-                folder,
-                ["--public", "FILE", *options],
-            ),
-        )
+        lacking += [f"{name} starts the run and cannot approve it" for name in starters]
+    return "; ".join(lacking), list(roles)
 
 
 def _gates_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple[str, Gate]]:
@@ -198,10 +235,8 @@ def _gates_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple
 
 def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
     """Return the register's digest in record 0; empty without a register, None without a run."""
-    if not store.exists(run):
-        return None
-    first = next(iter(store.read(run)))
-    return str(first.body.get("approvers", ""))
+    first_record = first_record_of(store, run)
+    return str(first_record.get("approvers", "")) if first_record else None
 
 
 def kept_register(store: JournalStore, run: RunId, digest: str) -> Register:
@@ -221,12 +256,24 @@ def kept_register(store: JournalStore, run: RunId, digest: str) -> Register:
     return register
 
 
+def current_approvers(store: JournalStore, run: RunId) -> Register:
+    """Return the people whose signatures a run accepts now; nobody, if it has no register.
+
+    Raises:
+        JournalDamaged: the register or a version of the kit is missing, or was changed.
+    """
+    if versions := versions_of(store, run):
+        return versions[-1].content.people.register
+    known = _recorded_digest(store, root_of(run))
+    return kept_register(store, root_of(run), known) if known else Register(())
+
+
 def names_by_role(store: JournalStore, run: RunId) -> Mapping[str, Sequence[str]]:
     """Return the names of a run's approvers by role, without those who started it in a fleet."""
     found: dict[str, list[str]] = {}
     with suppress(DrError, KeyError):
         starters = {one.rpartition(":")[2] for one in stored_starters(store, run)}
-        for person in store.get_document(run, DOCUMENT)["people"]:
+        for person in current_register(store, run, first_record_of(store, run))["people"]:
             if starters & {person["name"], *person.get("accounts", ())}:
                 continue
             for role in person["roles"]:
@@ -237,11 +284,16 @@ def names_by_role(store: JournalStore, run: RunId) -> Mapping[str, Sequence[str]
 def another_key(store: JournalStore, state: RunState, signal: Signal) -> str:
     """Return the hint for a signed decision whose key, name or role is not accepted."""
     run, envelope = root_of(state.run), signal.body["envelope"]
-    register = kept_register(store, run, str(state.first_record["approvers"]))
-    owner = register.owner_of(envelope["signatures"][0]["keyid"])
+    owner = current_approvers(store, run).owner_of(envelope["signatures"][0]["keyid"])
     if owner is not None and owner[0].actor != signal.actor:
         return command(
             "The key belongs to {0}: give --as {0}, or sign with your own key.", owner[0].name
+        )
+    if KIT_VERSION in state.first_record:
+        return command(
+            "Sign with a key and a role that the kit's owners have admitted. If they have just"
+            " done that, the run reads the kit within 15 seconds, or at: drengine resume {}",
+            run,
         )
     return command(
         "Sign with the key and role of a person in the run's register. The register cannot"
@@ -254,14 +306,15 @@ def another_key(store: JournalStore, state: RunState, signal: Signal) -> str:
 def judge_of(store: JournalStore, state: RunState) -> Judge | None:
     """Return the function that checks a run's signatures; None if the run has no register."""
     known = str(state.first_record.get("approvers", ""))
-    return _judge_by(kept_register(store, root_of(state.run), known)) if known else None
+    root = root_of(state.run)
+    return _judge_by(store, root, kept_register(store, root, known)) if known else None
 
 
 def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
     """Like `judge_of`, but return None for a damaged register, which must not prevent a cancel."""
     with suppress(JournalError):
         if known := _recorded_digest(store, run):
-            return _judge_by(kept_register(store, root_of(run), known))
+            return _judge_by(store, run, kept_register(store, root_of(run), known))
     return None
 
 
@@ -274,6 +327,8 @@ def check_signed(
     approvers, name = judge_of(store, state), signal.body.get("step")
     if signal.kind == "note":
         return check_stored_note(signal, state, store, approvers, at_ms)
+    if newer := version_numbers(store, state.run, state.first_record)[1:]:
+        state = replace(state, kit_version=newer[-1])  # the engine records it before the signal
     if name not in state.steps:
         return Checked()  # the engine refuses a signal for an unknown step
     if signal.kind == "deliver":
@@ -283,9 +338,22 @@ def check_signed(
     return check_signature(signal, state, step, approvers, at_ms)
 
 
-def _judge_by(register: Register) -> Judge:
-    return lambda doc, terms: judge(doc, terms, register)
+def _judge_by(store: JournalStore, run: RunId, first_register: Register) -> Judge:
+    def judge_in_run(doc: object, terms: Terms) -> Judged:
+        if not terms.kit_version:
+            return judge(doc, terms, first_register)
+        try:
+            versions = versions_of(store, run)
+        except JournalDamaged as error:
+            return Judged(error.message)
+        for version in versions:
+            if version.number == terms.kit_version:
+                return judge_in_version(doc, terms, version, version.content.people.register)
+        return Judged(f"the run lacks version {terms.kit_version} of the kit, which it recorded")
+
+    return judge_in_run
 
 
 def _with_register(env: Setup, register: Register) -> Setup:
-    return replace(env, judge=_judge_by(register), approvers=register.digest)
+    judge_in_run = _judge_by(env.store, env.plan.run_id, register)
+    return replace(env, judge=judge_in_run, approvers=register.digest)

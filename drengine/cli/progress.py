@@ -23,6 +23,7 @@ from drengine.cli import output
 from drengine.cli.screen import next_lines, screen
 from drengine.clock import Clock
 from drengine.errors import DrError
+from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -179,11 +180,8 @@ def progress_for(
     def listen(show: Listener, state: RunState, record: Record) -> None:
         shown.owner = "this process"
         shown.take(state, record)
-        if (
-            record.type is R.RUN_OPENED
-            and state is shown.root
-            and "approvers" in state.first_record
-        ):
+        may_have_new_people = record.type is R.RUN_OPENED or is_version_note(record)
+        if may_have_new_people and state is shown.root and "approvers" in state.first_record:
             with suppress(DrError), home.open() as store:
                 shown.take_people(store)
                 with_kit(store, shown)

@@ -10,6 +10,7 @@ from drengine.engine.chain import draft
 from drengine.engine.environment import RunSetup
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.ids import RunId
+from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import KIT
 from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import RecordType
@@ -108,6 +109,8 @@ def create_run(
         body |= {k: v for k, v in env.plan.summary.items() if k in ("origin", "child_actions")}
     if env.approvers:
         body["approvers"] = env.approvers
+    if env.kit_version:
+        body[KIT_VERSION] = dict(env.kit_version)
     if unverified:
         body[UNVERIFIED] = unverified.to_json()
     record = draft(env.clock, RecordType.RUN_CREATED, body, actor=initiator)

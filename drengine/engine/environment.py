@@ -48,6 +48,8 @@ class RunSetup:
         load: returns the runbook of a part of the plan.
         judge: checks signed decisions; None if the run was started without a register of approvers.
         approvers: digest of that register, for record 0; empty if there is none.
+        kit_version: the version of the kit that the register is from, for record 0; None if the run
+            doesn't follow a kit.
         standing: a signed standing approval, which approves the gate that it names.
     """
 
@@ -58,6 +60,7 @@ class RunSetup:
     load: Callable[[PlanPart], Runbook]
     judge: Judge | None = None
     approvers: str = ""
+    kit_version: JsonObject | None = None
     standing: JsonObject | None = None
 
 

@@ -27,6 +27,7 @@ from drengine.engine.core.signals import (
     judge,
 )
 from drengine.engine.environment import Environment, Judge
+from drengine.engine.kit_versions import version_notes
 from drengine.errors import InputError, JournalDamaged, Unwritable
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, digest
@@ -48,10 +49,15 @@ def record_signals(
     """Check and record every signal in the inbox; return the types of the new records."""
     done: list[str] = []
     recorded: list[R] = []
+    # There can be hundreds of child runs, and most of them have no gate.
+    if "/" not in chain.run or any(st.gate for st in chain.state.steps.values()):
+        _record_kit_versions(env, chain)
     for signal in _signals(env, chain, runbook):
         if signal.id not in chain.state.signals:
             if signal.kind == "approve" and not chain.state.status.is_over:
                 chain.note_starters()
+            if "envelope" in signal.body:
+                _record_kit_versions(env, chain)
             checked = _check(env, chain.state, runbook, signal)
             checked = replace(checked, parent_rolls_back=parent_rolls_back)
             judgement = judge(signal, chain.state, runbook, checked)
@@ -59,6 +65,12 @@ def record_signals(
         done.append(signal.id)
     chain.drop_signals(done)
     return tuple(recorded)
+
+
+def _record_kit_versions(env: Environment, chain: Chain) -> None:
+    if not chain.state.status.is_over:
+        for note in version_notes(env.store, chain.state):
+            chain.append(R.NOTE, note)
 
 
 def _signals(env: Environment, chain: Chain, runbook: Runbook) -> Iterator[Signal]:
@@ -155,10 +167,7 @@ def check_deliverer(
         return Checked(error.message)
     place = (request.seq, request.sha256)
     asked = asked_to_deliver(str(state.run), state.first_record, request.body, place, file)
-    terms = Terms(
-        asked=asked, roles=(), break_glass=False, first_record=state.first_record, at_ms=at_ms
-    )
-    checked = _check_envelope(signal, approvers, terms)
+    checked = _check_envelope(signal, approvers, _terms_without_gate(asked, state, at_ms))
     return replace(checked, record={**checked.record, "request_seq": request.seq})
 
 
@@ -172,10 +181,18 @@ def check_stored_note(
     if approvers is None:
         return Checked("the run has no register of approvers")
     asked = note_request_of(store, signal)
-    terms = Terms(
-        asked=asked, roles=(), break_glass=False, first_record=state.first_record, at_ms=at_ms
+    return _check_envelope(signal, approvers, _terms_without_gate(asked, state, at_ms))
+
+
+def _terms_without_gate(asked: Asked, state: RunState, at_ms: int) -> Terms:
+    return Terms(
+        asked=asked,
+        roles=(),
+        break_glass=False,
+        first_record=state.first_record,
+        at_ms=at_ms,
+        kit_version=state.kit_version,
     )
-    return _check_envelope(signal, approvers, terms)
 
 
 def judge_note(
@@ -236,6 +253,7 @@ def check_signature(
         at_ms=at_ms,
         warnings=st.gate.warnings,
         begun_by=state.begun_by,
+        kit_version=state.kit_version,
         takes_any_role=st.gate.takes_any_role,
     )
     return _check_envelope(signal, approvers, terms)

@@ -13,6 +13,7 @@ from typing import Any
 
 from drengine.kit.chain import Chain
 from drengine.kit.version import OPERATOR
+from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.records import Record, RecordType
 from drengine.model.runbook import RunClass
 from drengine.trust.approval import read_approval
@@ -62,7 +63,7 @@ def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> S
     # Someone with both keys could backdate a whole recovery.
     revoked = [(one.name, key) for one in now.people for key in one.keys if key.revoked_ms]
     stolen = {name for name, key in revoked if (key.revoked_ms or 0) >= records[0].at_ms}
-    approvals = _approvals(records, now.as_of(then))
+    approvals = _approvals(records, then, chain)
     times = [at_ms for name, at_ms in approvals if not {name, operator} <= stolen]
     if not times:
         raise ValueError("its run has no valid signed approval")
@@ -75,17 +76,24 @@ def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> S
     return Succession((inputs.get("source_hsm") or target).lower(), target, max(times), storage)
 
 
-def _approvals(records: Sequence[Record], register: Register) -> Iterator[tuple[str, int]]:
+def _approvals(
+    records: Sequence[Record], then: Register, chain: Chain
+) -> Iterator[tuple[str, int]]:
     """Yield the signer and time of each valid approval by someone who is more than an operator."""
     first: Any = records[0].body
+    registers = {version.digest: version.content.people.register for version in chain}
+    now = chain[-1].content.people.register
     for record in records:
+        if is_version_note(record):
+            note: Any = record.body
+            then = registers.get(note[KIT_VERSION]["digest"], then)
         if record.type is not RecordType.GATE_APPROVED or "envelope" not in record.body:
             continue
         _, said = read_approval(record.body["envelope"])
         request = records[said.asked.seq]
         asked = replace(said.asked, run_class=first["class"], sha256=request.sha256)
         terms = terms_of(asked, request.body, first, record.at_ms)
-        found = judge(record.body["envelope"], terms, register)
+        found = judge(record.body["envelope"], terms, now.as_of(then))
         is_approver = found.person and set(found.person.roles) - {OPERATOR}
         if is_approver and not found.why and said.decision == "approve":
             yield said.by, said.issued_ms

@@ -110,6 +110,7 @@ class GateState:
             identify what is approved.
         facts: observation name -> the facts as they were shown.
         approvers: actors that approved this request, in order.
+        signers: the ids of the keys with which they signed.
         sha256: hash of the request record's line, which covers every record before it.
         expires_ms: when the first of the approvals expires; None if none does.
         break_glass: one person approved in an emergency, in place of all required approvers.
@@ -129,6 +130,7 @@ class GateState:
     break_glass: bool = False
     roles: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    signers: frozenset[str] = frozenset()
     unverified_keyid: str | None = None
     needs_second_person: bool = False
     has_second_person: bool = False
@@ -405,6 +407,9 @@ class RunState:
             opening is then not a new start: time limits and failure counts carry over.
         acts_as: the principal of the worker that first opened the run, if it isn't the plan's.
         begun_by: the planner, submitters and workers of a fleet's run, as recorded so far.
+        kit_version: the number of the newest version of the kit that this chain has recorded; 0 if
+            only the register of record 0 counts.
+        revoked_keys: the ids of the keys that are compromised according to that version.
     """
 
     run: RunId
@@ -429,6 +434,8 @@ class RunState:
     is_left: bool = False
     acts_as: str = ""
     begun_by: frozenset[str] = frozenset()
+    kit_version: int = 0
+    revoked_keys: frozenset[str] = frozenset()
 
     @property
     def principal(self) -> str:

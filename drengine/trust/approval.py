@@ -196,6 +196,7 @@ class Terms:
         at_ms: when the decision is used.
         warnings: what the gate warned of, for which no standing approval is enough.
         begun_by: who counts as having started the run, besides the initiator in record 0.
+        kit_version: the version of the kit whose people count; 0 for the register of record 0.
         takes_any_role: an approval can be that of the second person, who needs none of `roles`.
     """
 
@@ -206,6 +207,7 @@ class Terms:
     at_ms: int
     warnings: Sequence[str] = ()
     begun_by: frozenset[str] = frozenset()
+    kit_version: int = 0
     takes_any_role: bool = False
 
 

@@ -26,6 +26,7 @@ from drengine.engine.chain import ENGINE
 from drengine.evidence.report.render import render_part
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
+from drengine.model.kit_version import is_version_note
 from drengine.model.records import Record, RecordType
 from drengine.web import parts
 from drengine.web.run_page import Fold, Head, Known, Parts, parts_of
@@ -84,7 +85,8 @@ class _OpenRun:
             self._people = names_by_role(self._store, view.root_run)
             self._lines = Events(view.started_ms(), limits_in(self._store, view.root_run))
         for state, record in found:
-            if "begun_by" in record.body and record.run == view.root_run:
+            has_other_people = "begun_by" in record.body or is_version_note(record)
+            if has_other_people and record.run == view.root_run:
                 self._people = names_by_role(self._store, view.root_run)
             if event := self._lines.event(state, record):
                 self._add(event, record)

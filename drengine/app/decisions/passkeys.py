@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from drengine.app.approvers import kept_register
+from drengine.app.approvers import current_approvers
 from drengine.app.decisions.approve import Answer, decision_signal
 from drengine.app.decisions.deliver import (
     RESTORE_BLOB,
@@ -90,12 +90,14 @@ def why_no_passkeys(store: JournalStore, root: RunId, address: str) -> str:
     """Return why a run accepts no passkey signatures from pages at an address; empty if it does."""
     first_record = next(iter(store.read(root))).body
     run_class, lab = str(first_record["class"]), first_record["cloud"]["lab"] is True
-    return why_not_at(address, _register(store, root).addresses, run_class=run_class, lab=lab)
+    return why_not_at(
+        address, current_approvers(store, root).addresses, run_class=run_class, lab=lab
+    )
 
 
 def passkey_holders(store: JournalStore, root: RunId) -> list[Approver]:
     """Return the people in a run's register who have a passkey."""
-    people = _register(store, root).people
+    people = current_approvers(store, root).people
     return [person for person in people if any(key.kind == KIND for key in person.keys)]
 
 
@@ -137,7 +139,7 @@ def prepare_decision(
         InputError: the person has no passkey or lacks the role, or the answer is incomplete.
         GuardError: the person may not decide this.
     """
-    register = _register(store, question.view.root_run)
+    register = current_approvers(store, question.view.root_run)
     roles = () if answer.break_glass else question.request.get("roles", ())
     person = _person(register, answer.person.name, roles)
     if answer.kind not in ("approve", "reject"):
@@ -176,7 +178,7 @@ def prepare_delivery(
         InputError: the person has no passkey.
         CeremonyError: it is not the expected file.
     """
-    register = _register(store, question.view.root_run)
+    register = current_approvers(store, question.view.root_run)
     person = _person(register, name, ())
     is_result = question.request["kind"] == RESTORE_BLOB and is_ceremony_result(file)
     delivered = parse_result(file).blob if is_result else file
@@ -201,7 +203,7 @@ def prepare_note(
     Raises:
         InputError: the person has no passkey, or the run would not accept the note.
     """
-    register = _register(store, find_run(store, run))
+    register = current_approvers(store, find_run(store, run))
     note = new_note(home, store, run, _person(register, name, ()).actor("approver"), text, file)
     asked = note_request_of(store, note)
     approval = statement_of(replace(note, body={"role": "", "reason": ""}), asked, VALID_MS)
@@ -225,7 +227,7 @@ def submit_assertion(
     keyid = pending.keys.get(credential, f"passkey {credential}")
     envelope = Envelope(IN_TOTO, approval.to_bytes(), (Signature(keyid, assertion.to_bytes()),))
     if pending.file:
-        register = _register(store, root_of(RunId(approval.asked.run)))
+        register = current_approvers(store, root_of(RunId(approval.asked.run)))
         if isinstance(why := signer_in(envelope, approval.asked, register), str):
             raise InputError(f"it does not count: {why}; the file was not stored")
         file, run = pending.file, RunId(approval.asked.run)
@@ -252,12 +254,6 @@ def _host() -> str:
     return f"{name} (machine id {mark})"
 
 
-def _register(store: JournalStore, root: RunId) -> Register:
-    """Return the approvers of a run; empty if it accepts decisions without a signature."""
-    known = str(next(iter(store.read(root))).body.get("approvers", ""))
-    return kept_register(store, root, known) if known else Register(())
-
-
 def _passkeys_of(register: Register, name: str) -> dict[str, str]:
     """Return the passkeys of a person: credential id -> key id."""
     return {
@@ -278,7 +274,8 @@ def _person(register: Register, name: str, roles: Sequence[str]) -> Person:
     if found is None or not _passkeys_of(register, name):
         raise InputError(
             f"the run's register has no passkey of {name[:60]!r}; nothing was sent",
-            hint="Decide in a terminal. A new passkey counts for runs that begin later.",
+            hint="Decide in a terminal. A new passkey counts for runs that begin later or, in a"
+            " run with a kit, as soon as owners have admitted it.",
         )
     held = [role for role in roles if role in found.roles]
     if roles and not held:

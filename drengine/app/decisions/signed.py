@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from drengine.app.approvers import DOCUMENT
+from drengine.app.approvers import current_approvers
 from drengine.app.decisions.note import refuse_if_sealed, wait_until_recorded
 from drengine.app.decisions.submit import new_signal, refusal, why_ignored
 from drengine.app.home import Home
@@ -15,11 +15,10 @@ from drengine.app.store import find_run
 from drengine.errors import JournalError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
-from drengine.model.ids import RunId, root_of
+from drengine.model.ids import RunId
 from drengine.model.records import Signal
 from drengine.trust.approval import DELIVER, NOTE, Approval
 from drengine.trust.dsse import Envelope
-from drengine.trust.register import Register
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +92,8 @@ def _put(
 def _actor(store: JournalStore, run: RunId, keyid: str, signed: Approval) -> str:
     """Return the signer's name in the run's register; the engine refuses an unknown signer."""
     try:
-        register = Register.from_json(store.get_document(root_of(run), DOCUMENT))
-    except (ValueError, JournalError):
+        register = current_approvers(store, run)
+    except JournalError:
         return f"approver:{signed.by}"
     found = register.owner_of(keyid)
     return found[0].actor if found else f"approver:{signed.by}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drengine.app.approvers import kept_register
+from drengine.app.approvers import current_approvers
 from drengine.app.decisions.offline import request_document
 from drengine.app.decisions.question import Question
 from drengine.app.decisions.request import exchange_certificate
@@ -21,7 +21,6 @@ from drengine.kit.version import People
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.text import one_line
-from drengine.trust.register import Register
 from drengine.trust.signatures import Signer
 
 
@@ -63,12 +62,6 @@ def contacts_for(people: People, call: Call) -> list[str]:
     ]
 
 
-def approvers_of(store: JournalStore, view: RunView) -> Register:
-    """Return the people whose signatures a run accepts; nobody, if it has no register."""
-    digest = str(view.root.first_record.get("approvers", ""))
-    return kept_register(store, view.root_run, digest) if digest else Register(())
-
-
 def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
     current, now_ms = kit.content.people, kit.home.clock().now_ms()
     for run, step in view.requests:
@@ -77,7 +70,7 @@ def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
         if gate and view.asks(run, step) and not gate.suffices(required):
             people = tuple(
                 person.name
-                for person in approvers_of(store, view).people
+                for person in current_approvers(store, view.root_run).people
                 if (not gate.roles or set(gate.roles) & set(person.roles))
                 and person.actor not in gate.approvers
                 and not person.is_initiator(*view.starters)

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from drengine.app.kit.kit import Kit
     from drengine.app.kit.options import KitOptions
     from drengine.journal.store import JournalStore
+    from drengine.kit.version import Version
     from drengine.model.ids import RunId
     from drengine.trust.signatures import Signer
 
@@ -25,12 +26,14 @@ class Start:
         approvers: a trust folder; the run then accepts only signed decisions of its people.
         standing: the file of a standing approval.
         begun_by: the other names that count as having started the run.
+        kit_version: the version of the kit that `approvers` is from, if the run follows that kit.
     """
 
     initiator: str | None = None
     approvers: Path | None = None
     standing: Path | None = None
     begun_by: tuple[str, ...] = ()
+    kit_version: Version | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,11 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.app.approvers import current_approvers
 from drengine.app.decisions.deliver import submit_ceremony_result
 from drengine.app.decisions.signed import submit_signed
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.unpack import register_folder
-from drengine.app.runs.calls import approvers_of
+from drengine.app.run_versions import add_newer_versions
 from drengine.app.status.view import read_run
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
@@ -51,7 +52,8 @@ class Replies:
         state = view.states.get(RunId(signed.asked.run))
         if state is None or signed.decision not in DECISIONS:
             raise InputError("it is not a decision on a gate of this run")
-        found = signer_in(envelope, signed.asked, approvers_of(self.store, view))
+        add_newer_versions(self.store, self.run, self.kit.chain)  # its key may be new
+        found = signer_in(envelope, signed.asked, current_approvers(self.store, self.run))
         if isinstance(found, str):
             raise InputError(found)
         if signed.nonce not in state.signals:

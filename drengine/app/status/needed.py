@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.app.status.brief import some_of
 from drengine.app.status.ceremonies import RESTORE_BLOB, ceremonies_of
 from drengine.app.status.next_commands import answering, bare_resume, next_commands
+from drengine.app.status.unfilled import how_to_add_approvers
 from drengine.app.status.view import RunView
 from drengine.ceremony.documents.spoken import exchange_words
+from drengine.model.kit_version import KIT_VERSION
+from drengine.model.known import SignedEstate
 from drengine.model.run import RunState, StepState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
@@ -63,6 +66,7 @@ def _need(view: RunView, state: RunState, step: StepState) -> tuple[str, ...]:
     title = one_line(view.title(state, step.id))
     if step.status is S.AWAITING_APPROVAL:
         how = ["  They run: drengine approve"] if view.exchange_folder else []
+        how += _if_too_few_approvers(view, state, step)
         return (f"⏸ Waiting for {_approvers(view, state, step)}: {title}", *how)
     if not is_ceremony(view, state, step):
         return (f"⏸ Waiting for a person: {one_line(step.ask) or title}",)
@@ -83,6 +87,24 @@ def _approvers(view: RunView, state: RunState, step: StepState) -> str:
     return one_line(who + (f", {len(have)} of {required} approvals" if required > 1 else ""))
 
 
+def _if_too_few_approvers(view: RunView, state: RunState, step: StepState) -> list[str]:
+    """Return how a run that follows its kit gets more approvers, if a gate needs that."""
+    if KIT_VERSION not in state.first_record or step.gate is None or not view.approvers:
+        return []
+    request: Any = view.requests[state.run, step.id]
+    roles = () if step.gate.takes_any_role else step.gate.roles
+    missing = request.get("approvals", 1) - len(step.gate.approvers)
+    missing_in_role = missing - 1 if step.gate.takes_any_role else missing
+    if len(eligible_approvers(view, state, step.gate.roles, step.gate.approvers)) < missing_in_role:
+        roles = step.gate.roles
+    elif len(eligible_approvers(view, state, roles, step.gate.approvers)) >= missing:
+        return []
+    owners = [person["name"] for person in view.approvers if "owner" in person["roles"]]
+    address = SignedEstate.of_plan(view.plan.summary).address if view.plan else ""
+    remedy = how_to_add_approvers(roles[:1], owners, address)
+    return ["  Too few people can approve this gate.", *(f"  {line}" for line in remedy)]
+
+
 def eligible_approvers(
     view: RunView, state: RunState, roles: Sequence[str], approved: Iterable[str]
 ) -> list[str]:
@@ -94,9 +116,16 @@ def eligible_approvers(
         for person in view.approvers
         if (not roles or {*roles} & {*person["roles"]})
         and person["name"] not in have
+        and not _is_removed(person)
         and starters.isdisjoint((person["name"], *person.get("accounts", ())))
         and (not person.get("simulated") or (view.lab and state.run_class is RunClass.DRILL))
     ]
+
+
+def _is_removed(person: Mapping[str, Any]) -> bool:
+    """Return whether owners have taken away a person's roles, and ended all their keys."""
+    keys = person.get("keys", ())
+    return not person["roles"] and bool(keys) and all("not_after" in key for key in keys)
 
 
 def _ceremony_command(view: RunView) -> list[str]:

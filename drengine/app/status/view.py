@@ -24,6 +24,7 @@ from drengine.app.status.protection import (
 from drengine.app.status.take_over_mark import taken_over_at
 from drengine.clock import Clock
 from drengine.engine.core.fold import fold_one
+from drengine.engine.kit_versions import current_register
 from drengine.engine.starters import stored_starters
 from drengine.errors import JournalDamaged
 from drengine.evidence.corrective_actions_store import changed_tasks
@@ -33,6 +34,7 @@ from drengine.model.canonical import JsonObject, canonical
 from drengine.model.follow_up import EARLIER_RECOVERIES
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import NOTED, done_text
+from drengine.model.kit_version import is_version_note
 from drengine.model.known_inputs import as_names
 from drengine.model.listeners import (
     DELETED_LISTENERS,
@@ -136,7 +138,8 @@ class RunView:
         """Add who may approve the run."""
         if self.root.first_record.get("approvers"):
             with suppress(*UNREADABLE):
-                self.approvers = store.get_document(self.root_run, "approvers")["people"]
+                register = current_register(store, self.root_run, self.root.first_record)
+                self.approvers = register["people"]
                 self.submitted_by = stored_starters(store, self.root_run)
 
     def take_plan(self, plan: Plan) -> None:
@@ -453,6 +456,8 @@ class Follower:
         view.owner = self.store.living_owner(view.root_run)
         if view.planned is None and view.states:
             self._read_plan()
+        elif any(is_version_note(record) for grown in found for _, record in grown):
+            view.take_people(self.store)
         view.invalid_signatures = frozenset(self._invalid_signatures())
         # Merged, not sorted: the order within a chain stays, also where the clock was set back.
         return list(heapq.merge(*found, key=lambda pair: pair[1].at_ms))

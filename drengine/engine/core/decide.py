@@ -46,6 +46,7 @@ from drengine.engine.core.scope import (
     items_of,
     scope_of,
     text_of,
+    why_compromised,
     why_not_sending,
 )
 from drengine.errors import DrError, Waiting
@@ -387,7 +388,8 @@ def _verifying(case: _Case, step: Step, st: StepState) -> _Next:
 
 
 def _awaiting_approval(case: _Case, step: Step, st: StepState) -> _Next:
-    del case
+    if why := why_compromised(st, case.state):
+        return _record(step, R.GATE_VOIDED, why=why)
     if step.gate is None or st.gate is None or not st.gate.suffices(step.gate.approvals):
         return _NOTHING
     return _record(step, R.STEP_SUCCEEDED, outputs={"approvers": list(st.gate.approvers)})

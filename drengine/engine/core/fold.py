@@ -21,6 +21,7 @@ from drengine.engine.core.rollback import UNDO_ROWS, undone
 from drengine.errors import JournalDamaged
 from drengine.model.canonical import JsonObject
 from drengine.model.fast_replace import changed, overwritten
+from drengine.model.kit_version import KIT_VERSION
 from drengine.model.records import Draft, Head, Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import (
@@ -83,6 +84,9 @@ def _imported(state: RunState, body: Mapping[str, Any], record: Record) -> Chang
 def _noted(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
     if "begun_by" in body:
         return {"begun_by": state.begun_by.union(body["begun_by"])}
+    if KIT_VERSION in body:
+        number = int(body[KIT_VERSION]["number"])
+        return {"kit_version": number, "revoked_keys": frozenset(body["revoked_keys"])}
     if "holder" in body:
         return {"marked_ms": record.at_ms}
     step = state.steps.get(str(body.get("step")))

@@ -219,6 +219,7 @@ def _gate_approved(step: StepState, body: Mapping[str, Any], record: Record) -> 
     approved = replace(
         gate,
         approvers=(*gate.approvers, record.actor),
+        signers=gate.signers | {str(body.get("signer", ""))},
         expires_ms=min(ends, default=None),
         break_glass=gate.break_glass or body.get("break_glass") is True,
     )

@@ -8,7 +8,7 @@ from typing import Any
 from drengine.model.canonical import Json, canonical
 from drengine.model.known_inputs import domain_digest, given_object
 from drengine.model.plan import PlanPart
-from drengine.model.run import RunState, StepStatus
+from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Delivery, Runbook, Step
 from drengine.runbook.expressions import evaluate, resolve
 
@@ -87,7 +87,7 @@ class InvalidGate:
 def first_invalid_gate(
     step: Step, runbook: Runbook, state: RunState, now_ms: int
 ) -> InvalidGate | None:
-    """Return the first gate before a step whose approval is missing or expired, if any.
+    """Return the first gate before a step whose approval is missing or invalid, if any.
 
     This uses only the journal; `engine/context.drifted_gate` also reads the approved facts again. A
     gate that was skipped by its `when` needs no approval.
@@ -100,7 +100,16 @@ def first_invalid_gate(
             return InvalidGate(gate.id, f"{gate.id} is no longer approved")
         if st.gate.expires_ms is not None and now_ms > st.gate.expires_ms:
             return InvalidGate(gate.id, f"the approval of {gate.id} has expired")
+        if why := why_compromised(st, state):
+            return InvalidGate(gate.id, why)
     return None
+
+
+def why_compromised(gate: StepState, state: RunState) -> str:
+    """Return why a gate must ask again after owners have revoked a key; empty if it needn't."""
+    if gate.gate is None or gate.gate.signers.isdisjoint(state.revoked_keys):
+        return ""
+    return f"{gate.id} was approved with a key that has since been revoked as compromised"
 
 
 def gates_of(step: Step, runbook: Runbook) -> tuple[Step, ...]:

@@ -17,6 +17,7 @@ from drengine.model.canonical import Json, JsonObject, canonical, sha256_hex
 from drengine.model.excerpts import documents_of
 from drengine.model.facts import EvidenceFacts, ObjectiveFacts
 from drengine.model.ids import RunId, run_file_name
+from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan, PlanPart
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -347,7 +348,12 @@ def probes_of(record: Record) -> dict[str, bytes]:
 
 
 def rows_of(record: Record) -> dict[str, str]:
-    """Return file name -> SHA-256 of each document that a record shows only the first rows of."""
+    """Return file name -> SHA-256 of each document that a record shows only the first rows of.
+
+    A version of the kit counts as one, because the facts name its people.
+    """
+    if is_version_note(record):
+        return {f"{ATTACHED}{attached_of(record)}": attached_of(record)}
     shown = {name: record.body[name] for name in ("evidence", "facts") if name in record.body}
     return {f"{ATTACHED}{sha256}": sha256 for sha256 in documents_of(shown)} if shown else {}
 

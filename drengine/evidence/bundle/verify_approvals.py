@@ -7,7 +7,7 @@ be large.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -18,8 +18,11 @@ from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
+from drengine.kit.run_versions import judge_in_version, version_label, why_not_next
+from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.incident import NOTED
+from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -32,6 +35,7 @@ from drengine.trust.approval import (
     Approval,
     Asked,
     Judged,
+    Terms,
     asked_to_deliver,
     asked_to_note,
 )
@@ -61,6 +65,7 @@ class _Request:
     sha256: str
     approvers: set[str] = field(default_factory=set)
     urgent: bool = False
+    signers: set[str] = field(default_factory=set)
     has_second_person: bool = False
 
     @property
@@ -86,6 +91,11 @@ class _Chain:
     anchored: int = -1
     begun_by: frozenset[str] = frozenset()
     children: dict[str, tuple[int, int]] = field(default_factory=dict)
+    versions: tuple[Version, ...] = ()
+
+    @property
+    def version(self) -> Version | None:
+        return self.versions[-1] if self.versions else None
 
 
 @dataclass(slots=True)
@@ -95,6 +105,9 @@ class BundleWatch:
     Attributes:
         register: whose keys are believed, by the verifier's own trust folder.
         then: digest and content of the register in the bundle: who held which role then.
+        load: returns an attached file by its SHA-256; None if it can't be read.
+        trusts_bundle: there is no trust folder, so the keys of a recorded version are believed.
+        newest_version: the newest version of the kit that a chain has recorded and owners signed.
         envelopes: file name -> digest of the signed decisions that the journals hold.
         signers: (person, run, step, decision) of every accepted decision.
         artifacts: file name -> digest of what steps read back; attached: digests of documents
@@ -108,6 +121,9 @@ class BundleWatch:
     register: Register
     records_to_check: Mapping[str, set[int]] = field(default_factory=dict)
     then: tuple[str, Register] | None = None
+    load: Callable[[str], bytes | None] = lambda _: None
+    trusts_bundle: bool = False
+    newest_version: Version | None = None
     tree: Tree = field(default_factory=Tree)
     envelopes: dict[str, str] = field(default_factory=dict)
     signers: list[tuple[str, str, str, str]] = field(default_factory=list)
@@ -188,11 +204,33 @@ class BundleWatch:
                 self.attached.add(attached_of(record))
                 if record.type is R.NOTE and "envelope" in record.body:
                     yield from self._note(chain, record)
+                if is_version_note(record) and (why := self._follow_version(chain, record)):
+                    yield f"record {record.seq}: its version of the kit does not count: {why}"
             case R.CHILD_FINISHED:
                 end = (record.seq, int(record.body.get("seq", -1)))
                 chain.children[text(record.body.get("run"))] = end
             case _:
                 yield from self._decision(chain, record)
+
+    def _follow_version(self, chain: _Chain, record: Record) -> str:
+        """Use the people of an attached version from now on, or return why they don't count."""
+        try:
+            version = read_version(self.load(attached_of(record)) or b"")
+        except ValueError as error:
+            return f"it can't be read: {error}"
+        if record.body[KIT_VERSION] != version_label(version):
+            return "the record names another version than it attaches"
+        if why := why_not_next(chain.first_record, chain.versions, version):
+            return why
+        chain.versions = (*chain.versions, version)
+        if self.newest_version is None or version.number > self.newest_version.number:
+            self.newest_version = version
+        people = version.content.people.register.people
+        revoked = {key.keyid for p in people for key in p.keys if key.revoked_ms is not None}
+        for request in chain.requests.values():
+            if request.signers & revoked:  # the gate must ask again
+                request.approvers.clear()
+        return ""
 
     def _runbook(self, record: Record) -> Runbook | None:
         try:
@@ -254,10 +292,10 @@ class BundleWatch:
         first_record, seq = chain.first_record, asked.seq
         terms = terms_of(asked, request.body, first_record, record.at_ms)
         terms = replace(terms, begun_by=chain.begun_by, takes_any_role=request.takes_any_role)
-        judged = judge(record.body["envelope"], terms, self._people(first_record))
+        judged = self._judge(chain, record.body["envelope"], terms)
         approval, person = judged.approval, judged.person
         if judged.why or approval is None or person is None:
-            return judged.why + self._gone(record)
+            return judged.why + self._gone(chain, record)
         if why := self._mismatch(judged, approval, record, person.actor):
             return why
         if why := _differs(record, judged, approval):
@@ -269,10 +307,18 @@ class BundleWatch:
         self.signers.append((person.name, str(record.run), asked.step, said))
         if record.type is R.GATE_APPROVED:
             request.approvers.add(person.name)
+            request.signers.add(judged.keyid)
             request.urgent = request.urgent or approval.break_glass
             if terms.roles and approval.role not in terms.roles:
                 request.has_second_person = True
         return ""
+
+    def _judge(self, chain: _Chain, envelope: object, terms: Terms) -> Judged:
+        if chain.version is None:
+            return judge(envelope, terms, self._people(chain.first_record))
+        signed = chain.version.content.people.register
+        register = signed if self.trusts_bundle else self.register.as_of(signed)
+        return judge_in_version(envelope, terms, chain.version, register)
 
     def _people(self, first_record: Mapping[str, Any]) -> Register:
         """Return the approvers with the roles that they had when the run began."""
@@ -282,13 +328,20 @@ class BundleWatch:
             self._as_of = self.register.as_of(self.then[1])
         return self._as_of
 
-    def _gone(self, record: Record) -> str:
+    def _gone(self, chain: _Chain, record: Record) -> str:
         """Say whose key the run's register has that the trust folder lacks: of one who left?"""
         signatures = objects(mapping(record.body["envelope"]).get("signatures"))
         named = signatures[0] if signatures else {}
         keyid = text(named.get("keyid"))
         owner = None if self.then is None else self.then[1].owner_of(keyid)
-        if owner is None or self.register.owner_of(keyid) is not None:
+        if self.register.owner_of(keyid) is not None:
+            return ""
+        if owner is None:
+            if chain.version and chain.version.content.people.register.owner_of(keyid):
+                return (
+                    "; it was admitted during the run: use the trust folder of version"
+                    f" {chain.version.number} or later, from 'drengine people --export'"
+                )
             return ""
         return (
             f"; by the run's register it is {owner[0].name}'s: if they left since, enter it"

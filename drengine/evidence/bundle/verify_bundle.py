@@ -20,6 +20,7 @@ from drengine.evidence.bundle.compare_files import Comparison, Documents
 from drengine.evidence.bundle.hsm_signature import signature_problem
 from drengine.evidence.bundle.layout import (
     APPROVERS,
+    ATTACHED,
     ATTESTATION,
     BUNDLE,
     FORMAT,
@@ -287,7 +288,12 @@ class _Bundle:
         if (plan := check.plan) is None:
             return None  # the check of the folder reports why
         watch = BundleWatch(
-            plan, self.trust.register, records_to_check, self._register_of_run(check)
+            plan,
+            self.trust.register,
+            records_to_check,
+            self._register_of_run(check),
+            load=lambda sha256: check.document(f"{ATTACHED}{sha256}", MAX_ENVELOPE_BYTES),
+            trusts_bundle=not self.asks_key,
         )
         check.watch = watch.take
         return watch
@@ -378,6 +384,12 @@ class _Bundle:
             check.problem(APPROVERS, "is missing")
         elif watch.then is not None and watch.then[0] != facts.approvers:
             check.problem(APPROVERS, "is not the register that record 0 names")
+        elif watch.newest_version is not None:
+            check.notes.append(
+                "Owners changed the kit during the run, up to version"
+                f" {watch.newest_version.number}. Each decision was checked with the roles of the"
+                " version that was recorded before it, and by the trust folder's keys."
+            )
         elif watch.then is not None and self.trust.register.digest != facts.approvers:
             changed = "; ".join(_changes(watch.then[1], self.trust.register))
             check.notes.append(

@@ -24,8 +24,9 @@ from drengine.evidence.facts.json_fields import (
     texts,
 )
 from drengine.evidence.facts.planned import Outline
-from drengine.model.canonical import JsonObject, digest
+from drengine.model.canonical import JsonObject, digest, parse_line
 from drengine.model.facts import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
+from drengine.model.kit_version import register_in
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
@@ -254,12 +255,12 @@ class Deciders:
         self.is_operator_unverified = unverified_operator(first_record) is not None
         named = text(first_record.get("approvers"))
         is_named = register is not None and named and digest(register) == named
-        people = objects(register.get("people")) if is_named and register is not None else []
-        self._owners = {
-            text(key.get("keyid")): _approver(row)
-            for row in people
-            for key in objects(row.get("keys"))
-        }
+        self._owners = _people_by_key(register) if is_named and register is not None else {}
+
+    def follow(self, version_file: bytes) -> None:
+        """Use the people of a version of the kit from now on, unless its file is lost."""
+        if version_file:
+            self._owners = _people_by_key(register_in(parse_line(version_file)))
 
     def began(self, record: Record) -> bool | None:
         """Whether the person who decided began the run; None if unknown."""
@@ -280,6 +281,14 @@ class Deciders:
             yield f"not {' or '.join(roles)}, as the gate asks"
         if self.began(record):
             yield "began the run"
+
+
+def _people_by_key(register: JsonObject) -> dict[str, Approver]:
+    return {
+        text(key.get("keyid")): _approver(row)
+        for row in objects(register.get("people"))
+        for key in objects(row.get("keys"))
+    }
 
 
 def _approver(row: JsonObject) -> Approver:

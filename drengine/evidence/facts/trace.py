@@ -46,6 +46,7 @@ from drengine.model.facts import (
     Stretch,
 )
 from drengine.model.incident import NOTED, TIMES, NoteFacts, TimeFacts
+from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -249,6 +250,8 @@ class Trace:
             self._idle.append((last.at_ms, record.at_ms))
         self.clocks.take(record)
         self.deviations.deciders.starters |= self._state.begun_by
+        if is_version_note(record):
+            self.deviations.deciders.follow(self._load(text(record.body.get("sha256"))))
         self.deviations.take(before, record, last)
         self.people.take(before, record)
         self._note(record)

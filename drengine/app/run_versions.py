@@ -1,0 +1,55 @@
+"""Verify the versions of the kit that are stored with a run, and add newer ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from drengine.engine.kit_versions import add_version, stored_version, version_numbers
+from drengine.errors import JournalDamaged
+from drengine.journal.store import JournalStore
+from drengine.kit.chain import Chain, why_not_after
+from drengine.kit.run_versions import why_not_next
+from drengine.kit.version import Version, read_version
+from drengine.model.canonical import JsonObject, canonical
+from drengine.model.ids import RunId, root_of
+from drengine.model.kit_version import KIT_VERSION
+
+
+def first_record_of(store: JournalStore, run: RunId) -> JsonObject:
+    """Return the body of a run's record 0; empty if the run hasn't been created."""
+    return next(iter(store.read(run))).body if store.exists(run) else {}
+
+
+def versions_of(store: JournalStore, run: RunId) -> Chain:
+    """Return a run's versions, from the one that it began with; none if it follows no kit.
+
+    Raises:
+        JournalDamaged: a version is missing, or owners haven't signed it.
+    """
+    root = root_of(run)
+    first_record = first_record_of(store, root)
+    versions: Chain = ()
+    for number in version_numbers(store, root, first_record):
+        try:
+            version = read_version(canonical(stored_version(store, root, number)))
+        except ValueError as error:
+            raise _damaged(root, number, str(error)) from None
+        if why := why_not_next(first_record, versions, version):
+            raise _damaged(root, number, why)
+        versions = (*versions, version)
+    if KIT_VERSION in first_record and not versions:
+        raise JournalDamaged(f"run {root}: the version of the kit that it began with is missing")
+    return versions
+
+
+def add_newer_versions(store: JournalStore, run: RunId, chain: Iterable[Version]) -> None:
+    """Store the versions of a kit that continue those of a root run, if it follows a kit."""
+    versions = versions_of(store, run)
+    for version in chain if versions else ():
+        if not why_not_after(versions, version):
+            add_version(store, run, version.number, version.envelope.to_json())
+            versions = (*versions, version)
+
+
+def _damaged(run: RunId, number: int, why: str) -> JournalDamaged:
+    return JournalDamaged(f"run {run}: its version {number} of the kit can't be used: {why}")

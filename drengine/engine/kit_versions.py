@@ -1,0 +1,79 @@
+"""Store the versions of the kit that a run follows, and describe them for its journals.
+
+Like starters, versions are stored as documents of the root run, so that any process can add one.
+The engine attaches them to a chain before it checks a signature there, and verifiers read them from
+that chain. `app/run_versions` verifies each version before it is stored, and before it is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from drengine.journal.store import JournalStore
+from drengine.model.canonical import JsonObject, canonical, sha256_hex
+from drengine.model.ids import RunId, root_of
+from drengine.model.kit_version import KIT_VERSION, register_in, signed_payload
+from drengine.model.run import RunState
+
+_PREFIX: Final = "version-"
+
+
+def add_version(store: JournalStore, run: RunId, number: int, envelope: JsonObject) -> None:
+    """Store a verified version for a root run, unless it has that version already."""
+    if _name(number) not in store.documents(run):
+        store.put_document(run, _name(number), envelope)
+
+
+def version_numbers(store: JournalStore, run: RunId, first_record: Any) -> list[int]:
+    """Return the numbers of a run's versions in order; none if it doesn't follow a kit."""
+    if KIT_VERSION not in first_record:
+        return []
+    names = [name for name in store.documents(root_of(run)) if name.startswith(_PREFIX)]
+    numbers = sorted(int(name.removeprefix(_PREFIX)) for name in names)
+    # A start that failed before record 0 may have left an older version.
+    return [number for number in numbers if number >= first_record[KIT_VERSION]["number"]]
+
+
+def stored_version(store: JournalStore, run: RunId, number: int) -> JsonObject:
+    """Return the envelope of one of a run's versions."""
+    return store.get_document(root_of(run), _name(number))
+
+
+def current_register(store: JournalStore, run: RunId, first_record: JsonObject) -> Any:
+    """Return a run's register of approvers as JSON, for display: it is not verified again."""
+    if numbers := version_numbers(store, run, first_record):
+        return register_in(stored_version(store, run, numbers[-1]))
+    return store.get_document(root_of(run), "approvers")
+
+
+def version_notes(store: JournalStore, state: RunState) -> Iterator[JsonObject]:
+    """Yield a note for each version that a chain lacks, and store the file that it attaches.
+
+    The run's first version is attached only when a second one follows, which can't be verified
+    without it.
+    """
+    numbers = version_numbers(store, state.run, state.first_record)
+    if len(numbers) <= 1:
+        return
+    for number in numbers:
+        if number <= state.kit_version:
+            continue
+        envelope = stored_version(store, state.run, number)
+        data = canonical(envelope) + b"\n"
+        why = f"from now on, the people of version {number} of the kit may approve"
+        if number == numbers[0]:
+            why = f"the run began with the people of version {number} of the kit"
+        keys = [key for person in register_in(envelope)["people"] for key in person["keys"]]
+        yield {
+            "why": why,
+            KIT_VERSION: {"number": number, "digest": sha256_hex(signed_payload(envelope))},
+            "revoked_keys": [key["keyid"] for key in keys if "revoked" in key],
+            "attached": KIT_VERSION,
+            "sha256": store.put_object(data),
+            "size": len(data),
+        }
+
+
+def _name(number: int) -> str:
+    return f"{_PREFIX}{number:06}"
