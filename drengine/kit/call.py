@@ -48,11 +48,28 @@ class CeremonyCall:
 
 
 @dataclass(frozen=True, slots=True)
+class UnverifiedCaller:
+    """Someone who signed a call with a key that isn't an operator's.
+
+    Attributes:
+        name: the name that they gave themselves.
+        code_digest: that of their request to join; its words are their code.
+        confirmed_by: the admitted people who have passed a gate of the run for this key.
+    """
+
+    name: str
+    keyid: str
+    code_digest: str
+    confirmed_by: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Call:
     """What a root run and its child runs need from people.
 
     Attributes:
         operator, at_ms: who signed it, and when. They are set when a call is read.
+        unverified: None if an operator has signed it.
     """
 
     run: str
@@ -62,6 +79,12 @@ class Call:
     ceremonies: tuple[CeremonyCall, ...] = ()
     operator: str = field(default="", compare=False)
     at_ms: int = field(default=0, compare=False)
+    unverified: UnverifiedCaller | None = field(default=None, compare=False)
+
+    @property
+    def needs_code(self) -> bool:
+        """Whether only its sender's spoken code can show who sent it."""
+        return self.unverified is not None and not self.unverified.confirmed_by
 
     @property
     def is_open(self) -> bool:

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.shell import command
+
 UNVERIFIED: Final = "unverified_operator"
 """The member of record 0, and of each gate's request, that has an `UnverifiedOperator`."""
 
@@ -39,3 +41,11 @@ def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
     if not isinstance(mark, Mapping):
         return None
     return UnverifiedOperator(str(mark.get("name", "")), str(mark.get("keyid", "")))
+
+
+def how_to_sign(run: str, name: str) -> str:
+    """Return how the journal of an unverified person's run gets an operator's signature."""
+    return (
+        f"An owner admits {name} with 'drengine people', and gives them the role operator. Then"
+        f" {name} runs: {command('drengine journal copy {}', run)}"
+    )

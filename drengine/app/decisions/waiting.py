@@ -27,11 +27,13 @@ from drengine.app.kit.messages import (
     read_call_file,
     send_reply,
 )
+from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
 from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
 from drengine.kit.call import Call
 from drengine.model.canonical import digest, sha256_hex
-from drengine.model.times import SKEW_MS, utc_text
+from drengine.model.times import DAY_MS, SKEW_MS, utc_text
+from drengine.model.unverified import SECOND_PERSON
 from drengine.system import CARRIED_MODE
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.approvers import Approver
@@ -39,6 +41,7 @@ from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json
 
 _ASK_FOR_FILE: Final = "ask the operator for the request file, and run: drengine approve FILE"
+_UNCONFIRMED_MS: Final = 7 * DAY_MS
 _POLLS: Final = 12
 _POLL_SECONDS: Final = 0.5
 
@@ -78,10 +81,17 @@ class OpenGate:
         fact = self.request.asked.facts.get(BLOB)
         return str(fact.get("sha256", "")) if isinstance(fact, dict) else ""
 
+    @property
+    def needs_code(self) -> bool:
+        """Whether the approver must first hear the code of the unverified person who asks."""
+        return self.call is not None and self.call.needs_code
+
     def is_for(self, me: Approver, answer: Answer) -> bool:
         """Whether a person may answer. Those who can't approve their own run can still reject."""
         if answer.break_glass:
             return self.request.shown.get("break_glass") is True
+        if answer.kind == "reject" and self.request.shown.get(SECOND_PERSON):
+            return _has_role(me, self.request)  # the second person only approves
         return me.name in self.people or (answer.kind == "reject" and _has_role(me, self.request))
 
     def role_of(self, me: Approver, answer: Answer) -> str:
@@ -93,6 +103,8 @@ class OpenGate:
         if (role := answer.person.role) and role not in me.roles:
             text = f"{me.name} doesn't have the role {role}; nothing was signed"
             raise GuardError(text, hint="Leave out --role.")
+        if self.request.shown.get(SECOND_PERSON) and not _has_role(me, self.request):
+            return role
         # The run keeps the roles of its start, which the kit may have changed since.
         roles = sorted(self.request.shown.get("roles", ()), key=lambda one: one not in me.roles)
         return role if role or answer.break_glass or not roles else str(roles[0])
@@ -102,6 +114,8 @@ class OpenGate:
         asked = self.request.asked
         doc = {"request": self.id, "run": asked.run, "step": asked.step, "class": asked.run_class}
         more = {"lab": asked.lab, "people": self.people, "needs_blob_words": bool(self.blob)}
+        more["unverified"] = bool(self.call and self.call.unverified)
+        more["needs_operator_code"] = self.needs_code
         more["sent_at"] = utc_text(self.call.at_ms) if self.call else None
         return {**doc, **more, **asdict(self.request.prose), "details": self.request.shown}
 
@@ -130,12 +144,15 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]
     """
     if file and is_request_file(file):
         request, people = read_request(file), kit.content.people.register.people
-        return [OpenGate(request, tuple(p.name for p in people if _has_role(p, request)))], []
+        if not request.shown.get(SECOND_PERSON):
+            people = tuple(person for person in people if _has_role(person, request))
+        return [OpenGate(request, tuple(person.name for person in people))], []
     if file:
         carried = read_call_file(kit, file)
-        calls = [newest_call(kit, carried.run) or carried]
+        calls = [_current_call(kit, carried) or carried]
     else:
         calls = open_calls(kit)
+        calls += _unconfirmed_calls(kit)
         if kit.problem:
             raise KitUnavailable(
                 "the kit can't be read, so it is unknown what waits for you",
@@ -143,7 +160,34 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]
             )
     calls = [call for call in calls if not _has_ended(kit, call.run)]
     gates = [gate for call in calls for gate in _gates_of(kit, call)]
-    return sorted(gates, key=lambda gate: gate.request.asked.run_class != "incident"), calls
+    return sorted(_without_copies(gates), key=_urgency), calls
+
+
+def _urgency(gate: OpenGate) -> tuple[bool, bool]:
+    return gate.needs_code, gate.request.asked.run_class != "incident"
+
+
+def _without_copies(gates: list[OpenGate]) -> list[OpenGate]:
+    """Leave out the requests that an unverified person has merely copied from a trusted call."""
+    trusted = {gate.id for gate in gates if not gate.needs_code}
+    return [gate for gate in gates if not (gate.needs_code and gate.id in trusted)]
+
+
+def _unconfirmed_calls(kit: Kit) -> Iterator[Call]:
+    """Yield the recent open calls of unverified people, unless a trusted call has followed."""
+    since_ms = kit.home.clock().now_ms() - _UNCONFIRMED_MS
+    for call in unverified_calls(kit):
+        if call.needs_code and call.is_open and call.at_ms > since_ms:
+            trusted = newest_call(kit, call.run)
+            if trusted is None or trusted.at_ms < call.at_ms:
+                yield call
+
+
+def _current_call(kit: Kit, earlier: Call) -> Call | None:
+    """Return the newest call for a run by the same unverified key, or else by an operator."""
+    if earlier.unverified:
+        return newest_call_by(kit, earlier.run, earlier.unverified.keyid)
+    return newest_call(kit, earlier.run)
 
 
 def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[Call]) -> None:
@@ -152,6 +196,7 @@ def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[Call]) 
     Raises:
         KitUnavailable: the newest call of an open run, or a request in it, is damaged.
     """
+    calls = [call for call in calls if not call.needs_code]  # anyone can write a damaged one
     runs = {one.run for one in calls if len(one.gates) > sum(g.call is one for g in gates)}
     for name in [one for one in kit.skipped if one.startswith("calls/")]:
         run = name.split("/")[1]
@@ -175,7 +220,8 @@ def _gates_of(kit: Kit, call: Call) -> Iterator[OpenGate]:
         try:
             yield OpenGate(parse_request(gate.request, "it"), gate.people, call)
         except InputFileError as error:
-            kit.skip(f"a request of {call.run}", error.message)
+            if not call.needs_code:
+                kit.skip(f"a request of {call.run}", error.message)
 
 
 def _has_role(person: Approver, request: RequestFile) -> bool:
@@ -221,7 +267,7 @@ def await_outcome(kit: Kit, gate: OpenGate, name: str) -> Outcome:
     """Wait a few seconds for the run's next call, and return what it shows about a sent answer."""
     asked = gate.request.asked
     for _ in range(_POLLS):
-        if gate.call and kit.is_reachable() and (call := newest_call(kit, gate.call.run)):
+        if gate.call and kit.is_reachable() and (call := _current_call(kit, gate.call)):
             gates = {(g.request.asked.run, g.request.asked.step): g for g in _gates_of(kit, call)}
             if (now := gates.get((asked.run, asked.step))) is None:
                 return Outcome.CLOSED

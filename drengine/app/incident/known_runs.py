@@ -18,6 +18,7 @@ from drengine.app.kit.open_work import OpenWork
 from drengine.app.recover.next_action import Kind, KnownRun
 from drengine.app.recover.ways import REPOINT
 from drengine.app.status.result import read_facts
+from drengine.app.status.unsigned_journal import unsigned_starter
 from drengine.app.status.view import read_run
 from drengine.errors import DrError
 from drengine.evidence.facts import purpose
@@ -78,14 +79,15 @@ def _kind(first: Any) -> Kind | None:
 
 def _with_state(store: JournalStore, known: KnownRun, head: CopyHead | None) -> KnownRun:
     view = read_run(store, RunId(known.run))
-    status = view.root.status
+    status, state = view.root.status, view.protection
     return replace(
         known,
         accepted=frozenset(still_unwanted(view.root)),
         is_over=status.is_over,
         is_abandoned=status.is_over and status is not RunStatus.FINISHED,
         has_moved=not status.is_over and bool(view.root.handed_to or (head and head.is_over)),
-        is_protected=bool(view.protection and view.protection.is_protected),
+        is_protected=bool(state and (state.is_protected or state.lacks_only_signature)),
+        is_unsigned=unsigned_starter(store, view.root_run) is not None,
         late={one["source_hsm"].lower(): one for one in late_inputs(view.work_left)},
     )
 

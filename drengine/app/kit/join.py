@@ -91,6 +91,11 @@ def set_keys_aside(home: Home) -> None:
             path.rename(path.with_name(f"old-{mark}-{path.name}"))
 
 
+def request_name(request: JoinRequest) -> str:
+    """Return the name of a signed request's file in the kit."""
+    return f"{REQUESTS}/{request.digest[:24]}.json"
+
+
 def submit(kit: Kit, data: bytes, what: str = "the request") -> JoinRequest:
     """Put a signed request into the kit.
 
@@ -112,6 +117,6 @@ def submit(kit: Kit, data: bytes, what: str = "the request") -> JoinRequest:
         if person.name != request.name:
             text = f"the kit knows this key under the name {person.name}"
             raise InputError(text, hint=f"Join with --name {person.name}.")
-    if not kit.storage.create(name := f"{REQUESTS}/{request.digest[:24]}.json", data):
+    if not kit.storage.create(name := request_name(request), data):
         raise KitRefused(f"{name} in the kit has other content", hint="Run 'drengine join' again.")
     return request

@@ -12,12 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.unverified_calls import confirmed_calls, keep_carried_call
 from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import MAX_CALL_FILE_BYTES, Call
 from drengine.kit.chain import verify_chain
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
+from drengine.kit.unverified_call import is_unverified_call
 from drengine.kit.version import read_version
 from drengine.model.canonical import canonical, parse_file, sha256_hex
 from drengine.text import utf8_bytes
@@ -44,14 +46,20 @@ def queue_call(kit: Kit, call: Call, signer: Signer) -> bytes:
     previous = newest_call(kit, call.run)
     after_ms = previous.at_ms if previous else 0
     record = kit.put_record(f"{_CALLS}/{call.run}", call.to_json(), signer, after_ms=after_ms)
+    return call_file(kit, record)
+
+
+def call_file(kit: Kit, record: bytes) -> bytes:
+    """Return a signed call as a file that can be carried."""
     # Most people last read the kit when they joined, so their copy lacks even their own admission.
     versions = [version.envelope.to_json() for version in kit.chain]
     return canonical({"schema": _CALL_FILE, "call": parse_json(record), "versions": versions})
 
 
 def newest_call(kit: Kit, run: str) -> Call | None:
-    """Return the current call of a root run."""
-    return next(filter(None, kit.parsed(f"{_CALLS}/{run}", _call_of)), None)
+    """Return a root run's current call: an operator's, or else one that two people confirmed."""
+    signed = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _call_of)), None)
+    return signed or next(iter(confirmed_calls(kit, run)), None)
 
 
 def is_call_damaged(kit: Kit, run: str) -> bool:
@@ -63,6 +71,7 @@ def is_call_damaged(kit: Kit, run: str) -> bool:
 def open_calls(kit: Kit) -> list[Call]:
     """Return the current call of each run that needs someone, the newest first."""
     runs = {name.split("/")[1] for name in kit.names(_CALLS)}
+    runs |= {call.run for call in confirmed_calls(kit)}
     calls = (call for run in runs if (call := newest_call(kit, run)) and call.is_open)
     return sorted(calls, key=lambda call: (-call.at_ms, call.run))
 
@@ -71,13 +80,15 @@ def read_call_file(kit: Kit, path: Path) -> Call:
     """Verify a carried call, and keep it and its newer versions in this machine's copy of the kit.
 
     Raises:
-        InputFileError: no current operator of the kit has signed it.
+        InputFileError: neither a current operator nor an unverified person has signed it.
         KitRefused: its versions are a fork of those that this machine has seen.
     """
     data = read_file(path, "the operator's request", max_bytes=MAX_CALL_FILE_BYTES)
     try:
         with untrusted():
             data = _unpacked(kit, data)
+            if is_unverified_call(data):
+                return keep_carried_call(kit, data)
             name, now_ms = record_name(data), kit.home.clock().now_ms()
             call = _call_of(verify_record(name, data, kit.chain, now_ms, by_job=False))
     except ValueError as error:

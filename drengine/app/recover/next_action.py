@@ -73,6 +73,7 @@ class KnownRun:
     late: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     origin: str = ""
     accepted: frozenset[str] = frozenset()
+    is_unsigned: bool = False
 
     def is_old(self, now_ms: int) -> bool:
         """Return whether it began so long ago that it may be about an earlier loss."""
@@ -141,6 +142,8 @@ def _is_history(runs: Sequence[KnownRun], hsm: str, health: Health | None, now_m
         return True  # the takeover comes next
     if health in (Health.LOST, Health.NEW_OUTAGE):
         return True  # its deadline is running, so it comes before whatever is still open
+    if first.is_unsigned:
+        return False  # the kit still names the lost HSM, which must not be rebuilt again
     if last.is_over and last.is_old(now_ms):
         return last.is_protected or hsm != first.target
     return False

@@ -34,11 +34,15 @@ def call_of(kit: Kit, store: JournalStore, plan: Plan, view: RunView) -> Call:
 def announce(kit: Kit, call: Call, signer: Signer) -> None:
     """Queue a call for the kit and write it as a file, unless nobody is or was needed."""
     last = newest_call(kit, call.run)
-    file = exchange_folder(kit.home.folder, RunId(call.run)) / CALL_FILE
     if not (call.is_open or (last and last.is_open)):
         return
     # An open call is signed again by each process, which also repairs a deleted or damaged one.
-    data = queue_call(kit, call, signer)
+    write_call_file(kit, call.run, queue_call(kit, call, signer))
+
+
+def write_call_file(kit: Kit, run: str, data: bytes) -> None:
+    """Write a root run's call to its exchange folder, from where it can be carried."""
+    file = exchange_folder(kit.home.folder, RunId(run)) / CALL_FILE
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(file, data, "the request to carry")
 
@@ -71,7 +75,7 @@ def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:
             people = tuple(
                 person.name
                 for person in current_approvers(store, view.root_run).people
-                if (not gate.roles or set(gate.roles) & set(person.roles))
+                if (not gate.roles or gate.takes_any_role or set(gate.roles) & set(person.roles))
                 and person.actor not in gate.approvers
                 and not person.is_initiator(*view.starters)
                 and not all(current.refuses(key.keyid, now_ms) for key in person.keys)

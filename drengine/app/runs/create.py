@@ -149,6 +149,7 @@ def create_or_reserve(
             initiator=initiator,
             tool={**tool_facts(), **OTHERS.tool_facts()},
             targets=targets,
+            unverified=start.unverified,
         )
         if sign_in.kind not in (None, USUAL_AUTH) and _AUTH not in store.documents(run):
             store.put_document(run, _AUTH, {"kind": sign_in.kind})

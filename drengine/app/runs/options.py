@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from drengine.journal.store import JournalStore
     from drengine.kit.version import Version
     from drengine.model.ids import RunId
+    from drengine.model.unverified import UnverifiedOperator
     from drengine.trust.signatures import Signer
 
 
@@ -26,6 +27,7 @@ class Start:
         approvers: a trust folder; the run then accepts only signed decisions of its people.
         standing: the file of a standing approval.
         begun_by: the other names that count as having started the run.
+        unverified: who starts it, if it has a kit and no operator's key was opened.
         kit_version: the version of the kit that `approvers` is from, if the run follows that kit.
     """
 
@@ -33,6 +35,7 @@ class Start:
     approvers: Path | None = None
     standing: Path | None = None
     begun_by: tuple[str, ...] = ()
+    unverified: UnverifiedOperator | None = None
     kit_version: Version | None = None
 
 
@@ -59,8 +62,11 @@ class KitAccess:
 
     Parameters:
         record_result: queues what a run means for the daily check, which itself drives runs.
+        create_key: takes who has joined, a name to suggest, and why a key is needed. Returns the
+            person with a new key; None if they can't be asked, or want none.
     """
 
     options: KitOptions
     open_key: Callable[[Identity], Signer]
     record_result: Callable[[Kit, JournalStore, RunId, Signer], None]
+    create_key: Callable[[Identity | None, str, str], Identity | None] = lambda *_: None

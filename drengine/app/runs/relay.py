@@ -22,6 +22,7 @@ from drengine.app.kit.storage import Folder
 from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import announce, call_of, close_ended_calls, contacts_for
 from drengine.app.runs.replies import DECISIONS, Replies
+from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.status.view import Follower
 from drengine.errors import DrError, KitUnavailable, StoreFailed
 from drengine.journal.store import JournalStore
@@ -37,7 +38,7 @@ _CHECK_SECONDS: Final = 15.0
 _WAIT_SECONDS: Final = 3.0
 _MAX_WARNINGS: Final = 20
 _NOT_SENT: Final = (
-    "⚠ Without an operator's key, requests don't reach approvers through the kit."
+    "⚠ Without a key, requests don't reach approvers through the kit."
     " Write each one to a file: drengine approval request RUN STEP --out FILE"
 )
 _NOBODY_LEFT: Final = (
@@ -46,10 +47,25 @@ _NOBODY_LEFT: Final = (
 )
 
 
-class Relay:
-    """The messages of one root run. Without a signer it only takes replies."""
+_NO_CUSTODIANS: Final = (
+    "⚠ Custodians can't be called through the kit, because two people haven't approved a gate for"
+    " this key. Have an owner admit you as an operator, and run this command again. Or hold the"
+    " ceremony with files: drengine ceremony --help"
+)
 
-    def __init__(self, kit: Kit, store: JournalStore, plan: Plan, signer: Signer | None) -> None:
+
+class Relay:
+    """The messages of one root run. Without a key of either kind it only takes replies."""
+
+    def __init__(
+        self,
+        kit: Kit,
+        store: JournalStore,
+        plan: Plan,
+        signer: Signer | None,
+        unverified: UnverifiedSender | None = None,
+    ) -> None:
+        self._unverified = unverified
         self._store, self._plan, self._signer, self._reporter = store, plan, signer, kit.reporter
         # Each thread needs its own outage state, and the journal's copy uses that of `kit`.
         self._remote = replace(kit, reporter=SILENT, skipped={})
@@ -69,6 +85,8 @@ class Relay:
         """Take the replies that are there, relay while the block runs, then send the last call."""
         if signer := self._signer:
             self._try(lambda: close_ended_calls(self._local, self._store, signer))
+        elif sender := self._unverified:
+            self._try(lambda: sender.close_ended_calls(self._local, self._store))
         self._try(self._take_carried_replies)  # the kit's first round needs the call
         with (
             self._repeating(self.use_kit, self._kit_pause),
@@ -79,17 +97,27 @@ class Relay:
     def use_folder(self) -> None:
         """Take carried replies, and sign a new call if the run needs something else now."""
         call = self._take_carried_replies()
-        if call is None or self._signer is None or call == self._announced:
+        if call is None or call == self._announced:
             return
         # People take a repeated call as the sign that their answer wasn't accepted.
-        if self._has_unread_decisions() and call == newest_call(self._local, call.run):
+        if self._has_unread_decisions() and call == self._last_call(call.run):
             return
-        announce(self._local, call, self._signer)
+        if self._signer:
+            announce(self._local, call, self._signer)
+        elif self._unverified:
+            self._unverified.announce(self._local, self._store, self._follower.view, call)
+        else:
+            return
         self._announced = call
         for line in contacts_for(self._local.content.people, call):
             if line not in self._contacts:
                 self._contacts.add(line)
                 self._reporter.notice(line)
+
+    def _last_call(self, run: str) -> Call | None:
+        if self._unverified:
+            return self._unverified.last_call(self._local, run)
+        return newest_call(self._local, run)
 
     def _take_carried_replies(self) -> Call | None:
         """Submit the replies in the exchange folder; return the call, if the run has started."""
@@ -118,7 +146,8 @@ class Relay:
         if time.monotonic() >= self._next_check:
             self._next_check = time.monotonic() + _CHECK_SECONDS
             self._follow_versions()
-            if is_call_damaged(kit, call.run):
+            is_damaged = self._unverified.is_call_damaged if self._unverified else is_call_damaged
+            if is_damaged(kit, call.run):
                 self._warn("⚠ The request in the kit was removed or changed. Writing it again.")
                 self._announced = None
         for ceremony in (*([None] if call.gates else []), *_waiting(call)):
@@ -174,7 +203,10 @@ class Relay:
     def _warn_if_unanswerable(self, call: Call) -> None:
         if any(not gate.people for gate in call.gates):
             self._warn(_NOBODY_LEFT)
-        if call.gates and not self._signer:
+        if self._unverified:
+            if _waiting(call) and not self._unverified.can_call_custodians(self._follower.view):
+                self._warn(_NO_CUSTODIANS)
+        elif call.gates and not self._signer:
             self._warn(_NOT_SENT)
 
     def _warn(self, text: str) -> None:

@@ -9,10 +9,13 @@ from typing import Any, Final, NamedTuple
 from drengine.app.status.next_commands import rejected_file
 from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.view import RunView
+from drengine.engine.second_person import confirms_operator
 from drengine.model.ids import RunId
 from drengine.model.known_inputs import domain_digest
 from drengine.model.plan import Plan
+from drengine.model.run import StepStatus
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import unverified_operator
 
 RESTORE_BLOB: Final = "restore_blob"
 
@@ -41,8 +44,22 @@ def ceremonies_of(plan: Plan, view: RunView) -> list[Ceremony]:
         return []
     if plan.run_class is RunClass.TABLETOP:
         return []
+    if _awaits_first_gate(view):
+        return []
     found = {(one.run, one.step): one for one in (*_planned(plan, view), *_waiting(view))}
     return list(found.values())
+
+
+def _awaits_first_gate(view: RunView) -> bool:
+    """Whether two people have yet to confirm an unverified operator. Custodians come after that."""
+    if unverified_operator(view.root.first_record) is None:
+        return False
+    steps = [step for state in view.states.values() for step in state.steps.values()]
+    if any(confirms_operator(step, "") for step in steps):
+        return False
+    # A runbook may have no gate before its ceremony, and must not wait for one.
+    is_asking = any(step.status is StepStatus.AWAITING_APPROVAL for step in steps)
+    return is_asking or not any(_waiting(view))
 
 
 def _waiting(view: RunView) -> Iterator[Ceremony]:

@@ -84,6 +84,11 @@ def _approvers(view: RunView, state: RunState, step: StepState) -> str:
     have = step.gate.approvers if step.gate else ()
     names = eligible_approvers(view, state, roles, have)
     who = (" or ".join(roles) or "an approver") + (f" ({some_of(names)})" if names else "")
+    if step.gate and step.gate.takes_any_role:
+        anyone = eligible_approvers(view, state, (), have)
+        if have:
+            return one_line(f"a second person, in any role ({some_of(anyone) or 'no one is left'})")
+        return one_line(f"{who} and a second person, in any role")
     return one_line(who + (f", {len(have)} of {required} approvals" if required > 1 else ""))
 
 

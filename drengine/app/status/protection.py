@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.app.status.planned import runbook_of
+from drengine.app.status.unsigned_journal import unsigned_starter
 from drengine.engine.core.fold import fold
 from drengine.errors import JournalDamaged
 from drengine.evidence.facts.protection import RECOVERY, protection_in
@@ -37,9 +38,11 @@ from drengine.model.ids import RunId
 from drengine.model.outcome import MissingFacts, ProtectionFacts
 from drengine.model.run import RunState, RunStatus
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import how_to_sign
 from drengine.shell import command
 
 _FOLLOW_UP: Final = "follow-up"
+_UNSIGNED: Final = "unsigned-journal"
 _ABANDONED: Final = (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
 
 
@@ -63,6 +66,7 @@ class Protection:
         found: that run's comparison; None unless it has finished.
         first: the first run, and its comparison, of the latest series that found nothing missing.
         superseded_by: the later recovery of the same HSM; empty if there is none.
+        unsigned: the task of having an operator sign the recovery's journal, while it is open.
     """
 
     recovery: RunId
@@ -72,6 +76,12 @@ class Protection:
     found: ProtectionFacts | None = None
     first: tuple[str, ProtectionFacts] | None = None
     superseded_by: str = ""
+    unsigned: MissingFacts | None = None
+
+    @property
+    def lacks_only_signature(self) -> bool:
+        """Whether another follow-up run would find nothing to do."""
+        return self.unsigned is not None and self.missing == (self.unsigned,)
 
     @property
     def is_protected(self) -> bool:
@@ -92,7 +102,8 @@ class Protection:
             what = f"run {self.run} ended without comparing the estate with its inventory"
         else:
             what = "the estate has not been compared with its inventory since the recovery"
-        return (MissingFacts(_FOLLOW_UP, what, self.command),)
+        follow_up = MissingFacts(_FOLLOW_UP, what, self.command)
+        return (self.unsigned, follow_up) if self.unsigned else (follow_up,)
 
     @property
     def word(self) -> str:
@@ -117,9 +128,10 @@ class Protection:
                 lines.append(f"{protected_as_of(self.found).removesuffix('.')} (run {self.run}).")
         if self.superseded_by:
             return [*lines, f"This result is out of date: it is {self.missing[0].what}."]
+        urgent = [f"Most urgent: {self.unsigned.command}"] if self.unsigned else []
         if self.found is None:
-            return [f"{NOT_COMPARED}: {self.missing[0].what}."]
-        return [*lines, *protection_details(self.found)]
+            return [f"{NOT_COMPARED}: {self.missing[-1].what}.", *urgent]
+        return [*lines, *protection_details(self.found), *urgent]
 
     def to_json(self) -> Any:
         """Return the string `protected`, or the list of what is missing."""
@@ -186,9 +198,26 @@ def protection_of(store: JournalStore, recovery_run: RunId, run_class: str = "")
         again = protect_command(recovery_run, run_class or first_record["class"])
         now = Protection(recovery_run, Stage.NOT_BEGUN, again)
     if not (newer := _later_recovery(store, now, first_record)):
-        return now
+        return _with_unsigned_journal(store, now)
     see = command("drengine status {}", newer)
     return replace(now, stage=Stage.SUPERSEDED, command=see, superseded_by=newer)
+
+
+def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
+    """Return the state, which isn't protected while the daily check can't follow the recovery."""
+    starter = unsigned_starter(store, now.recovery)
+    if starter is None:
+        return now
+    what = (
+        f"an operator's signature on the journal of {now.recovery}; until then, the daily check"
+        " doesn't follow this recovery"
+    )
+    task = MissingFacts(_UNSIGNED, what, how_to_sign(now.recovery, starter.name))
+    if now.found is None:
+        return replace(now, unsigned=task)
+    found = replace(now.found, missing=(task, *now.found.missing))
+    follow = task.command if now.is_protected else now.command
+    return Protection(now.recovery, Stage.INCOMPLETE, follow, now.run, found, unsigned=task)
 
 
 def _first_protected(

@@ -1,0 +1,164 @@
+"""Let a person without an operator's key call people for a run.
+
+They use an ordinary personal key and request to join, so an owner can admit them afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Final
+
+from drengine.app.append_notes import locked_run
+from drengine.app.kit.identity import Identity, read_identity, save_identity
+from drengine.app.kit.join import request_name
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.messages import call_file
+from drengine.app.kit.people import waiting
+from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
+from drengine.app.reporter import SILENT
+from drengine.app.runs.calls import write_call_file
+from drengine.app.runs.options import KitAccess
+from drengine.app.status.view import RunView, read_run
+from drengine.engine.chain import ENGINE, append, draft
+from drengine.engine.second_person import confirms_operator
+from drengine.errors import DrError, InputFileError, UsageError
+from drengine.journal.store import JournalStore
+from drengine.kit.call import Call
+from drengine.kit.join_request import JoinRequest, read_request
+from drengine.kit.unverified_call import caller_folder, sign_unverified_call
+from drengine.kit.version import OPERATOR, has_end
+from drengine.model.canonical import JsonObject, plain
+from drengine.model.ids import RunId
+from drengine.model.records import RecordType
+from drengine.model.run import StepStatus
+from drengine.trust.signatures import Signer
+
+_ASKED_AGAIN: Final = "the unverified operator has a new key, which the approvers must confirm"
+
+
+def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity, Signer]:
+    """Open the key of this home's person, and create one if they have none that they can use.
+
+    Parameters:
+        name: the name to suggest if nobody has joined here.
+
+    Raises:
+        DrError: they gave no passphrase, or want no new key.
+    """
+    me = read_identity(kit.home)
+    problem: DrError
+    if me is None:
+        hint = "To create a key, use a terminal, or add --passphrase env:NAME, file:PATH or fd:N."
+        problem = UsageError("you haven't joined the kit on this machine", hint=hint)
+    elif (known := kit.content.people.register.owner_of(me.key.keyid)) and has_end(known[1]):
+        hint = "Create a new one: drengine join --new-key"
+        problem = UsageError(f"this key of {me.name} was retired", hint=hint)
+    else:
+        try:
+            return me, access.open_key(me)
+        except InputFileError as error:  # the passphrase is wrong, or the file is gone
+            error.hint = error.hint or "If the passphrase is lost: drengine join --new-key"
+            problem = error
+    created = access.create_key(me, name, problem.message)
+    if created is None:
+        raise problem
+    same_name = kit.content.people.named(created.name)
+    created = replace(created, name=same_name.name if same_name else created.name, kit=kit.address)
+    save_identity(kit.home, created)
+    return created, access.open_key(created)
+
+
+@dataclass(frozen=True, slots=True)
+class UnverifiedSender:
+    """Signs a run's calls with a key that isn't an operator's."""
+
+    signer: Signer
+    join_request: bytes
+
+    @classmethod
+    def asking_to_join(cls, kit: Kit, me: Identity, signer: Signer) -> UnverifiedSender:
+        """Use the person's waiting request to join, so that their code stays; or queue one."""
+        for request in reversed(waiting(kit)):
+            if request.key.keyid == signer.keyid and (
+                data := kit.unverified(request_name(request))
+            ):
+                kit.local.keep(request_name(request), data)
+                return cls(signer, data)
+        request = JoinRequest(me.name, me.key, kit.home.clock().now_ms(), (OPERATOR,))
+        data = request.signed(signer)
+        kit.put_file(request_name(read_request(data)), data)
+        return cls(signer, data)
+
+    @property
+    def code(self) -> str:
+        """The words that the person reads to the approvers, and later to an owner."""
+        return read_request(self.join_request).code
+
+    def last_call(self, kit: Kit, run: str) -> Call | None:
+        """Return this key's current call for a root run."""
+        return newest_call_by(kit, run, self.signer.keyid)
+
+    def is_call_damaged(self, kit: Kit, run: str) -> bool:
+        """Return whether the kit lacks this key's newest call for a root run."""
+        name = next(kit.local.files.names(caller_folder(run, self.signer.keyid)), None)
+        return name is not None and kit.lacks(name)
+
+    def can_call_custodians(self, view: RunView) -> bool:
+        """Return whether two people have passed a gate of the run for this key."""
+        steps = (step for state in view.states.values() for step in state.steps.values())
+        return any(confirms_operator(step, self.signer.keyid) for step in steps)
+
+    def announce(self, kit: Kit, store: JournalStore, view: RunView, call: Call) -> None:
+        """Queue a call for the kit and write it as a file, unless nobody is or was needed."""
+        last = self.last_call(kit, call.run)
+        confirmation = next(self._confirmations(store, view), None)
+        if not (call.is_open or confirmation or (last and last.is_open)):
+            return
+        at_ms = max(kit.home.clock().now_ms(), last.at_ms + 1 if last else 0)
+        name, data = sign_unverified_call(
+            kit.id, call, self.join_request, confirmation, at_ms, self.signer
+        )
+        kit.put_file(name, data)
+        write_call_file(kit, call.run, call_file(kit, data))
+
+    def close_ended_calls(self, kit: Kit, store: JournalStore) -> None:
+        """Close this key's calls for runs that have ended; `cancel` has no key to do that."""
+        for call in unverified_calls(kit):
+            is_own = call.unverified and call.unverified.keyid == self.signer.keyid
+            if is_own and call.is_open and store.exists(RunId(call.run)):
+                view = read_run(store, RunId(call.run))
+                if view.root.status.is_over:
+                    self.announce(kit, store, view, Call(call.run, call.run_class, call.title))
+
+    def ask_gates_again(self, kit: Kit, store: JournalStore, run: RunId) -> None:
+        """Void the open requests that name another key, or none; they couldn't confirm this one."""
+        for state in read_run(store, run).states.values():
+            for step in state.steps.values():
+                if step.gate is None or step.status is not StepStatus.AWAITING_APPROVAL:
+                    continue
+                if step.gate.unverified_keyid in (None, self.signer.keyid):
+                    continue
+                body = {"step": step.id, "why": _ASKED_AGAIN}
+                with locked_run(kit.home, store, state.run, SILENT) as (lease, current):
+                    voided = draft(kit.home.clock(), RecordType.GATE_VOIDED, body, ENGINE)
+                    append(store, lease, current, voided)
+
+    def _confirmations(self, store: JournalStore, view: RunView) -> Iterator[JsonObject]:
+        """Yield the request and the signed approvals of each gate that two passed for this key."""
+        for state in view.states.values():
+            for step in state.steps.values():
+                if step.gate is None or not confirms_operator(step, self.signer.keyid):
+                    continue
+                records = iter(store.read(state.run, step.gate.seq - 1))
+                request = next(records).body
+                approvals = (
+                    record.body["envelope"]
+                    for record in records
+                    if record.type is RecordType.GATE_APPROVED
+                    and record.body["request_seq"] == step.gate.seq
+                )
+                shown = {name: request[name] for name in request.keys() - {"digest", "exchanges"}}
+                signed = list(islice(approvals, len(step.gate.approvers)))
+                yield {"shown": plain(shown), "approvals": plain(signed)}
