@@ -15,6 +15,7 @@ from drengine.app.sign_in import AUTH_KINDS, USUAL_AUTH
 from drengine.errors import InputError
 
 if TYPE_CHECKING:
+    from drengine.app.home import Home
     from drengine.app.record_answers import RecordedCommand
 
 
@@ -64,14 +65,15 @@ def record_answers_option(command: Callable[..., Any]) -> Any:
         from drengine.cli.terminal import Terminal  # noqa: PLC0415
 
         home = Home.from_environment()
-        with recording(home, record_answers, Terminal(home), _current_command()):
+        with recording(home, record_answers, Terminal(home), _current_command(home)):
             return command(*arguments, **others)
 
     return _record_answers_option(with_recording)
 
 
-def _current_command() -> RecordedCommand:
+def _current_command(home: Home) -> RecordedCommand:
     """Describe the command that is running, without any value that the user typed."""
+    from drengine.app.kit.find import candidate_kits  # noqa: PLC0415 - on this path only
     from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
 
     context = click.get_current_context()
@@ -84,7 +86,12 @@ def _current_command() -> RecordedCommand:
     ]
     has_kit = False
     if "kit" in values and not values.get("no_kit"):
-        has_kit = KitOptions(values.get("config"), values["kit"]).names_a_kit
+        uses_joined = context.command.name not in ("plan", "run")
+        has_kit = bool(
+            candidate_kits(
+                home, KitOptions(values.get("config"), values["kit"], uses_joined=uses_joined)
+            )
+        )
     return RecordedCommand(context.command_path.partition(" ")[2], tuple(flags), has_kit)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.app.home import Home, default_lab
+from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.options import KitOptions
 from drengine.app.status import command_prefix
 from drengine.errors import JournalError, UsageError
@@ -49,7 +50,7 @@ def next_commands(caller: Home, home: Path, status: Mapping[str, Any]) -> list[s
     inputs, inventory = _inputs_file(home), _inputs(home, status)["inventory"]
     runs = _runs(caller, home)
     is_lost = status["source_hsm"]["state"] != "there" or inputs.exists()
-    if is_lost and not runs and KitOptions().names_a_kit:
+    if is_lost and not runs and candidate_kits(caller.in_lab(home), KitOptions()):
         return [f"{client} {_drengine('recover')}"]
     is_new_loss = status["source_hsm"]["state"] == "deleted" and all(each.is_over for each in runs)
     if runs and not is_new_loss:

@@ -19,6 +19,7 @@ from typing import Final
 from drengine import __version__
 from drengine.app.check.estate_status import estate_status
 from drengine.app.connect import signed_in
+from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.options import KitOptions
 from drengine.app.notify.heartbeat import send_heartbeat
 from drengine.app.notify.outbox import send_due
@@ -72,7 +73,7 @@ class Watch:
         ]
         if self._setup.heartbeat:
             jobs.append((self._beat, 60, "No heartbeat was sent"))
-        if KitOptions().names_a_kit:
+        if candidate_kits(self._home, KitOptions()):
             jobs.append((self._watch_check, 900, "The daily check isn't watched now"))
         for job in jobs:
             threading.Thread(target=self._repeat, args=job, name="fleet", daemon=True).start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Thread
 from typing import Final, NamedTuple
@@ -23,7 +23,7 @@ from drengine.app.kit.messages import (
     send_reply,
 )
 from drengine.app.kit.open import Use, open_kit
-from drengine.app.kit.options import KitOptions
+from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.storage import Folder
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
@@ -81,24 +81,23 @@ def open_mailbox(
     sign_in: SignIn,
     reporter: Reporter,
     *,
-    last: str,
     offline: bool,
 ) -> Iterator[Mailbox]:
-    """Open the kit that the options name, or else the one at `last`.
+    """Open the kit that `find_kit` has returned.
 
     With `offline`, only this machine's copy is used. An explicit address is still read once,
     because it can be a carried copy of the kit.
     """
     unused = KitRefused("--offline was given")
-    if offline and not options.address:
+    is_given = bool(options.address) and options.found_by is FoundBy.FLAG
+    if offline and not is_given:
         file = load_config(options.config_path) if options.config_path else None
-        address = file.address if file else last
+        address = file.address if file else options.address
         if not (chain := remembered_chain(home, address, "")):
             hint = "Bring a copy of the kit's folder, and add --kit FOLDER."
             raise KitRefused("this machine has no copy of the kit", hint=hint)
         yield Mailbox(Kit(home, address, file, Folder(home.folder), reporter, chain, unused))
         return
-    options = options if options.names_a_kit else replace(options, address=last)
     with open_kit(home, options, sign_in, Use.READ, reporter) as kit:
         if offline:
             open_calls(kit)  # keeps them in this machine's copy

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from drengine.app.home import Home
+from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.history import History
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
@@ -46,10 +47,22 @@ class EstateStatus:
 
 
 def estate_status(home: Home, options: KitOptions, *, only_queues: bool = False) -> EstateStatus:
-    """Read the kit for a limited time: people run `status` in an incident, when it may hang.
+    """Read the kit or, on a machine that has joined several, each of them. No one is asked.
 
     The first call that finds a check overdue notifies the addresses in `drengine.yaml`.
     """
+    status, candidates = EstateStatus(), candidate_kits(home, options)
+    for name, named in candidates.items():
+        of_kit = _status_of_kit(home, named, only_queues=only_queues)
+        which = f"{name}: " if len(candidates) > 1 else ""
+        status.last_check.extend(of_kit.last_check)
+        status.overdue_checks.extend(f"{which}{line}" for line in of_kit.overdue_checks)
+        status.open_elsewhere.extend(f"{which}{line}" for line in of_kit.open_elsewhere)
+    return status
+
+
+def _status_of_kit(home: Home, options: KitOptions, *, only_queues: bool) -> EstateStatus:
+    """Read a kit for a limited time: people run `status` in an incident, when it may hang."""
     try:
         found, has_queued = DaemonThreads().submit(_read, home, options).result(_SECONDS)
     except TimeoutError:

@@ -12,9 +12,8 @@ from drengine.app.status.unreached import Unreached, unreached
 
 def send_pending(home: Home, options: KitOptions, reporter: Reporter) -> int:
     """Send all messages without waiting for their backoff; return how many were delivered."""
-    if options.names_a_kit:
-        for line in estate_status(home, options, only_queues=True).overdue_checks:
-            reporter.notice(f"⚠ {line}")
+    for line in estate_status(home, options, only_queues=True).overdue_checks:
+        reporter.notice(f"⚠ {line}")
     if not home.has_runs():
         return 0
     with home.open() as store:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from drengine.app.home import Home
+from drengine.app.kit.find import find_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
-from drengine.errors import InputFileError, UsageError
+from drengine.errors import DrError, InputFileError, UsageError
 from drengine.evidence.bundle.disclosure import check_disclosure
 from drengine.evidence.bundle.verify_bundle import BundleReport, is_bundle, verify_bundle
 from drengine.evidence.bundle.verify_folder import VerifyReport, verify_folder
+from drengine.journal.codec import MAX_LINE_BYTES, records_of
 from drengine.journal.verify import Problem
 from drengine.model.facts import EvidenceFacts
 from drengine.shell import command
@@ -85,12 +88,29 @@ def break_glass_uses(facts: EvidenceFacts) -> list[dict[str, Any]]:
 def kit_trust(
     home: Home, folder: Path, options: KitOptions, sign_in: SignIn, reporter: Reporter
 ) -> Path | None:
-    """Return the kit's trust folder, and say so; None if `folder` isn't sealed and needs none."""
+    """Return the kit's trust folder, and say so; None without a kit, or if nothing is sealed."""
+    if not is_bundle(folder):
+        return None
+    named = find_kit(home, options, reporter, _hsm_of_bundle(folder))
+    if named is None:
+        return None
     from drengine.app.kit.open import Use, open_kit  # noqa: PLC0415 - only with a kit
     from drengine.app.kit.unpack import trust_folder  # noqa: PLC0415 - as above
 
-    if not is_bundle(folder):
-        return None
-    with open_kit(home, options, sign_in, Use.READ, reporter) as kit:
+    with open_kit(home, named, sign_in, Use.READ, reporter) as kit:
         reporter.notice(f"Trusting the keys in version {kit.version.number} of the kit.")
         return trust_folder(kit)
+
+
+def _hsm_of_bundle(folder: Path) -> str:
+    """Return the HSM that a bundle says it is about. It only selects among the joined kits."""
+    for journal in sorted(folder.glob("journals/*.jsonl")):
+        with suppress(OSError, DrError, LookupError, TypeError, StopIteration):
+            if not journal.is_file():  # a pipe would block
+                continue
+            with journal.open("rb") as lines:
+                first: Any = next(records_of([lines.readline(MAX_LINE_BYTES + 1)])).body
+            for name in ("source_hsm", "hsm", "target_hsm"):
+                if name in first["inputs"]:
+                    return str(first["inputs"][name])
+    return ""

@@ -19,6 +19,7 @@ from drengine.app.kit.inventories import inventory_files
 from drengine.app.kit.job_key import create_job_key, with_job_key
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.options import FoundBy
 from drengine.app.kit.publish import create_kit, planned_by, publish, require_owner
 from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.storage import is_container, kit_address
@@ -189,7 +190,9 @@ def _start_over(setup: Setup) -> None:
             f"--new-kit needs the new address in --kit, and the old kit's {request.path}",
             hint="To write that file again: drengine init --kit OLD --words WORDS",
         )
-    address, old = kit_address(request.kit.address), replace(request.kit, address="")
+    address = kit_address(request.kit.address)
+    # By its address, because after an interrupted call this machine has already moved on.
+    old = replace(request.kit, address=load_config(request.path).address, found_by=FoundBy.FILE)
     versions = place.versions_at(setup, address)
     with open_kit(setup.home, old, setup.sign_in, Use.READ, setup.reporter) as kit:
         serving = serving_hsm(kit)

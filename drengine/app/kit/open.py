@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum, auto
 
 from drengine.app.home import Home
 from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
 from drengine.app.kit.config_file import ConfigFile, load_config
-from drengine.app.kit.kit import Kit
+from drengine.app.kit.find import require_kit
+from drengine.app.kit.kit import Anchor, Kit
+from drengine.app.kit.known import known_kits
 from drengine.app.kit.local_copy import remembered_chain
-from drengine.app.kit.options import CONFIG_FILE, KitOptions
+from drengine.app.kit.move import MoveRefused, admit_kit
+from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
+from drengine.app.kit.prefetch import prefetching
 from drengine.app.kit.remote import remote_storage
 from drengine.app.kit.storage import kit_address
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
-from drengine.errors import KitRefused, KitUnavailable, LabMismatch, UsageError
+from drengine.errors import KitRefused, KitUnavailable, LabMismatch
 from drengine.kit.chain import Chain
 from drengine.kit.config import SIGNED_ONLY
 
@@ -38,26 +42,42 @@ class Use(Enum):
 def open_kit(
     home: Home, options: KitOptions, sign_in: SignIn, use: Use, reporter: Reporter = SILENT
 ) -> Iterator[Kit]:
-    """Open the kit that the options name, and say so in the command's first line.
+    """Open the kit that `find_kit` finds, and say so in the command's first line.
+
+    If `drengine.yaml` names a kit that would replace this machine's, the machine keeps its own.
 
     Raises:
+        UsageError: there is no kit, or it is unclear which one is meant.
         InputError: `drengine.yaml` is invalid.
         KitRefused, KitUnavailable: the kit can't be used, and neither can a copy.
         LabMismatch: the kit is a lab's and this session isn't, or the reverse.
     """
+    named = require_kit(home, options, reporter)
+    with ExitStack() as stack:
+        try:
+            kit = stack.enter_context(_open_named(home, named, sign_in, use, reporter))
+        except MoveRefused as refusal:
+            if use is Use.CHANGE or named.address or not refusal.known_address:
+                raise
+            reporter.warning(f"⚠ {named.config_path} is ignored. {refusal.message}.")
+            reporter.notice(f"  {refusal.hint}")
+            named = KitOptions().at(refusal.known_address, FoundBy.EARLIER_USE)
+            kit = stack.enter_context(_open_named(home, named, sign_in, use, reporter))
+        yield kit
+
+
+@contextmanager
+def _open_named(
+    home: Home, options: KitOptions, sign_in: SignIn, use: Use, reporter: Reporter
+) -> Iterator[Kit]:
     file = load_config(options.config_path) if options.config_path else None
-    address = kit_address(options.address) if options.address else file.address if file else ""
-    if not address:
-        raise UsageError(
-            f"there is no {CONFIG_FILE} in this folder",
-            hint="Give --config FILE or --kit ADDRESS. To set up an estate: drengine init",
-        )
-    reporter.notice_once(
-        address, f"Using {f'{file.path} and ' if file else ''}the kit at {address}"
-    )
+    address = file.address if file and not options.address else kit_address(options.address)
     words = options.words or (file.config.fingerprint if file else "")
-    remembered = remembered_chain(home, address, words)
-    with closing(remote_storage(home, address, sign_in, _known_hsm(remembered, file))) as storage:
+    remembered, known = remembered_chain(home, address, words), known_kits(home)
+    anchor = _expected_anchor(remembered, options, file)
+    reporter.notice_once(address, _first_line(address, options, file, anchor))
+    storage = remote_storage(home, address, sign_in, _known_hsm(remembered, file))
+    with closing(storage), ExitStack() as stack:
         kit = Kit(home, address, file, storage, reporter, remembered)
         try:
             verify_kit(kit, options, is_unattended=use is Use.UNATTENDED)
@@ -66,6 +86,11 @@ def open_kit(
                 raise
             kit.fall_back(error)
         _require_same_world(kit)
+        kit.local.remember((), "")  # only its folders, until the kit is admitted
+        stack.enter_context(prefetching(kit))
+        admit_kit(kit, known, options)
+        if kit.anchor is not anchor:
+            reporter.notice(f"The kit was checked against {kit.anchor.value} instead.")
         report_anchor(kit)
         remember_chain(kit)
         if use is Use.CHANGE:
@@ -81,6 +106,19 @@ def open_kit(
                 f" {', '.join(ignored)}.{rule} An owner signs it with: drengine init"
             )
         yield kit
+
+
+def _expected_anchor(remembered: Chain, options: KitOptions, file: ConfigFile | None) -> Anchor:
+    """Return the anchor before the kit is read, which can take long or lead to a question."""
+    if remembered:
+        return Anchor.SEEN
+    return Anchor.FINGERPRINT if file and not options.words else Anchor.WORDS
+
+
+def _first_line(address: str, options: KitOptions, file: ConfigFile | None, anchor: Anchor) -> str:
+    with_file = f"{file.path} and " if file else ""
+    found_by = f"{options.found_by.value}; " if options.address else ""
+    return f"Using {with_file}the kit at {address} ({found_by}checked against {anchor.value})"
 
 
 def _known_hsm(remembered: Chain, file: ConfigFile | None) -> str:

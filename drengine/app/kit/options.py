@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
 from pathlib import Path
 from typing import Final
 
 CONFIG_FILE: Final = "drengine.yaml"
+
+
+class FoundBy(Enum):
+    """Where `KitOptions.address` comes from. The value is shown in a command's first line."""
+
+    FLAG = "named on the command line"
+    FILE = "named in the configuration"
+    JOIN = "joined on this machine"
+    RUN = "named by the run"
+    EARLIER_USE = "used on this machine before"
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +30,9 @@ class KitOptions:
         address: the kit's address, in place of the file's.
         words: the fingerprint of the kit's newest version.
         ask_words: asks a person for those words; None if there is no one to ask.
-        has_file: False while `init` has yet to write the file for this kit.
+        has_file: False if no file belongs to this kit, as before `init` has written it.
+        ask_which: has a person choose one of several kits; None if there is no one to ask.
+        uses_joined: without an address or a file, use the kit that this machine has joined.
     """
 
     config: Path | None = None
@@ -27,6 +40,9 @@ class KitOptions:
     words: str = ""
     ask_words: Callable[[], str] | None = None
     has_file: bool = True
+    ask_which: Callable[[Sequence[str]], str] | None = None
+    uses_joined: bool = True
+    found_by: FoundBy = FoundBy.FLAG
 
     @property
     def config_path(self) -> Path | None:
@@ -37,7 +53,6 @@ class KitOptions:
             return self.config.expanduser()
         return Path(CONFIG_FILE) if Path(CONFIG_FILE).exists() else None
 
-    @property
-    def names_a_kit(self) -> bool:
-        """Whether there is a kit to open. If not, commands work from their arguments alone."""
-        return bool(self.address or self.config_path)
+    def at(self, address: str, found_by: FoundBy) -> KitOptions:
+        """Return options for this address alone: a file may be broken, or another estate's."""
+        return replace(self, config=None, address=address, has_file=False, found_by=found_by)

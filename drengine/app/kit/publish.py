@@ -10,6 +10,7 @@ from typing import Final
 from drengine.app.home import Home
 from drengine.app.kit.config_file import load_config, save_config
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.known import accept_kit, known_kits
 from drengine.app.kit.local_copy import VERSIONS, stored_versions, version_name
 from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import SILENT, Reporter
@@ -59,7 +60,9 @@ def create_kit(
                 hint="To use it, give its words with --words. A new kit needs another address.",
             )
         kit = Kit(home, address, None, storage, reporter, (first,))
+        known = known_kits(home)
         kit.local.remember(kit.chain, address)
+        accept_kit(known, kit, is_confirmed=True)
         yield kit
 
 

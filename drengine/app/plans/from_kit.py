@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from drengine.app.home import Home
+from drengine.app.kit.find import candidate_kits, find_kit
 from drengine.app.kit.inventories import inventory_files
 from drengine.app.kit.kept_resources import previous_inventory_file
 from drengine.app.kit.kit import Kit
@@ -22,7 +23,7 @@ from drengine.app.library import shipped
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory, read_back_to
 from drengine.app.plans.follow_up import follows_recovery, with_inputs_of_recovery
 from drengine.app.plans.make_plan import FromKit, PlanRequest, load_runbook
-from drengine.app.reporter import Reporter
+from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
 from drengine.kit.config import Config
@@ -46,9 +47,9 @@ _RECOVERY_POINTS: Final = ("backup.resolve", "hsm.standby")
 
 @contextmanager
 def kit_for_planning(
-    home: Home, options: KitOptions | None, sign_in: SignIn, reporter: Reporter
+    home: Home, options: KitOptions | None, sign_in: SignIn, reporter: Reporter, hsm: str = ""
 ) -> Iterator[Kit | None]:
-    """Open the kit, if there is one.
+    """Open the kit, if there is one. A joined kit is opened only if it protects `hsm`.
 
     Raises:
         DrError: neither it nor a local copy can be used; the hint says how to plan without it.
@@ -56,8 +57,9 @@ def kit_for_planning(
     with ExitStack() as stack:
         kit = None
         try:
-            if options and options.names_a_kit:
-                kit = stack.enter_context(open_kit(home, options, sign_in, Use.READ, reporter))
+            named = _find_for_hsm(home, options, sign_in, reporter, hsm) if options else None
+            if named:
+                kit = stack.enter_context(open_kit(home, named, sign_in, Use.READ, reporter))
         except DrError as error:
             error.hint = (
                 f"{error.hint}\nTo plan without the kit, add --no-kit. A rebuild then needs a"
@@ -65,6 +67,19 @@ def kit_for_planning(
             ).strip()
             raise
         yield kit
+
+
+def _find_for_hsm(
+    home: Home, options: KitOptions, sign_in: SignIn, reporter: Reporter, hsm: str
+) -> KitOptions | None:
+    if named := find_kit(home, options, reporter, hsm):
+        return named
+    # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet.
+    for joined in candidate_kits(home, options).values():
+        unasked = replace(joined, words="", ask_words=None)
+        with suppress(DrError), open_kit(home, unasked, sign_in, Use.READ, SILENT) as kit:
+            serving(kit)
+    return find_kit(home, options, reporter, hsm)
 
 
 def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> PlanRequest:

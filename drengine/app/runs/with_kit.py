@@ -18,7 +18,7 @@ from drengine.app.kit.identity import read_identity
 from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
-from drengine.app.kit.options import KitOptions
+from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
 from drengine.app.kit.starters import DRIVER, add_own_starters
 from drengine.app.kit.unpack import notify_file, trust_folder
@@ -48,20 +48,15 @@ from drengine.trust.signatures import Signer
 _WAIT_SECONDS: Final = 3.0
 
 
-class _AddressOnly(KitOptions):
-    @property
-    def config_path(self) -> None:
-        """No file: the one in this folder may be broken, or another estate's."""
-
-
 @contextmanager
 def open_linked_kit(
     home: Home, link: KitLink | None, given: KitOptions, sign_in: SignIn, reporter: Reporter
 ) -> Iterator[Kit]:
     """Open the kit of a run or, if it has none yet, the one that the options name."""
     if link and link.address:
-        given = _AddressOnly(None, given.address or link.address, given.words, given.ask_words)
-    with open_kit(home, given, sign_in, Use.READ, reporter) as kit:
+        found_by = FoundBy.FLAG if given.address else FoundBy.RUN
+        given = given.at(given.address or link.address, found_by)
+    with open_kit(home, replace(given, uses_joined=False), sign_in, Use.READ, reporter) as kit:
         if link and link.kit_id not in ("", kit.id):
             hint = "Give the run's own kit with --kit ADDRESS."
             raise KitRefused(f"the run belongs to another kit than {kit.address}", hint=hint)

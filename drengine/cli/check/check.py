@@ -133,7 +133,7 @@ def _accept(
     output_format: str,
 ) -> int:
     home = person.home
-    with open_kit(home, person.with_last_kit(options), sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, options, sign_in, Use.CHANGE, Terminal(home)) as kit:
         found = accept(kit, serving_hsm(kit), names, note.strip(), person.signer(person.joined()))
     document = {"accepted": [{"id": one.id, **one.todo.to_json()} for one in found]}
     lines = (f"✓ Accepted: {one.todo.message}" for one in found)

@@ -69,7 +69,7 @@ def recovery_plan_command(
         raise click.UsageError("--review-by needs --sign.")
     person = Person(home := Home.from_environment(), passphrase)
     use = Use.CHANGE if sign else Use.READ
-    with open_kit(home, person.with_last_kit(kit), SignIn(auth), use, Terminal(home)) as opened:
+    with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
         plan = read_plan(opened, serving_hsm(opened))
         if sign:
             me, day = person.joined(), review_by.date().isoformat() if review_by else ""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drengine.app.home import Home
+from drengine.app.kit.find import find_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
@@ -83,8 +84,9 @@ def standing_command(
     check_keys(**keys)
     request = StandingRequest(source_hsm, standby_hsm, until, role, name or "", reason, runbook)
     home = Home.from_environment()
-    if out is None and (kit.names_a_kit or not source_hsm):
-        return _into_kit(home, kit, SignIn(auth), request, output_format, keys)
+    named = None if out else find_kit(home, kit, Terminal(home), source_hsm or "")
+    if out is None and (named or not source_hsm):
+        return _into_kit(home, named or kit, SignIn(auth), request, output_format, keys)
     needed = {
         "SOURCE_HSM": source_hsm,
         "STANDBY_HSM": standby_hsm,
@@ -120,7 +122,7 @@ def _into_kit(
     from drengine.cli.kit.person import Person  # noqa: PLC0415 - as above
 
     person = Person(home, keys["passphrase"])
-    with open_kit(home, person.with_last_kit(options), sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, options, sign_in, Use.CHANGE, Terminal(home)) as kit:
         standing, keyid = approve_refreshes(
             kit,
             replace(request, by=request.by or person.joined().name),

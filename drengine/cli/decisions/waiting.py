@@ -71,7 +71,7 @@ def answer_waiting(
     owner = KeyOwner(home, keys["passphrase"])
     name = wanted.person.name.strip() or owner.joined().name
     open_signer = cache(lambda: signer_of(**keys) or owner.signer(owner.joined()))
-    with open_kit(home, owner.with_last_kit(where), sign_in, Use.READ, Terminal(home)) as kit:
+    with open_kit(home, where, sign_in, Use.READ, Terminal(home)) as kit:
         gates, calls = waiting.open_gates(kit, choices.file)  # a file can bring newer people
         session = _Session(kit, waiting.approver_in(kit, name), wanted, choices, open_signer)
         mine = [gate for gate in gates if gate.is_for(session.me, wanted)]

@@ -108,7 +108,7 @@ def verify_command(
     from drengine.app.evidence.verify import break_glass_uses, kit_trust, verify  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - as above
 
-    if trust is None and kit.names_a_kit:
+    if trust is None:
         home = Home.from_environment()
         trust = kit_trust(home, folder, kit, SignIn(auth), Terminal(home))
     report = verify(folder, trust, history, accept_unsigned=unsigned_decisions)

@@ -111,7 +111,7 @@ def join_command(
     home, asks, out = Home.from_environment(), can_ask(output_format), given["out"]
     person = Person(home, given["passphrase"])
     _check_options(given)
-    where = person.with_last_kit(replace(kit, address=address or kit.address))
+    where = replace(kit, address=address or kit.address)
     opening = open_kit(home, where, SignIn(auth), Use.CHANGE, Terminal(home))
     with nullcontext() if out else opening as opened:
         roles = typed_roles(given["roles"], known_roles(gates_of(opened))) if given["roles"] else ()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import wraps
 from pathlib import Path
 from typing import Any
@@ -37,7 +38,8 @@ _address_option = click.option(
     "--kit",
     default="",
     metavar="ADDRESS",
-    help="The kit's blob container or folder, in place of the one in drengine.yaml.",
+    help="The kit's blob container or folder; by default the one in drengine.yaml, or else the one"
+    " that this machine has joined.",
 )
 
 
@@ -46,8 +48,10 @@ def kit_options(command: Callable[..., int]) -> Any:
 
     @wraps(command)
     def with_kit(*, config: Path | None, kit: str, words: str, **others: Any) -> int:
-        ask = ask_words if can_ask(others.get("output_format", "text")) else None
-        return command(kit=KitOptions(config, kit, words, ask), **others)
+        given = KitOptions(config, kit, words)
+        if can_ask(others.get("output_format", "text")):
+            given = replace(given, ask_words=ask_words, ask_which=ask_which_kit)
+        return command(kit=given, **others)
 
     return options(config_option, _address_option, words_option)(with_kit)
 
@@ -55,6 +59,15 @@ def kit_options(command: Callable[..., int]) -> Any:
 def can_ask(output_format: str) -> bool:
     """Return whether a person is there to answer questions."""
     return output_format != "json" and sys.stdin.isatty()
+
+
+def ask_which_kit(kits: Sequence[str]) -> str:
+    """Have the person choose one of the kits that this machine has joined."""
+    output.talk("This machine has joined several kits:")
+    for number, kit in enumerate(kits, 1):
+        output.talk(f"  {number}. {kit}")
+    chosen: int = click.prompt("Which one", type=click.IntRange(1, len(kits)), err=True)
+    return kits[chosen - 1]
 
 
 def ask_words() -> str:

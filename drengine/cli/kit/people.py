@@ -95,7 +95,7 @@ def people_command(
     person, use = Person(home, passphrase), Use.CHANGE if any(wanted.values()) else Use.READ
     if wanted["compromised"] and not wanted["remove"]:
         raise UsageError("--compromised needs --remove NAME")
-    with open_kit(home, person.with_last_kit(kit), SignIn(auth), use, Terminal(home)) as opened:
+    with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
         for path in wanted.pop("request"):
             submit(opened, read_file(path, "the request"), str(path))
         gates = gates_of(opened)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +14,6 @@ from drengine.app.kit.identity import (
     read_identity,
     valid_name,
 )
-from drengine.app.kit.options import KitOptions
 from drengine.app.secrets import SecretResolver
 from drengine.cli import output
 from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
@@ -65,11 +64,6 @@ class Person:
                 hint="drengine join   # with --key FILE if you have brought your key",
             )
         return identity
-
-    def with_last_kit(self, options: KitOptions) -> KitOptions:
-        """Return the options; if they name no kit, with the one that this person joined last."""
-        identity = None if options.names_a_kit else read_identity(self.home)
-        return replace(options, address=identity.kit) if identity else options
 
     def with_key(self, name: str, key_file: Path | None = None) -> Identity:
         """Return an unsaved identity with a given key file, or with this home's own or new one."""

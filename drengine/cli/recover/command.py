@@ -106,7 +106,7 @@ def recover_command(
     evidence. After Ctrl-C or a crash, run the same command again, here or on another machine.
 
     \b
-      drengine recover                              in the folder with drengine.yaml
+      drengine recover                              after 'join', or beside drengine.yaml
       drengine recover --kit ADDRESS --words "…"    on a machine that has nothing else
       drengine recover --hsm contoso-hsm --files /mnt/vault
 
@@ -116,7 +116,7 @@ def recover_command(
     """
     # These modules load Azure's libraries, which --help does not need.
     from drengine.app.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
-    from drengine.app.recover.find_ways import RecoverRequest  # noqa: PLC0415
+    from drengine.app.recover.find_ways import RecoverRequest, named_hsm  # noqa: PLC0415
     from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
     from drengine.cli.runs.write_plan import given_inputs  # noqa: PLC0415
 
@@ -127,7 +127,7 @@ def recover_command(
     request = RecoverRequest(hsm, way, files or (Path(),), RunClass(run_class), given)
     # A resource id also says in which tenant a kit is that this machine doesn't know yet.
     kit_sign_in = follow_hsm(operator.sign_in, hsm, Terminal(home))
-    with kit_for_planning(home, kit, kit_sign_in, Terminal(home)) as opened:
+    with kit_for_planning(home, kit, kit_sign_in, Terminal(home), named_hsm(request)[0]) as opened:
         estate_hsm = ""
         if opened and (not hsm or is_of_estate(opened, hsm_name(hsm))):
             estate_hsm = opened.config.hsm

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from drengine.app.home import Home
+from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.app.store import find_run
@@ -135,7 +136,7 @@ def import_command(
     from drengine.app.runs.transfer import import_journals  # noqa: PLC0415 - loads the engine
 
     home = Home.from_environment()
-    if file is not None and (file.exists() or not kit.names_a_kit):
+    if file is not None and (file.exists() or not candidate_kits(home, kit)):
         found, follow = import_journals(home, file, take_over)
     else:
         from drengine.cli.runs.kit_journals import take_from_kit  # noqa: PLC0415 - only with a kit

@@ -111,6 +111,7 @@ def plan_command(
     home = Home.from_environment()
     asks = output_format != "json"
     sign_in = SignIn(auth)
+    kit = replace(kit, uses_joined=False)  # a script that plans without a kit keeps doing so
     with kit_for_planning(home, None if no_kit else kit, sign_in, Terminal(home)) as opened:
         request = typed_request(home, runbook, RunClass(run_class), inputs_file, inputs, asks=asks)
         if opened:

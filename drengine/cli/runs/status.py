@@ -14,6 +14,7 @@ from typing import Any, Final
 import click
 
 from drengine.app.home import Home, default_lab
+from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_view import with_kit
 from drengine.app.runs.holds import ADVICE, hold_of
@@ -101,7 +102,7 @@ def status_command(
 
 
 def _estate(home: Home, options: KitOptions) -> dict[str, list[str]]:
-    if not options.names_a_kit:
+    if not candidate_kits(home, options):
         return {"last_check": [], "overdue_checks": [], "open_elsewhere": []}
     from drengine.app.check.estate_status import estate_status  # noqa: PLC0415 - loads cryptography
 

@@ -83,9 +83,9 @@ def test_the_file_of_a_parent_folder_is_not_used(path, monkeypatch):
     path.write_text(TEXT)
     (below := path.parent / "below").mkdir()
     monkeypatch.chdir(below)
-    assert not KitOptions().names_a_kit
+    assert KitOptions().config_path is None
     monkeypatch.chdir(path.parent)
-    assert KitOptions().names_a_kit
+    assert KitOptions().config_path.samefile(path)
 
 
 def test_a_local_edit_counts_only_where_it_needs_no_signature(tmp_path):

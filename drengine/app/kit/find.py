@@ -1,0 +1,102 @@
+"""Find a command's kit: by its flags, by `drengine.yaml`, or as the one that this machine joined.
+
+Nothing is contacted. On a machine without a kit, no further module is loaded.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from drengine.app.home import Home
+from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
+from drengine.app.reporter import SILENT, Reporter
+from drengine.errors import UsageError
+from drengine.shell import command
+
+
+class _Joined(NamedTuple):
+    address: str
+    hsm: str = "an unknown HSM"
+    estate: frozenset[str] = frozenset()
+    is_of_this_cloud: bool = True
+
+
+def find_kit(
+    home: Home, options: KitOptions, reporter: Reporter = SILENT, hsm: str = ""
+) -> KitOptions | None:
+    """Return options that name the kit to use; None if there is no kit.
+
+    Parameters:
+        hsm: the name of the HSM that the command is about. A joined kit must protect it.
+
+    Raises:
+        UsageError: this machine has joined several kits, and there is no one to ask.
+    """
+    candidates = candidate_kits(home, options, hsm)
+    if len(candidates) <= 1:
+        return next(iter(candidates.values()), None)
+    if options.ask_which:
+        return candidates[options.ask_which(list(candidates))]
+    typed = reporter.command_line()
+    commands = (
+        command("\n  drengine {} --kit {}" if typed else "\n  {}--kit {}", typed, kit.address)
+        + f"   # {name.partition(' (')[0]}"
+        for name, kit in candidates.items()
+    )
+    raise UsageError(
+        "this machine has joined several kits", hint=f"Name one of them:{''.join(commands)}"
+    )
+
+
+def candidate_kits(home: Home, options: KitOptions, hsm: str = "") -> dict[str, KitOptions]:
+    """Return the kits among which `find_kit` chooses, by their descriptions."""
+    if options.address or options.config_path:
+        return {"": options}
+    if not (options.uses_joined and options.has_file):
+        return {}
+    return {
+        f"{kit.hsm} ({kit.address})": options.at(kit.address, FoundBy.JOIN)
+        for kit in _joined_kits(home)
+        if kit.is_of_this_cloud and (not hsm or hsm.lower() in kit.estate)
+    }
+
+
+def require_kit(home: Home, options: KitOptions, reporter: Reporter = SILENT) -> KitOptions:
+    """Return what `find_kit` returns, for a command that can't work without a kit.
+
+    Raises:
+        UsageError: there is none, or no one can say which.
+    """
+    if named := find_kit(home, options, reporter):
+        return named
+    if options.uses_joined and options.has_file and (elsewhere := _joined_kits(home)):
+        # A lab's kit outside the lab, or the reverse. Opening it says so.
+        return replace(options, address=elsewhere[0].address)
+    raise UsageError(
+        f"there is no {CONFIG_FILE} in this folder",
+        hint="Give --config FILE or --kit ADDRESS. To use a kit from any folder: drengine join"
+        " ADDRESS. To set up an estate: drengine init",
+    )
+
+
+def _joined_kits(home: Home) -> list[_Joined]:
+    if not any((home.folder / name).is_dir() for name in ("kits", "me")):
+        return []
+    from drengine.app.kit import known  # noqa: PLC0415 - loads cryptography
+
+    kits = known.known_kits(home)
+    joined = [
+        _Joined(
+            kit.address,
+            kit.copy.content.config.hsm_name,
+            kit.hsms | known.estate_hsms(kit.copy),
+            kit.copy.content.is_lab == (home.lab is not None),
+        )
+        for kit in kits
+        if kit.is_joined and not kit.is_replaced
+    ]
+    address = known.last_joined_address(home)
+    if address and all(kit.address != address for kit in kits):  # its copy was deleted
+        joined.append(_Joined(address))
+    return sorted(joined, key=lambda kit: (kit.hsm, kit.address))

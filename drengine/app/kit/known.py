@@ -1,0 +1,168 @@
+"""Remember where each kit is, and for which HSMs this machine has accepted it.
+
+A machine has one kit for each HSM. `drengine.yaml` and `drengine.lock` are not signed, so what they
+name can't replace that kit: only typed words can.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from drengine.app.home import Home
+from drengine.app.kit.identity import read_identity
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.local_copy import remembered_chain
+from drengine.app.kit.remembered import offline_view, remembered_kits
+from drengine.app.kit.results import serving_hsm
+from drengine.errors import DrError, KitRefused
+from drengine.files import replace_file
+from drengine.model.canonical import canonical, parse_strict
+
+_FILE: Final = "known.json"
+_SCHEMA: Final = "drengine/known-kit/v1"
+
+
+@dataclass(frozen=True, slots=True)
+class KnownKit:
+    """A kit that this machine has opened.
+
+    Attributes:
+        copy: this machine's copy of it.
+        address: empty if an earlier release opened it, and nobody joined it here.
+        is_joined: someone has joined or created it on this machine, or has typed its words.
+        hsms: the names for which this machine has accepted it; none after a move to another kit.
+    """
+
+    copy: Kit
+    address: str
+    is_joined: bool
+    hsms: frozenset[str]
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether this machine has moved to another kit for the same HSM."""
+        return not self.hsms
+
+    def gives_way_to(self, kit: Kit) -> bool:
+        """Return whether another kit would replace this one: it has the same HSM or address."""
+        return self.has_address_of(kit) or bool(_production_hsms(self.copy) & _production_hsms(kit))
+
+    def has_address_of(self, kit: Kit) -> bool:
+        """Return whether another kit is at the address at which this one was joined."""
+        return self.is_joined and self.address == kit.address
+
+
+def estate_hsms(kit: Kit) -> frozenset[str]:
+    """Return a kit's HSM, its successor and its standby, by this machine's copy; in lower case."""
+    standby = kit.content.config.standby.lower()
+    return _production_hsms(kit) | ({standby} if standby else set())
+
+
+def _production_hsms(kit: Kit) -> frozenset[str]:
+    names = {kit.content.config.hsm_name}
+    with suppress(DrError):  # a command that uses this kit reports the damage
+        names.add(serving_hsm(offline_view(kit)))
+    return frozenset(name.lower() for name in names)
+
+
+def known_kits(home: Home) -> list[KnownKit]:
+    """Return the kits of which this machine has a copy. Nothing is contacted."""
+    known, unrecorded = [], []
+    for copy in remembered_kits(home):
+        if recorded := _read(copy):
+            known.append(recorded)
+        else:
+            unrecorded.append(copy)
+    # Earlier releases recorded nothing. Of their copies for one HSM, the newest is the current kit.
+    for copy in sorted(unrecorded, key=lambda copy: copy.version.at_ms, reverse=True):
+        is_replaced = any(other.gives_way_to(copy) for other in _current(known, copy))
+        known.append(KnownKit(copy, "", False, frozenset() if is_replaced else estate_hsms(copy)))
+    return _with_last_join(home, known)
+
+
+def last_joined_address(home: Home) -> str:
+    """Return the address that was last given to `join` or `init`; empty if there is none."""
+    try:
+        identity = read_identity(home)
+    except DrError:
+        return ""  # a command that needs the key reports the damage
+    return identity.kit if identity else ""
+
+
+def _with_last_join(home: Home, known: list[KnownKit]) -> list[KnownKit]:
+    address = last_joined_address(home)
+    chain = remembered_chain(home, address, "") if address else ()
+    for index, kit in enumerate(known):
+        if chain and kit.copy.version.digest == chain[-1].digest:
+            known[index] = replace(kit, address=address, is_joined=True)
+    return known
+
+
+def _current(known: list[KnownKit], besides: Kit) -> list[KnownKit]:
+    """Return the other kits in use. A lab's HSM may have the name of a real one."""
+    others = (other for other in known if other.copy.id != besides.id and not other.is_replaced)
+    return [other for other in others if other.copy.content.is_lab == besides.content.is_lab]
+
+
+def own_entry(known: list[KnownKit], kit: Kit) -> KnownKit | None:
+    """Return what this machine remembers of a kit, if it has opened it before."""
+    return next((entry for entry in known if entry.copy.id == kit.id), None)
+
+
+def rival_of(known: list[KnownKit], kit: Kit) -> KnownKit | None:
+    """Return the kit that this machine uses for an HSM which `kit` now claims, too."""
+    entry = own_entry(known, kit)
+    claimed = estate_hsms(kit) - (entry.hsms if entry else frozenset())
+    for other in _current(known, kit):
+        if other.hsms & claimed or (entry is None and other.has_address_of(kit)):
+            return other
+    return None
+
+
+def accept_kit(known: list[KnownKit], kit: Kit, *, is_confirmed: bool) -> None:
+    """Record that this machine uses a kit. A home that can't be written fails no command.
+
+    Parameters:
+        known: as it was before the kit was opened.
+        is_confirmed: a person has typed the kit's words, or has created it.
+    """
+    entry = own_entry(known, kit) or KnownKit(kit, "", False, frozenset())
+    address = _address_to_keep(entry, kit)
+    is_joined = bool(address) and (entry.is_joined or is_confirmed)
+    _write(KnownKit(kit, address, is_joined, entry.hsms | estate_hsms(kit)))
+    for other in _current(known, kit):
+        is_replaced = is_confirmed and other.gives_way_to(kit)
+        # Each is written, because the next `join` overwrites the address in the person's identity.
+        _write(replace(other, hsms=frozenset()) if is_replaced else other)
+
+
+def _address_to_keep(entry: KnownKit, kit: Kit) -> str:
+    if isinstance(kit.problem, KitRefused):
+        return entry.address
+    if entry.is_joined and not entry.is_replaced:
+        return entry.address  # another one may be a carried or read-only copy
+    return (entry.address or kit.address) if kit.problem else kit.address
+
+
+def _path(kit: Kit) -> Path:
+    return kit.local.folder / _FILE
+
+
+def _read(copy: Kit) -> KnownKit | None:
+    try:
+        stored = parse_strict(_path(copy).read_text(encoding="utf-8"))
+        hsms = frozenset(map(str, stored["hsms"]))
+        return KnownKit(copy, str(stored["address"]), bool(stored["joined"]), hsms)
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+
+
+def _write(known: KnownKit) -> None:
+    stored = {"address": known.address, "joined": known.is_joined, "hsms": sorted(known.hsms)}
+    data, path = canonical({"schema": _SCHEMA, **stored}), _path(known.copy)
+    with suppress(OSError, DrError):
+        if not path.exists() or path.read_bytes() != data:
+            replace_file(path, data)

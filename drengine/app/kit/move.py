@@ -1,0 +1,55 @@
+"""Keep a machine with its kit until a person has typed the words of another one."""
+
+from __future__ import annotations
+
+from drengine.app.kit.kit import Anchor, Kit
+from drengine.app.kit.known import KnownKit, accept_kit, estate_hsms, own_entry, rival_of
+from drengine.app.kit.options import KitOptions
+from drengine.errors import KitRefused
+from drengine.kit.chain import with_words
+
+
+class MoveRefused(KitRefused):
+    """A kit would replace the one that this machine uses, and no one has typed its words.
+
+    Attributes:
+        known_address: where the kit is that can be used in its place; empty if there is none.
+    """
+
+    def __init__(self, kit: Kit, rival: KnownKit) -> None:
+        super().__init__(
+            _describe_move(kit, rival),
+            hint="If the owners have started a new kit, ask one of them for its twelve words, and"
+            " give them once with --words. If not, find out who changed drengine.yaml or the kit.",
+        )
+        self.known_address = rival.address if rival.gives_way_to(kit) else ""
+
+
+def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
+    """Record that this machine uses a verified kit, unless it would silently replace another one.
+
+    Raises:
+        MoveRefused: it would, and its words were neither given nor typed.
+    """
+    is_confirmed = kit.anchor is Anchor.WORDS or with_words(kit.chain, options.words) is not None
+    rival, entry = rival_of(known, kit), own_entry(known, kit)
+    if rival and not is_confirmed:
+        if entry and entry.is_replaced and options.address:
+            return  # an earlier kit still has its runs, and verifies their evidence
+        if options.ask_words:
+            kit.reporter.warning(
+                f"⚠ {_describe_move(kit, rival)}. Only the new kit's words move this machine to it."
+            )
+            is_confirmed = with_words(kit.chain, options.ask_words()) is not None
+        if not is_confirmed:
+            raise MoveRefused(kit, rival)
+    if rival and rival.gives_way_to(kit):
+        hsm = kit.content.config.hsm_name
+        kit.reporter.notice(f"From now on, this machine uses the kit at {kit.address} for {hsm}.")
+    accept_kit(known, kit, is_confirmed=is_confirmed)
+
+
+def _describe_move(kit: Kit, rival: KnownKit) -> str:
+    hsm = min(rival.hsms & estate_hsms(kit), default=rival.copy.content.config.hsm_name)
+    where = f", at {rival.address}" if rival.address not in ("", kit.address) else ""
+    return f"{kit.address} is not the expected kit: this machine uses another kit for {hsm}{where}"
