@@ -195,3 +195,8 @@ def _data_folder(environ: Mapping[str, str]) -> Path:
 def is_in_lab() -> bool:
     """Whether this process was started for a lab."""
     return bool(os.environ.get(LAB))
+
+
+def kit_copy_folder(home_folder: Path, kit_id: str) -> Path:
+    """Return where a state directory keeps its copy of a kit."""
+    return home_folder / "kits" / kit_id[:24]

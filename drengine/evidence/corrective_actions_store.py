@@ -97,15 +97,18 @@ def change_action(home: Path, name: str, status: str, note: str, at: str) -> dic
     return row
 
 
-def change_task(home: Path, task: Mapping[str, str], status: str, note: str, at: str) -> None:
-    """Change the status of a manual task, which is given by its `id`, `title` and `run`."""
+def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) -> None:
+    """Change the status of a manual task, which is given by its `id`, `title` and `run`.
+
+    Parameters:
+        change: the entry for its history, with `at`, `status` and `note`.
+    """
     with _changing(home) as kept:
         rows = kept.setdefault("tasks", [])
         if all(row["id"] != task["id"] for row in rows):
             rows.append({**task, "history": []})
         row = find_action(rows, task["id"])
-        row["status"] = status
-        row["history"] = [*row["history"], {"at": at, "status": status, "note": note}]
+        row.update(task, status=change["status"], history=[*row["history"], dict(change)])
 
 
 def review_run(home: Path, run: RunId, by: str, note: str, at: str) -> dict[str, Any]:

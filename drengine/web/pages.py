@@ -16,6 +16,7 @@ from drengine.app.decisions.note import add_note
 from drengine.app.decisions.submit import Person
 from drengine.app.evidence.report import report_page
 from drengine.app.plans.incident import SEALED
+from drengine.app.status.closures import kit_of_run
 from drengine.app.status.overview import Overview
 from drengine.app.status.view import read_run
 from drengine.app.store import find_run
@@ -45,6 +46,10 @@ _NEW_LINK: Final = "Ask the person who sent it for a new one: drengine serve --i
 
 _ONLY_READS: Final = "Your link lets you read. A note needs a passkey."
 _MAY_NOTE: Final = "Or ask the operator for another link: drengine serve --invite NAME --may-note"
+_NEEDS_OPERATOR: Final = "This run has a kit, so an operator must sign that a task is done."
+_HOW_TO_CLOSE: Final = (
+    "Sign with a passkey, or after the run: drengine actions close ID --note TEXT"
+)
 
 _COOKIE_SECONDS: Final = 400 * 86_400
 """The longest lifetime that browsers allow; the server decides when a sign-in expires. A session
@@ -169,6 +174,8 @@ class Pages:
         if person is None or not person.may_note:
             return self._site.refuse(request, 403, _ONLY_READS, _MAY_NOTE)
         with self._site.store(only_reads=False) as store:
+            if "work" in typed and kit_of_run(store, run).id:
+                return self._site.refuse(request, 403, _NEEDS_OPERATOR, _HOW_TO_CLOSE)
             add_note(
                 self._site.home,
                 store,

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, Final
 
 from drengine.app.home import Home
-from drengine.app.status.checklist import PREFIX, Task
+from drengine.app.status.checklist import CLOSED, PREFIX, Task
+from drengine.app.status.closures import RECORD, kit_of_run
 from drengine.app.status.view import read_run
 from drengine.errors import InputError, JournalDamaged
 from drengine.evidence.bundle.folder import read_sources
@@ -27,11 +28,15 @@ from drengine.evidence.facts.purpose import RECOVERY_MARKS
 from drengine.evidence.text import split_task
 from drengine.model.findings import counted
 from drengine.model.ids import RunId
+from drengine.model.known import SignedEstate
 from drengine.model.times import utc_text
 from drengine.shell import command
 
 _LONGEST_ROLE: Final = 60
 """A task begins with who does it and a colon; a longer beginning is a sentence."""
+
+SignClosure = Callable[[SignedEstate, Mapping[str, Any], str], str]
+"""Takes a run's kit, a task and the note; has an operator sign, and returns the record's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,16 +124,18 @@ def add_action(home: Home, action: NewAction, run: RunId | None = None) -> dict[
     return open_action(home.folder, fields, _now(home))
 
 
-def set_statuses(home: Home, names: Sequence[str], status: str, note: str) -> list[dict[str, Any]]:
+def set_statuses(
+    home: Home, names: Sequence[str], status: str, note: str, sign: SignClosure
+) -> list[dict[str, Any]]:
     """Change the status of several actions or tasks; if one is refused, none is changed."""
     rows = {row["id"]: row for row in (get_action(home, name) for name in names)}
     for name, row in rows.items():
         if row["status"] == status and len(rows) > 1:
             raise InputError(f"{name} is {status} already; nothing was changed")
-    return [set_status(home, name, status, note) for name in rows]
+    return [set_status(home, name, status, note, sign) for name in rows]
 
 
-def set_status(home: Home, name: str, status: str, note: str) -> dict[str, Any]:
+def set_status(home: Home, name: str, status: str, note: str, sign: SignClosure) -> dict[str, Any]:
     """Change the status of a corrective action; `note` gives the reason for its history."""
     if not note.strip():
         raise InputError("--note must say why; nothing was changed")
@@ -137,9 +144,12 @@ def set_status(home: Home, name: str, status: str, note: str) -> dict[str, Any]:
     row = get_action(home, name)
     if row["status"] == status:
         raise InputError(f"{name} is {status} already; nothing was changed")
-    change_task(
-        home.folder, {it: row[it] for it in ("id", "title", "run")}, status, note, _now(home)
-    )
+    change = {"at": _now(home), "status": status, "note": note}
+    with home.open(only_reads=True) as store:
+        kit = kit_of_run(store, row["run"])
+    if kit.id and status == CLOSED:
+        change[RECORD] = sign(kit, row, note)
+    change_task(home.folder, {member: row[member] for member in ("id", "title", "run")}, change)
     return get_action(home, name)
 
 

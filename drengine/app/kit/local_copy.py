@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from drengine.app.home import Home
+from drengine.app.home import Home, kit_copy_folder
 from drengine.app.kit.storage import Folder, Storage
 from drengine.errors import InputFileError, KitRefused
 from drengine.files import replace_file
@@ -47,7 +47,7 @@ class LocalCopy:
 
     def __init__(self, home: Home, kit_id: str) -> None:
         self._home = home
-        self.folder = home.folder / "kits" / kit_id[:24]
+        self.folder = kit_copy_folder(home.folder, kit_id)
         self.files, self.outbox = Folder(self.folder / "files"), Folder(self.folder / "outbox")
 
     def chain(self) -> Chain:

@@ -12,10 +12,12 @@ from drengine.app.kit.outcomes import Outcome
 from drengine.app.kit.results import OUTCOMES
 from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.kit.records import KitRecord
+from drengine.kit.version import OPERATOR
 from drengine.model.canonical import JsonObject
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId
 from drengine.model.runbook import RunClass
+from drengine.shell import command
 from drengine.trust.signatures import Signer
 
 ACCEPTED: Final = "accepted"
@@ -45,7 +47,7 @@ class OpenWork:
             if one:
                 (void if is_void else valid).setdefault(one.run, one)
         known = {one.recovery for one in valid.values()}
-        accepted = dict(kit.parsed(ACCEPTED, lambda one: (str(one.body["key"]), one.body)))
+        accepted = _acceptances(kit)
         return cls([*valid.values()], [void[run] for run in void if run not in known], accepted)
 
     def incidents(self, hsm: str) -> list[Outcome]:
@@ -82,6 +84,24 @@ class OpenWork:
                 kit.put_record(OUTCOMES, asdict(one), signer)
         for key in self.accepted.keys() - there.accepted.keys():
             kit.put_record(ACCEPTED, self.accepted[key], signer)
+
+
+def _acceptances(kit: Kit) -> dict[str, JsonObject]:
+    """Return the acceptances of current operators: a former one could backdate any."""
+    accepted, outdated = dict[str, JsonObject](), dict[str, str]()
+    operators = {person.name for person in kit.content.people.with_role(OPERATOR)}
+    for key, record in kit.parsed(ACCEPTED, lambda record: (str(record.body["key"]), record)):
+        if record.by in operators:
+            accepted[key] = record.body
+        else:
+            outdated[key] = record.by
+    for name in sorted({name for key, name in outdated.items() if key not in accepted}):
+        kit.reporter.notice_once(
+            f"{ACCEPTED} {name}",
+            f"The findings that {name} accepted count again, because {name} is no longer an"
+            f" operator. An operator accepts each with: {command(ACCEPT, 'ID')}",
+        )
+    return accepted
 
 
 def _outcome(record: KitRecord) -> tuple[bool, Outcome | None]:

@@ -21,6 +21,7 @@ from drengine.model.run import RunState, StepStatus, manual_tasks
 
 PREFIX: Final = "MT-"
 OPEN: Final = "open"
+IN_PROGRESS: Final = "in progress"
 CLOSED: Final = "closed"
 
 _ALL_KNOWN: Final = "*"
@@ -116,7 +117,7 @@ def checklist_of(
         if (name := text(row.get("id"))) in found and (history := objects(row.get("history"))):
             task, status = found[name], text(row.get("status"))
             # Someone who began a task need not tick it off once a run has found it done.
-            if not (task.is_done and status == "in progress"):
+            if not (task.is_done and status == IN_PROGRESS):
                 task = replace(task, status=status, note=text(history[-1].get("note")))
             found[name] = replace(task, history=tuple(history))
     return sorted(

@@ -99,6 +99,7 @@ class RunView:
         approvers: the people in the run's register, as JSON.
         submitted_by: starters in a fleet that the journal may not have yet.
         exchange_folder: for files that people carry; set by `app.kit.run_view.with_kit`.
+        unsigned_ticks: the digests of the notes that mark a task as done, but don't close it.
     """
 
     root_run: RunId
@@ -126,6 +127,7 @@ class RunView:
     planned_skips: frozenset[str] = frozenset()
     approvers: Sequence[Mapping[str, Any]] = ()
     exchange_folder: str = ""
+    unsigned_ticks: frozenset[str] = frozenset()
     submitted_by: frozenset[str] = frozenset()
 
     @property
@@ -258,7 +260,8 @@ class RunView:
     @property
     def done_notes(self) -> dict[str, Record]:
         """The manual tasks that a note marks as done, each with its last note."""
-        last = {str(note.body["why"]).partition("\n")[0]: note for note in self.notes}
+        notes = (note for note in self.notes if note.sha256 not in self.unsigned_ticks)
+        last = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
         return {each: last[line] for each in self.work_left if (line := done_text(each)) in last}
 
     @property
@@ -354,6 +357,8 @@ class Follower:
         heads = {row.run: row.head.seq for row in self.store.runs(of)} if view.states else {}
         is_first_read = not view.states
         found = self._read_own(heads)
+        if found:
+            self._find_unsigned_ticks()
         if view.states and view.root.status.is_over:
             if heads != self._heads:
                 self._read_related()
@@ -429,6 +434,7 @@ class Follower:
         if run != view.root_run:
             other = Follower(self.store, run)
             other._read_own({})
+            other._find_unsigned_ticks()
             view = other.view
         ticked = {task: note.actor.rpartition(":")[2] for task, note in view.done_notes.items()}
         working = working_groups(view.states.values())
@@ -437,9 +443,22 @@ class Follower:
 
     def _changed_tasks(self) -> list[dict[str, Any]]:
         try:
-            return changed_tasks(self.store.home)
+            rows = changed_tasks(self.store.home)
         except JournalDamaged:  # the tasks show as open; `drengine actions` reports the damage
             return []
+        if not rows:
+            return []
+        from drengine.app.status.closures import valid_changes  # noqa: PLC0415 - loads cryptography
+
+        return list(valid_changes(self.store, rows))
+
+    def _find_unsigned_ticks(self) -> None:
+        view = self.view
+        ticks = [note for note in view.notes if str(note.body["why"]).startswith(done_text(""))]
+        if ticks:
+            from drengine.app.status.closures import unsigned_ticks  # noqa: PLC0415 - as above
+
+            view.unsigned_ticks = unsigned_ticks(self.store, view.root_run, ticks)
 
     def _read_own(self, heads: Mapping[RunId, int]) -> list[tuple[RunState, Record]]:
         view, found = self.view, []

@@ -6,12 +6,15 @@ The actions that a runbook can use are something else; `drengine explain actions
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 import click
 
 from drengine.app.home import Home
+from drengine.app.kit.options import KitOptions
 from drengine.cli import output
+from drengine.cli.kit.options import passphrase_option
 from drengine.cli.runs.arguments import complete_run, run_argument, run_to_act_on
 from drengine.model.ids import RunId
 from drengine.shell import command
@@ -67,8 +70,10 @@ def _task_lines(tasks: Sequence[dict[str, Any]]) -> Iterator[str]:
         for row in (row for row in tasks if row["run"] == run):
             what = f"{one_line(row['title'])}  ({one_line(row['owner'])})"
             yield f"{row['id']}  {row['status']:<11} {what}"
-            if below := row["note"] if row["status"] == "closed" else row["command"]:
-                yield f"    {one_line(below)}"
+            if row["note"] and row["status"] != "open":
+                yield f"    {one_line(row['note'])}"
+            if row["command"] and row["status"] != "closed":
+                yield f"    {one_line(row['command'])}"
     if left := [row["id"] for row in tasks if row["status"] != "closed"]:
         close = command("drengine actions close {} --note TEXT   # when you have done it", left[0])
         yield f"Next: {close}"
@@ -132,24 +137,43 @@ def none_command(*, run: str, by: str, note: str, output_format: str) -> int:
     return 0
 
 
-def _verb(verb: str, status: str, text: str) -> None:
+def _verb(verb: str, status: str, text: str) -> click.Command:
     @actions.command(verb, help=text)
     @click.argument("names", metavar="NAME...", nargs=-1, required=True)
     @click.option("--note", required=True, help="Why, for the action's history.")
     @output.output_option
-    def change(*, names: tuple[str, ...], note: str, output_format: str) -> int:
-        return _change(names, status, note, output_format)
+    def change(
+        *, names: tuple[str, ...], note: str, output_format: str, passphrase: str | None = None
+    ) -> int:
+        return _change(names, status, note, passphrase, output_format)
+
+    return change
 
 
 _verb("start", "in progress", "Record that work on actions or tasks has begun.")
-_verb("close", "closed", "Close actions or manual tasks; bundles still contain them.")
+passphrase_option(
+    _verb(
+        "close",
+        "closed",
+        "Close actions or manual tasks; bundles still contain them.\n\n"
+        "If the run has a kit, an operator signs the closure of its tasks.",
+    )
+)
 _verb("reopen", "open", "Open corrective actions or manual tasks again.")
 
 
-def _change(names: Sequence[str], status: str, note: str, output_format: str) -> int:
+def _change(
+    names: Sequence[str], status: str, note: str, passphrase: str | None, output_format: str
+) -> int:
     from drengine.app.evidence.corrective_actions import set_statuses  # noqa: PLC0415 - loads the evidence
+    from drengine.app.evidence.sign_closure import sign_closure  # noqa: PLC0415 - loads the kit
+    from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - as above
+    from drengine.cli.terminal import Terminal  # noqa: PLC0415 - not for --help
 
-    return _changed(set_statuses(Home.from_environment(), names, status, note), output_format)
+    home = Home.from_environment()
+    access = kit_access(home, KitOptions(), passphrase, output_format)
+    sign = partial(sign_closure, home, access, Terminal(home))
+    return _changed(set_statuses(home, names, status, note, sign), output_format)
 
 
 def _changed(rows: list[dict[str, Any]], output_format: str) -> int:

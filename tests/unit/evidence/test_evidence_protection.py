@@ -3,27 +3,33 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace as Fake
 
 import pytest
+from support import kits
 
 from drengine.actions.estate.put_back import KINDS
 from drengine.actions.registry import CATALOGUE
 from drengine.actions.sql.databases import _LOST_WHEN_LATE
 from drengine.app.evidence.report import report_page
 from drengine.app.home import Home
+from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.status import checklist
 from drengine.app.status.planned import planned_in
 from drengine.app.status.protection import Stage, protection_of
 from drengine.app.status.result import exit_of_evidence
 from drengine.app.status.view import Follower, read_run
+from drengine.cli.kit.person import Person
 from drengine.cli.main import run
+from drengine.evidence.corrective_actions_store import change_task
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.outcome import outcome_lines
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import IRREVERSIBLE, irreversible_requests, not_proved
 from drengine.journal.sqlite import SqliteStore
+from drengine.kit.people import remove
 from drengine.model.follow_up import mark_tasks
 from drengine.model.incident import NOTED, done_text
 from drengine.model.records import RecordType as R
@@ -438,3 +444,52 @@ def test_the_report_knows_every_action_that_can_never_be_undone():
     marks = {name: spec.irreversible for name, spec in CATALOGUE.actions.items()}
     always = {name for name, it in marks.items() if it and not (it.when or it.unless_disposable)}
     assert always == IRREVERSIBLE
+
+
+@pytest.fixture
+def kit_site(estate, tmp_path, monkeypatch):
+    """Plan the estate's runs with a kit, in the home of its operator otto."""
+    site = kits.Site(tmp_path, kits.with_person(kits.first_content(), "otto", "operator"))
+    monkeypatch.setattr(kits.Site, "home", lambda *_: Home(estate.store.home))
+    with site.open(words=site.words) as kit:
+        frozen = {"kit": {"id": kit.id, "version": 1, "address": site.address}}
+    without_kit = estate.tell.make_plan
+
+    def make_plan(*given, **named):
+        plan = without_kit(*given, **named)
+        return replace(plan, summary={**plan.summary, **frozen})
+
+    monkeypatch.setattr(estate.tell, "make_plan", make_plan)
+    monkeypatch.setattr(Person, "signer", lambda _, me: kits.signer(me.name))
+    save_identity(site.home(), Identity("otto", "p256", "", kits.public_key("otto").public))
+    return site
+
+
+def test_with_a_kit_a_closure_counts_while_its_signer_is_an_operator(estate, kit_site, command):
+    recovery = estate.recover(APP_TASK)
+    estate.follow_up(recovery, LOCK)
+    before = command("status", recovery.run, "-o", "json")
+    ids = [row["id"] for row in open_tasks(command).values()]
+    assert run(["actions", "close", *ids, "--note", "done"]) != 0, "the key needs its passphrase"
+    assert len(open_tasks(command)) == 2
+
+    command("actions", "close", *ids, "--note", "done", "--passphrase", "env:PASS")
+    after = command("status", recovery.run, "-o", "json")
+    assert (open_tasks(command), len([*(kit_site.root / "closures").iterdir()])) == ({}, 2)
+    assert (after["verdict"], after["protection"]) == (before["verdict"], before["protection"])
+    assert after["protection"] != "protected"
+
+    kit_site.change(lambda old: replace(old, people=remove(old.people, "otto", 0)))
+    assert [row["status"] for row in open_tasks(command).values()] == ["in progress"] * 2
+
+
+@pytest.mark.usefixtures("kit_site")
+def test_with_a_kit_an_unsigned_closure_or_tick_leaves_the_task_open(estate, command):
+    recovery = estate.recover(APP_TASK, LOCK_TASK)
+    recovery.leases[recovery.run] = estate.store.acquire(recovery.run, "the page")
+    recovery.say(R.NOTE, actor="operator:otto", why=done_text(APP_TASK), **{NOTED: recovery.now})
+    lock = open_tasks(command)["lock the HSM"]
+    task = {name: lock[name] for name in ("id", "title", "run")}
+    change_task(estate.store.home, task, {"at": INCIDENT, "status": "closed", "note": "done"})
+    assert [*open_tasks(command)] == ["replace the old address", "lock the HSM"]
+    assert "closed, but not signed by a current operator" in command("actions", "list")

@@ -13,7 +13,7 @@ def test_an_action_is_overdue_until_it_is_closed(tmp_path):
     home = Home(tmp_path)
     name = add_action(home, NewAction("Move the key card", "ada", due="2020-01-31"))["id"]
     assert [(row["id"], row["overdue"]) for row in list_actions(home)] == [(name, True)]
-    set_status(home, name, "closed", "moved")
+    set_status(home, name, "closed", "moved", sign=None)
     assert list_actions(home) == []
     assert [row["overdue"] for row in list_actions(home, include_closed=True)] == [False]
 
