@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
+from drengine.app.approvers import with_kit_approvers
+from drengine.app.reporter import SILENT
 from drengine.engine.chain import Chain
 from drengine.engine.create_run import create_run
 from drengine.engine.environment import Environment
@@ -89,6 +91,7 @@ class Place:
         register: Register | None = None,
         now: int = NOW,
         role: str = "security-officer",
+        kit_version=None,
     ) -> None:
         self.role = role
         self.people = people
@@ -115,6 +118,8 @@ class Place:
             judge=lambda doc, terms: judge(doc, terms, self.register),
             approvers=self.register.digest,
         )
+        if kit_version:
+            self.world = with_kit_approvers(self.world, kit_version, (), SILENT)
         create_run(
             self.world,
             plan.run_id,

@@ -105,7 +105,7 @@ class OpenGate:
             raise GuardError(text, hint="Leave out --role.")
         if self.request.shown.get(SECOND_PERSON) and not _has_role(me, self.request):
             return role
-        # The run keeps the roles of its start, which the kit may have changed since.
+        # A run that doesn't follow the kit keeps the roles of its start.
         roles = sorted(self.request.shown.get("roles", ()), key=lambda one: one not in me.roles)
         return role if role or answer.break_glass or not roles else str(roles[0])
 
@@ -130,7 +130,7 @@ def approver_in(kit: Kit, name: str) -> Approver:
         hint = "Ask an owner to admit you with: drengine people"
         raise GuardError(f"{name} is not among the people of the kit", hint=hint)
     if all(key.refuses(kit.home.clock().now_ms()) for key in me.keys):
-        hint = "Ask another approver. To take part in later runs: drengine join --new-key"
+        hint = "Run 'drengine join --new-key', and read the new code to an owner."
         raise GuardError(f"{name} has no valid key in the kit; nothing was signed", hint=hint)
     return me
 
@@ -243,7 +243,10 @@ def pending_answer(kit: Kit, gate: OpenGate, me: Approver) -> Approval | None:
         is_current = now_ms <= answer.expires_ms and gate.call.at_ms <= answer.issued_ms + SKEW_MS
         if is_current and answer.asked == gate.request.asked:
             signer = signer_in(envelope, answer.asked, kit.content.people.register)
-            if not isinstance(signer, str) and signer[0].name == me.name:
+            if isinstance(signer, str):
+                continue
+            person, key = signer
+            if person.name == me.name and not key.refuses(now_ms):
                 found.append(answer)
     return max(found, key=lambda answer: answer.issued_ms, default=None)
 

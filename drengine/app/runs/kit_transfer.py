@@ -9,9 +9,10 @@ from zipfile import ZipFile
 
 from drengine.app.append_notes import locked_run
 from drengine.app.home import Home
-from drengine.app.kit.journals import CopyHead, KitCopy, part_name
+from drengine.app.kit.journals import CopyHead, KitCopy, kit_runs, part_name
 from drengine.app.kit.kit import MAX_OBJECT_BYTES, Kit
 from drengine.app.kit.messages import newest_call
+from drengine.app.kit.run_chain import extend_chain, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
 from drengine.app.kit.starters import add_own_starters
 from drengine.app.reporter import SILENT, Reporter
@@ -28,6 +29,7 @@ from drengine.engine.taken_over import NOT_DELIVERED_HERE, lacks_delivery
 from drengine.errors import DrError, KitRefused
 from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
+from drengine.kit.chain import read_versions
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId, run_file_name
 from drengine.model.records import RecordType
@@ -41,6 +43,7 @@ def copy_to_kit(
     """Write a complete copy of a run, and its result if it has ended; return the kit's address."""
     sign_in = sign_in_for(store, run, SignIn())
     with open_linked_kit(home, kit_link(store, run), access.options, sign_in, reporter) as kit:
+        match_versions(kit, store, run)
         signer = operator_signer(kit, access)
         if not read_run(store, run).root.status.is_over:
             add_own_starters(home, kit, store, run)
@@ -66,6 +69,7 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
     kit.reporter.notice(f"Downloading and verifying the copy of {head.run} …")
     with tempfile.TemporaryDirectory(dir=kit.local.folder) as folder:
         _download(kit, head, Path(folder))
+        _follow_versions_in_copy(kit, head, Path(folder))
         with Path(folder, "journals", run_file_name(head.run)).open("rb") as lines:
             first = next(records_of(lines, head.run))
         if not is_signed_register(kit, first.body.get("approvers")):
@@ -86,6 +90,24 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
                 f"⚠ The kit doesn't show this take-over yet: {error.message}. {error.hint}"
             )
     return imported
+
+
+def _follow_versions_in_copy(kit: Kit, head: CopyHead, folder: Path) -> None:
+    """Add the run's versions to the kit's chain, because someone may have deleted them there.
+
+    Raises:
+        KitRefused: one of them ends the key that signed the copy.
+    """
+    files = ((path.name, path.read_bytes()) for path in folder.glob("documents/*/version-*.json"))
+    if not extend_chain(kit, read_versions(files, lambda *_: None).values()):
+        return
+    signers = [(listed.by, listed.is_retired) for listed in kit_runs(kit, head.run)]
+    if signers != [(head.by, head.is_retired)]:
+        raise KitRefused(
+            f"the copy of run {head.run} has version {kit.version.number} of the kit, which changes"
+            " whose copy counts; nothing was imported",
+            hint="This machine has kept that version. Run the command again.",
+        )
 
 
 def _ask_for_deliveries_again(kit: Kit, store: JournalStore, run: RunId) -> None:

@@ -20,6 +20,7 @@ from drengine.app.kit.messages import Reply, is_call_damaged, new_replies, newes
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.kit.storage import Folder
 from drengine.app.reporter import SILENT
+from drengine.app.run_versions import add_newer_versions
 from drengine.app.runs.calls import announce, call_of, close_ended_calls, contacts_for
 from drengine.app.runs.replies import DECISIONS, Replies
 from drengine.app.runs.unverified import UnverifiedSender
@@ -27,6 +28,7 @@ from drengine.app.status.view import Follower
 from drengine.errors import DrError, KitUnavailable, StoreFailed
 from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, CeremonyCall
+from drengine.model.kit_version import KIT_VERSION
 from drengine.model.plan import Plan
 from drengine.text import one_line
 from drengine.trust.signatures import Signer
@@ -41,6 +43,7 @@ _NOT_SENT: Final = (
     "⚠ Without a key, requests don't reach approvers through the kit."
     " Write each one to a file: drengine approval request RUN STEP --out FILE"
 )
+# Only for runs that don't follow the kit: those of an earlier release, or with --approvers.
 _NOBODY_LEFT: Final = (
     "⚠ None of this run's approvers can give the next approval, and people who joined later don't"
     " count. Unless the gate allows break-glass, cancel the run and plan again."
@@ -122,10 +125,15 @@ class Relay:
     def _take_carried_replies(self) -> Call | None:
         """Submit the replies in the exchange folder; return the call, if the run has started."""
         view, version = self._follower.view, self._local.version.number
-        if self._follower.advance() or version != self._version:
-            self._call, self._version = None, version
+        if self._follower.advance():
+            self._call = None
         if not view.states:
             return None
+        if version != self._version:
+            add_newer_versions(self._store, view.root_run, self._local.chain)
+            # An answer that was refused may be from a person who is admitted now.
+            self._seen.pop(None, None)
+            self._call, self._version = None, version
         self._call = call = self._call or call_of(self._local, self._store, self._plan, view)
         self._warn_if_unanswerable(call)
         if call.is_open and self._folder.is_dir():
@@ -141,15 +149,17 @@ class Relay:
         """Upload the calls, and take the kit's replies."""
         kit, call = self._remote, self._call
         kit.flush()
-        if call is None or not call.is_open:
+        if call is None:
             return
         if time.monotonic() >= self._next_check:
             self._next_check = time.monotonic() + _CHECK_SECONDS
-            self._follow_versions()
+            self._follow_versions()  # also between gates: a revoked key's approval may be unused
             is_damaged = self._unverified.is_call_damaged if self._unverified else is_call_damaged
-            if is_damaged(kit, call.run):
+            if call.is_open and is_damaged(kit, call.run):
                 self._warn("⚠ The request in the kit was removed or changed. Writing it again.")
                 self._announced = None
+        if not call.is_open:
+            return
         for ceremony in (*([None] if call.gates else []), *_waiting(call)):
             kind = Reply.CEREMONY_RESULT if ceremony else Reply.DECISION
             seen = self._seen.setdefault(ceremony, set())
@@ -201,7 +211,8 @@ class Relay:
             self._warn(f"⚠ Refused {name}: {error.message}.")
 
     def _warn_if_unanswerable(self, call: Call) -> None:
-        if any(not gate.people for gate in call.gates):
+        is_frozen = KIT_VERSION not in self._follower.view.root.first_record
+        if is_frozen and any(not gate.people for gate in call.gates):
             self._warn(_NOBODY_LEFT)
         if self._unverified:
             if _waiting(call) and not self._unverified.can_call_custodians(self._follower.view):

@@ -19,6 +19,7 @@ from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy, KitOptions
+from drengine.app.kit.run_chain import match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
 from drengine.app.kit.starters import DRIVER, add_own_starters
 from drengine.app.kit.unpack import notify_file, trust_folder
@@ -106,7 +107,9 @@ class RunKit:
         try:
             wanted, options = link or self._planned_link(), self.access.options
             opening = open_linked_kit(self.home, wanted, options, sign_in, self.reporter)
-            self.kit = stack.enter_context(opening)
+            kit = stack.enter_context(opening)
+            match_versions(kit, self.store, run)
+            self.kit = kit
         except DrError as error:
             # Otherwise, damaging the kit would be a way to make a run accept unsigned decisions.
             if not (link or start.approvers):
@@ -151,7 +154,7 @@ class RunKit:
                 for address in addresses:
                     with_secrets(address, SecretResolver())
         if start.approvers is None:
-            return replace(start, approvers=trust_folder(kit))
+            return replace(start, approvers=trust_folder(kit), kit_version=kit.version)
         if not is_signed_register(kit, read_trust(start.approvers).register.digest):
             self._warn("⚠ --approvers differs from the kit, so no one can take this run from it.")
         return start
@@ -224,7 +227,10 @@ class RunKit:
                 self._copier.fall_behind(f"no response within {_WAIT_SECONDS:.0f} seconds")
 
     def without_removed_keys(self, judge: Judge | None) -> Judge | None:
-        """Return a judge that also refuses the keys that owners ended after the run had started."""
+        """Return a judge that also refuses the keys that owners ended after the run had started.
+
+        This matters if the run doesn't follow the kit: an earlier release or --approvers began it.
+        """
         if (kit := self.kit) is None or judge is None:
             return judge
 

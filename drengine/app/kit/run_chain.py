@@ -1,0 +1,51 @@
+"""Bring a kit and one of its runs to the same version, which is the newer of the two."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from drengine.app.kit.kit import Kit
+from drengine.app.run_versions import add_newer_versions, versions_of
+from drengine.errors import KitRefused
+from drengine.journal.store import JournalStore
+from drengine.kit.chain import verify_chain
+from drengine.kit.version import Version
+from drengine.model.ids import RunId
+
+_REPAIR = "Update drengine.lock from git, or have an owner run 'drengine people'; then resume."
+
+
+def extend_chain(kit: Kit, versions: Iterable[Version]) -> bool:
+    """Add the unverified versions that fit the kit's chain; return whether it has a newer one."""
+    before = kit.chain
+    candidates = {version.digest: version for version in versions}
+    kit.chain = verify_chain(candidates, seen=before).chain
+    if len(kit.chain) > len(before) and not kit.unconfirmed:
+        kit.local.remember(kit.chain, "")
+    return kit.version.number > before[-1].number
+
+
+def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:
+    """Give the kit the versions that only a run has, and the run those that only the kit has.
+
+    Raises:
+        KitRefused: the kit stays older than the run, or is on another branch.
+    """
+    if not (own_versions := versions_of(store, run)):
+        return
+    extend_chain(kit, own_versions)
+    add_newer_versions(store, run, kit.chain)
+    newest = versions_of(store, run)[-1]
+    if newest.digest == kit.version.digest:
+        return
+    # Only the kit's first versions are gone. `RunKit` still refuses the keys that it has ended.
+    if kit.chain[0].number > newest.number + 1:
+        kit.reporter.warning(
+            f"⚠ The run keeps the approvers of version {newest.number}, because version"
+            f" {newest.number + 1} of the kit is missing. {_REPAIR}"
+        )
+        return
+    raise KitRefused(
+        f"the kit lacks version {newest.number}, which the run uses, so it is older or forked",
+        hint=_REPAIR,
+    )
