@@ -63,7 +63,7 @@ def check_estate(
                 raise
             file = load_config(options.config_path)
             return _without_kit(_in_tenant_of(job, file.config.hsm), file, error)
-        found = _with_kit(_in_tenant_of(job, kit.config.hsm), kit, job_key_ref)
+        found = _with_kit(_in_tenant_of(job, kit.config.hsm), kit, job_key_ref, options)
         notify_findings(kit, found.hsm, found.headline, found.todo)
         heartbeat = heartbeat or absolute_reference(kit, kit.config.heartbeat)
         # A warning can last for weeks, and a monitor that is already down can't report a dead job.
@@ -96,13 +96,14 @@ def _without_kit(job: Job, file: ConfigFile, why: DrError) -> HsmReadiness:
     return found
 
 
-def _with_kit(job: Job, kit: Kit, job_key_ref: str) -> HsmReadiness:
+def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmReadiness:
     notice_take_overs(kit)
     now = serving(kit)
     history = History.read(kit, now.hsm)
     check = _with_rehearsal(kit, history, _run(job, kit, now, history))
     more = [
         *findings.people_findings(kit),
+        *_ignored_file(kit, options),
         *runbook_findings(kit),
         *standing_findings(kit, now.hsm),
     ]
@@ -138,6 +139,18 @@ def _with_kit(job: Job, kit: Kit, job_key_ref: str) -> HsmReadiness:
     if signer:
         history.put_result(kit, replace(found.last, todo=found.todo), journal, signer)
     return found if kit.flush() else result()
+
+
+def _ignored_file(kit: Kit, options: KitOptions) -> list[Todo]:
+    """Return a finding if the file names another kit, to which this machine hasn't moved."""
+    if kit.file or options.config_path is None:
+        return []
+    text = f"{options.config_path.name} names another kit; this machine still uses {kit.address}"
+    advice = (
+        "If the owners have started a new kit, run this once on this machine, with its words:"
+        " drengine check --words WORDS. If not, undo the change of the file."
+    )
+    return [Todo("other-kit", text, advice)]
 
 
 def _run(job: Job, kit: Kit, now: Serving, history: History) -> Check:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
+
+from drengine.app.kit.identity import read_identity, save_identity
 from drengine.app.kit.kit import Anchor, Kit
 from drengine.app.kit.known import KnownKit, accept_kit, estate_hsms, own_entry, rival_of
 from drengine.app.kit.options import KitOptions
-from drengine.errors import KitRefused
+from drengine.errors import DrError, KitRefused
 from drengine.kit.chain import with_words
 
 
@@ -46,7 +50,16 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
     if rival and rival.gives_way_to(kit):
         hsm = kit.content.config.hsm_name
         kit.reporter.notice(f"From now on, this machine uses the kit at {kit.address} for {hsm}.")
+        _move_identity(kit, rival)
     accept_kit(known, kit, is_confirmed=is_confirmed)
+
+
+def _move_identity(kit: Kit, left: KnownKit) -> None:
+    """Keep the person's key, which a new kit carries over, but forget the old address."""
+    with suppress(DrError):
+        identity = read_identity(kit.home)
+        if identity and identity.kit == left.address:
+            save_identity(kit.home, replace(identity, kit=kit.address))
 
 
 def _describe_move(kit: Kit, rival: KnownKit) -> str:

@@ -21,6 +21,11 @@ from drengine.kit.signed import file_bytes
 from drengine.kit.version import OWNER, Content, Version, sign_version
 from drengine.trust.signatures import Signer
 
+IF_OWNERS_HAVE_LEFT: Final = (
+    "If too few owners are left, start a new kit with the same people and keys:"
+    " drengine init --new-kit --kit NEW-ADDRESS"
+)
+
 _PROPOSALS: Final = "proposals"
 
 
@@ -143,7 +148,7 @@ def require_owner(content: Content, keyid: str) -> str:
     owners = content.people.with_role(OWNER)
     raise GuardError(
         "only an owner can change the kit, and your key isn't an owner's; nothing was changed",
-        hint=f"Ask an owner: {', '.join(one.name for one in owners)}.",
+        hint=f"Ask an owner: {', '.join(one.name for one in owners)}.\n{IF_OWNERS_HAVE_LEFT}",
     )
 
 

@@ -29,6 +29,7 @@ T = TypeVar("T")
 
 _SECONDS: Final = 20.0
 _BYTES_A_SECOND: Final = 1 << 20
+_UNAUTHORIZED: Final = 401
 _FORBIDDEN: Final = 403
 
 
@@ -41,7 +42,7 @@ def remote_storage(home: Home, address: str, sign_in: SignIn, hsm: str = "") -> 
     if not is_container(address):
         return _Share(Path(address))
     # Approvers often have no role in the HSM's subscription, so that alone is worth no warning.
-    return _Container(home, address, follow_hsm(sign_in, hsm, SILENT))
+    return _Container(home, address, follow_hsm(sign_in, hsm, SILENT), knows_hsm=bool(hsm))
 
 
 def _wait(future: Future[T], address: object, size: int) -> T:
@@ -65,7 +66,17 @@ def _if_region_is_lost(address: str) -> str:
     )
 
 
-def _hint(url: str, error: AzureError | GuardError) -> str:
+def _hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
+    # Storage refuses a token of another tenant with 401, or with 403 AuthenticationFailed.
+    is_token_refused = isinstance(error, NotAuthorized) and (
+        error.status == _UNAUTHORIZED or error.service_code == "AuthenticationFailed"
+    )
+    if is_token_refused and not knows_hsm:
+        return (
+            "This machine doesn't know the kit's tenant yet, so it used that of the Azure CLI's"
+            " default subscription. Run 'az login --tenant TENANT' with the tenant on the emergency"
+            " card, or 'az account set --subscription ID', and repeat this command."
+        )
     if isinstance(error, NotAuthorized) and error.status == _FORBIDDEN:
         if is_secondary(url):
             return "A -secondary address is read-only. Reading needs the same access as usual."
@@ -108,14 +119,14 @@ class _Share:
 class _Container:
     """Has its own session and event loop, so that it works before, during and after a run."""
 
-    def __init__(self, home: Home, url: str, sign_in: SignIn) -> None:
+    def __init__(self, home: Home, url: str, sign_in: SignIn, *, knows_hsm: bool) -> None:
         # Imported here, so that the time to load the SDK doesn't count against the first request.
         from drengine.app.azure_session import open_azure_session  # noqa: PLC0415
         from drengine.azure import kit_container  # noqa: PLC0415
 
         self._sign_in = partial(open_azure_session, home, sign_in)
         self._client_of = kit_container.KitContainer
-        self._url = url
+        self._url, self._knows_hsm = url, knows_hsm
         self._open: tuple[Session, KitContainer] | None = None
         self._signing_in, self._closed = asyncio.Lock(), asyncio.Event()
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
@@ -164,4 +175,5 @@ class _Container:
             future = asyncio.run_coroutine_threadsafe(signed_in(), self._loop.result())
             return _wait(future, self._url, size)
         except (AzureError, GuardError) as error:
-            raise KitUnavailable(error.message, hint=_hint(self._url, error)) from error
+            hint = _hint(self._url, error, knows_hsm=self._knows_hsm)
+            raise KitUnavailable(error.message, hint=hint) from error

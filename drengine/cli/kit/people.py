@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from textwrap import fill
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_SIGNATURES: Final = 2
 _PATH = click.Path(path_type=Path)
 _changing = options(
     click.option("--admit", multiple=True, metavar="CODE", help="Admit the person with this code."),
@@ -108,7 +109,18 @@ def people_command(
         for folder in people.export_folders(opened, export) if export else ():
             output.talk(f"✓ Wrote {folder}")
         listing = _listing(opened, gates)
-        return output.result(output_format, "drengine/people/v1", listing, *_lines(listing))
+        lines = list(_lines(listing))
+        if _depends_on_one_owner(opened, listing):
+            lines.append(publish.IF_OWNERS_HAVE_LEFT)
+        return output.result(output_format, "drengine/people/v1", listing, *lines)
+
+
+def _depends_on_one_owner(kit: Kit, listing: dict[str, Any]) -> bool:
+    """Return whether something waits for an owner whom no other owner could stand in for."""
+    owners = len(kit.content.people.with_role(OWNER))
+    if owners > _SIGNATURES:
+        return False
+    return bool(listing["proposals"] or (listing["waiting"] and not _own_name(kit)))
 
 
 def _own_name(kit: Kit) -> str:

@@ -7,10 +7,15 @@ from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
+from support.kits import Site
 
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.home import Home
 from drengine.app.kit.config_file import configured_hsm
+from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.kit.local_copy import LocalCopy
+from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.options import KitOptions
 from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
@@ -94,6 +99,27 @@ def test_a_kit_in_a_container_is_read_in_the_tenant_of_its_hsm(az_knows, monkeyp
         storage.read("file")
     assert session_of.call_args.args == ("azure-cli", False, "aaaa")
     assert "az login --tenant" in raised.value.hint
+
+
+def test_a_joined_kit_is_read_in_its_tenant_and_an_empty_machine_is_told_to_choose_one(
+    az_knows, monkeypatch, tmp_path
+):
+    site = Site(tmp_path)
+    subscription = site.content.config.hsm.split("/")[2]
+    az_knows(SANDBOX, replace(PRODUCTION, id=subscription))
+    session_of = AsyncMock(side_effect=NotAuthorized("refused", hint="az login", status=401))
+    monkeypatch.setattr(auth, "session_of", session_of)
+    monkeypatch.chdir(tmp_path)
+    LocalCopy(site.home(), site.chain[0].digest).remember(site.chain, KIT)
+    save_identity(site.home(), Identity("olga", "p256", "olga.key", "", KIT))
+    with open_kit(site.home(), KitOptions(), SignIn(), Use.READ) as kit:
+        assert (kit.address, session_of.call_args.args[2]) == (KIT, subscription)
+    with (
+        pytest.raises(KitUnavailable) as raised,
+        open_kit(site.home("empty"), KitOptions(address=KIT), SignIn(), Use.READ),
+    ):
+        pass
+    assert "'az login --tenant TENANT' with the tenant on the emergency card" in raised.value.hint
 
 
 def test_the_file_counts_only_for_its_own_hsm(tmp_path):

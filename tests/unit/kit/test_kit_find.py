@@ -5,10 +5,12 @@ import shutil
 from dataclasses import replace
 
 import pytest
+from support.kits import CONFIG, Site, first_content, public_key, signer
 
+from drengine.app.check import daily
 from drengine.app.kit import prefetch
 from drengine.app.kit.find import find_kit
-from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.kit.identity import Identity, read_identity, save_identity
 from drengine.app.kit.inventories import inventory_files, put_inventory
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
@@ -16,7 +18,6 @@ from drengine.app.plans.from_kit import kit_for_planning
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import KitRefused, LabMismatch, UsageError
-from tests.support.kits import CONFIG, Site, first_content, public_key, signer
 
 
 class Screen(Reporter):
@@ -228,3 +229,16 @@ def test_a_failed_copy_neither_fails_the_command_nor_shows(home, monkeypatch):
     screen = Screen()
     assert opened(home, reporter=screen).problem is None
     assert len(screen.lines) == 1
+
+
+def test_a_move_takes_the_persons_identity_along(home, site, tmp_path):
+    join(home, site)
+    type_words(home, new := site_of(tmp_path / "new"))
+    assert read_identity(home).kit == new.address
+
+
+def test_the_check_reports_a_file_that_names_another_kit(home, site, tmp_path):
+    config = site_of(tmp_path / "forged").write_config()
+    (finding,) = daily._ignored_file(opened(home, config=config), KitOptions(config))
+    assert finding.message.endswith(f"this machine still uses {site.address}")
+    assert daily._ignored_file(opened(home), KitOptions()) == []
