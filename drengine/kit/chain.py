@@ -137,6 +137,12 @@ def with_words(versions: Iterable[Version], words: str) -> Version | None:
     return by_digest.get(compare_words(words, by_digest, accept_digits=True).digest)
 
 
+def why_words_outdated(chain: Chain, words: str) -> str:
+    """Return why an empty machine would need newer words than these; empty if it wouldn't."""
+    named = with_words(chain, words)
+    return why_outdated(since(chain, named)) if named else "their version no longer exists"
+
+
 def since(chain: Chain, first: Version) -> Chain:
     """Return the part of a chain that starts with one of its versions."""
     return tuple(version for version in chain if version.number >= first.number)

@@ -10,6 +10,7 @@ from drengine.app.kit.kit import Kit
 from drengine.errors import InputError
 from drengine.evidence.bundle.reviews import Review, read_review, why_not_trusted
 from drengine.evidence.report.readiness import Todo
+from drengine.kit.chain import why_words_outdated
 from drengine.kit.signed import untrusted
 from drengine.kit.version import OWNER
 from drengine.model.canonical import canonical, parse_strict, sha256_hex
@@ -30,6 +31,7 @@ class Approval:
     Attributes:
         review_by: the last day on which it is valid, as YYYY-MM-DD.
         html: the SHA-256 of the page that was signed, an object of the kit.
+        card_outdated: why the words on its card no longer suffice; empty if they do.
     """
 
     by: str
@@ -37,6 +39,7 @@ class Approval:
     review_by: str
     substance: Mapping[str, Any]
     html: str = ""
+    card_outdated: str = ""
 
     def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[Todo]:
         """Return in what way the signed plan and the card printed from it are out of date."""
@@ -48,8 +51,8 @@ class Approval:
         if utc_seconds(now_ms)[:10] > self.review_by:
             text = f"the review of the recovery plan was due on {self.review_by}"
             found.append(Todo("recovery-plan-review", text, again))
-        if "card" in changed:
-            text = "the emergency card of the signed plan has the words of an older kit version"
+        if self.card_outdated:
+            text = f"the emergency card of the signed plan needs newer words: {self.card_outdated}"
             found.append(Todo("card", text, f"{again}   # then replace every printed copy"))
         return found
 
@@ -105,4 +108,6 @@ def _verified(kit: Kit, data: bytes) -> Approval | None:
         return None
     if (doc := parse_strict(manifest.decode()))["kit"] != kit.id:
         raise ValueError("it belongs to another kit")
-    return Approval(review.by, review.at_ms, review.text, doc["substance"], review.attached[1])
+    substance, html = doc["substance"], review.attached[1]
+    card_outdated = why_words_outdated(kit.chain, substance["card"]["words"])
+    return Approval(review.by, review.at_ms, review.text, substance, html, card_outdated)

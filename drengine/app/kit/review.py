@@ -1,0 +1,51 @@
+"""Show an owner what they are asked to sign, and say whether cards are outdated afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from difflib import unified_diff
+from itertools import islice
+
+from drengine.app.library import find_shipped
+from drengine.errors import InputFileError
+from drengine.kit.chain import Chain, since
+from drengine.kit.changes import describe_changes
+from drengine.kit.outdated import why_outdated
+from drengine.kit.version import Content, Version
+from drengine.text import utf8_bytes
+
+
+def changes_to_sign(before: Content, after: Content) -> list[str]:
+    """Return every difference between two versions, and the changed lines of each runbook."""
+    lines = describe_changes(before, after)
+    for name, text in after.runbooks.items():
+        if text != before.runbooks.get(name):
+            lines += _runbook_changes(name, before.runbooks.get(name), text)
+    return lines
+
+
+def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
+    """Yield what to do if the versions after `before` have outdated the words on the cards."""
+    if why := why_outdated(since(chain, before)):
+        yield (
+            f"Earlier words no longer work on an empty machine: {why}. Commit drengine.yaml and"
+            " drengine.lock, and replace any printed cards: drengine recovery-plan --sign"
+        )
+
+
+def _runbook_changes(name: str, signed: str | None, text: str) -> list[str]:
+    if signed is not None:
+        return [f"{name}, compared with the signed one:", *_diff(signed, text)]
+    whole = [f"{name} is new:", *_diff("", text)]
+    # In an edited copy of a shipped runbook, a changed gate would be lost among hundreds of lines.
+    with suppress(InputFileError):
+        shipped = utf8_bytes(find_shipped(name.removesuffix(".yaml")).text).decode()
+        edited = [f"{name}, compared with the shipped one:", *_diff(shipped, text)]
+        return min(whole, edited, key=len)
+    return whole
+
+
+def _diff(old: str, new: str) -> Iterator[str]:
+    lines = unified_diff(old.splitlines(), new.splitlines(), lineterm="")
+    return (f"  {line}" for line in islice(lines, 2, None))  # without the two file names

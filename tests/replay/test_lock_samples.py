@@ -1,0 +1,19 @@
+"""A `drengine.lock` that an earlier version wrote still verifies. Never rewrite a sample."""
+
+from pathlib import Path
+
+from drengine.app.kit.lock import read_lock
+from drengine.kit.chain import verify_chain
+
+WORDS_OF_VERSION_2 = (
+    "kayak engine fossil agent orchid quartz valley kettle bronze tractor canoe scarf"
+)
+
+
+def test_a_lock_of_the_first_format_gives_the_chain_and_the_kits_id():
+    lock = read_lock(Path(__file__).parent / "locks/v1.lock")
+    verified = verify_chain(lock.versions, words=WORDS_OF_VERSION_2)
+    newest = verified.chain[-1]
+    assert (lock.problem, verified.unused, verified.outdated) == ("", {}, "")
+    assert (newest.number, newest.kit_id, newest.protects_runbooks) == (3, lock.kit_id, True)
+    assert newest.content.people.named("ines").roles == ("security-officer",)
