@@ -48,7 +48,7 @@ async def request_gate(active: RunContext, step_id: str) -> None:
     shown |= unverified_terms(active.env, active.chain.state, step_id, gate)
     inputs = active.chain.state.first_record["inputs"]
     hsms = {name: inputs.get(active.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")}
-    if context := gate_context(plan, "/".join(path), hsms, active.env.acts_as):
+    if context := gate_context(plan, "/".join(path), hsms, active.env.acts_as, gate.facts):
         shown["context"] = context | _rejection(active.chain.state)
     shown["digest"] = digest(shown)
     active.chain.append(R.GATE_REQUESTED, with_exchanges(shown, exchanges))

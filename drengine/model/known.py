@@ -2,17 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from drengine.model.endpoints import Endpoint
 from drengine.model.extensions import AzureRole, DiagnosticSetting
+from drengine.model.ids import region_key
 from drengine.model.resources import Change
 
 KIT: Final = "kit"
 """The member of a plan's summary that has its `SignedEstate`."""
+
+_REGION: Final = "region"
+_FIREWALL_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
+_HSM_TYPE: Final = "/providers/microsoft.keyvault/managedhsms/"
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """A region of an HSM, or a part of its firewall."""
+
+    name: str
+    value: str
+
+    @property
+    def known_as(self) -> str:
+        """How a version of the kit records it."""
+        return f"{self.name} {self.value}".lower()
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedRole:
+    """A role assignment of an HSM, as an inventory records it."""
+
+    role: str
+    scope: str
+    principal: str
+
+    @property
+    def known_as(self) -> str:
+        """How a version of the kit records it."""
+        return f"role {self.role} on {self.scope} for {self.principal}".lower()
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +53,7 @@ class SignedEstate:
 
     Attributes:
         id, version: the kit's id, and the number of that version.
-        known: what `known_in` returned when an owner signed.
+        known: the principals and resources that an owner has signed, including the HSM.
         consumers: the name of an application -> its principal id.
         address: where the run finds the kit, from any folder.
     """
@@ -37,6 +69,11 @@ class SignedEstate:
         """Return what a plan has frozen."""
         return cls(**summary.get(KIT, {}))
 
+    def signed_id(self, hsm: str) -> str:
+        """Return the resource id that an owner signed for an HSM; empty if there is none."""
+        ending = f"{_HSM_TYPE}{hsm.lower()}"
+        return next((entry for entry in self.known if entry.lower().endswith(ending)), "")
+
     def new_among(self, ids: Iterable[str]) -> list[str]:
         """Return the principals and resources that no owner has signed; none without a kit."""
         if not self.version:
@@ -51,6 +88,59 @@ class SignedEstate:
 
 
 def known_in(inventory: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return what an owner signs of an inventory: its parties, regions, firewall and roles."""
+    settings = [*regions_in(inventory), *firewall_in(inventory)] if inventory.get("hsm") else []
+    entries = {setting.known_as for setting in settings}
+    entries |= {assignment.known_as for assignment in role_assignments_in(inventory)}
+    return tuple(sorted(entries | _parties_in(inventory)))
+
+
+def has_signed_settings(known: Iterable[str]) -> bool:
+    """Return whether a version records regions, firewall and roles. Released ones don't."""
+    return any(entry.startswith(f"{_REGION} ") for entry in known)
+
+
+def parties_among(known: Iterable[str]) -> Iterator[str]:
+    """Yield the principals and resource ids among what an owner has signed."""
+    return (entry for entry in known if not entry.startswith((f"{_REGION} ", "firewall ", "role ")))
+
+
+def regions_in(inventory: Mapping[str, Any]) -> list[Setting]:
+    """Return the regions of an inventory's HSM."""
+    hsm = inventory["hsm"]
+    regions = (hsm.get("location"), *_as_list(hsm.get("regions")))
+    return [Setting(_REGION, region_key(str(region))) for region in regions if region]
+
+
+def firewall_in(inventory: Mapping[str, Any]) -> list[Setting]:
+    """Return the firewall that a rebuild would set. What isn't recorded gets Azure's default."""
+    hsm = inventory["hsm"]
+    network = hsm["network"] if isinstance(hsm.get("network"), Mapping) else {}
+    settings = [
+        Setting("firewall public access", str(hsm.get("public_access", "Enabled"))),
+        Setting("firewall default action", str(network.get("defaultAction") or "Allow")),
+        Setting("firewall bypass", str(network.get("bypass") or "AzureServices")),
+    ]
+    for name, member in _FIREWALL_LISTS.items():
+        rules = (rule for rule in _as_list(network.get(name)) if isinstance(rule, Mapping))
+        settings += [Setting("firewall rule", str(rule.get(member, ""))) for rule in rules]
+    return settings
+
+
+def role_assignments_in(inventory: Mapping[str, Any]) -> list[RecordedRole]:
+    """Return the role assignments of an inventory's HSM."""
+    return [
+        RecordedRole(str(row.get("role")), str(row.get("scope")), str(row.get("principal")))
+        for row in _as_list(inventory.get("roles"))
+        if isinstance(row, Mapping)
+    ]
+
+
+def _as_list(value: object) -> Sequence[Any]:
+    return value if isinstance(value, (list, tuple)) else ()
+
+
+def _parties_in(inventory: Mapping[str, Any]) -> set[str]:
     """Return an inventory's principals, identities, subnets, DNS zones and log destinations."""
     found = {str(one.get("principal") or "") for one in inventory.get("roles") or ()}
     found.update(map(str, (inventory.get("hsm") or {}).get("identities") or ()))
@@ -62,4 +152,4 @@ def known_in(inventory: Mapping[str, Any]) -> tuple[str, ...]:
     for one in inventory.get(DiagnosticSetting.MEMBER) or ():
         with suppress(ValueError):
             found.update(DiagnosticSetting.parse(one).destinations.values())
-    return tuple(sorted({one.lower() for one in found if one}))
+    return {one.lower() for one in found if one}

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject, plain
+from drengine.model.marks import UNSIGNED, marks_at_gate, marks_in
 from drengine.model.plan import Plan
 
 EFFECTS: Final = "gate_effects"
@@ -15,13 +16,16 @@ Plans of released versions lack it, so their requests and digests stay the same.
 """
 
 
-def gate_context(plan: Plan, gate: str, inputs: JsonObject, acts_as: str = "") -> dict[str, Any]:
+def gate_context(
+    plan: Plan, gate: str, inputs: JsonObject, acts_as: str = "", facts: Collection[str] = ()
+) -> dict[str, Any]:
     """Return the `context` of a gate's request; empty if there is nothing to say.
 
     Parameters:
         gate: the gate's path from the root runbook.
         inputs: those of the run or child run that has the gate, by their standard names.
         acts_as: the principal of the workers, if it isn't the plan's. Every gate then names it.
+        facts: the names of the facts that the gate shows.
     """
     summary: Mapping[str, Any] = plan.summary
     workers = {"principal": acts_as, "planned_as": plan.cloud.principal} if acts_as else {}
@@ -29,12 +33,14 @@ def gate_context(plan: Plan, gate: str, inputs: JsonObject, acts_as: str = "") -
         return workers
     effects = summary[EFFECTS].get(gate)
     is_first = gate in [one["step"] for one in summary["gates"][:1]]
+    marks = marks_at_gate(marks_in(summary), facts, is_first=is_first)
     context = {
         "source": inputs.get("source_hsm"),
         "target": inputs.get("target_hsm"),
         "effects": effects,
         "principal": effects and plan.cloud.principal,
         "ways": is_first and summary.get("ways"),
+        UNSIGNED: [mark.to_json() for mark in marks],
         **workers,
     }
     return {name: plain(value) for name, value in context.items() if value}

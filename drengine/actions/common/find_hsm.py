@@ -13,6 +13,7 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import find_named
 from drengine.model.gather import gather
 from drengine.model.hsm_presence import HsmTrace
+from drengine.model.ids import is_same_id
 
 T = TypeVar("T")
 
@@ -61,6 +62,9 @@ async def find_recorded_hsm(ctx: StepContext, name: str) -> HsmTrace:
     if str(recorded.get("name")).lower() != name.lower():
         return await find_hsm(ctx, name)
     resource_id, region = str(recorded.get("id") or ""), str(recorded.get("location") or "")
+    signed = ctx.signed.signed_id(name)
+    if signed and not is_same_id(signed, resource_id):  # a 404 elsewhere would prove nothing
+        return await find_hsm(ctx, name, signed)
     return await find_hsm(ctx, name, resource_id, region)
 
 

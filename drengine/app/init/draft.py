@@ -51,10 +51,11 @@ def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
 def with_inventory(
     setup: Setup, draft: Draft, hsm: HsmResource | None, previous: dict[str, Any] | None = None
 ) -> Draft:
-    """Return the draft with an inventory, whose principals and networks become known."""
+    """Return the draft with an inventory, which becomes the state that gates compare with."""
     inventory = find.take_inventory(setup, draft.content, previous)
     known = draft.content.known
-    known += tuple(one for one in (known_in(inventory) if inventory else ()) if one not in known)
+    if inventory and set(known_in(inventory)) != set(known):
+        known = known_in(inventory)  # what was removed must be new if it comes back
     return Draft(replace(draft.content, known=known), draft.domain_file, hsm, inventory)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -10,6 +10,7 @@ from typing import Any
 from drengine.actions.common.inventory import parse_inventory
 from drengine.app.kit.kit import Kit
 from drengine.errors import InputError
+from drengine.model.times import DAY_MS, instant_ms
 from drengine.trust.signatures import Signer
 
 
@@ -24,6 +25,19 @@ def inventory_files(kit: Kit, hsm: str) -> Iterator[Path]:
         sha256 = record.body.get("sha256") if isinstance(record.body, dict) else ""
         if (data := kit.get_object(str(sha256))) is not None:
             yield kit.local.unpacked("inventory", {"inventory.json": data}) / "inventory.json"
+
+
+def is_signed_inventory(kit: Kit, inventory: Mapping[str, Any], sha256: str) -> bool:
+    """Return whether an operator or the daily job has signed the file with this content."""
+    hsm, taken_ms = str(inventory["hsm"].get("name")), instant_ms(inventory.get("taken_at")) or 0
+    if not hsm.replace("-", "").isalnum():  # it becomes part of a path
+        return False
+    for record in kit.records(f"inventories/{hsm.lower()}", by_job=True):
+        if isinstance(record.body, dict) and record.body.get("sha256") == sha256:
+            return True
+        if record.at_ms < taken_ms - DAY_MS:  # no inventory is signed before it is taken
+            break
+    return False
 
 
 def newest_inventory(kit: Kit, hsm: str) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from drengine.files import require_new
 from drengine.kit import people as changes
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.version import OWNER, Content, has_end
+from drengine.model.known import has_signed_settings
 from drengine.model.times import DAY_MS, utc_seconds
 from drengine.trust.approvers import TrustedKey
 
@@ -133,7 +134,7 @@ def overtaken(kit: Kit) -> list[Proposal]:
 
 
 def advice(content: Content) -> Iterator[str]:
-    """Yield what is unsafe about the number of owners and custodians."""
+    """Yield what is unsafe about the number of owners and custodians, or isn't signed yet."""
     owners = len(content.people.with_role(OWNER))
     if owners < _ADVISED_OWNERS:
         has = "one owner" if owners == 1 else "two owners, who must both sign"
@@ -146,6 +147,11 @@ def advice(content: Content) -> Iterator[str]:
     enrolled = {one.name for one in changes.custodians(content.people).values()}
     if all(one.name in enrolled for one in content.people.register.people):
         yield "everyone is a custodian, so nobody could be the combiner; one more person must join"
+    if content.known and not has_signed_settings(content.known):
+        yield (
+            "no owner has signed the HSM's region, firewall rules and role assignments, so gates"
+            " can't mark new ones; an owner signs them with: drengine init"
+        )
 
 
 def export_folders(kit: Kit, folder: Path) -> list[Path]:

@@ -69,6 +69,14 @@ def with_inputs_of_recovery(
     return {**found, **inputs, name: run}
 
 
+def inventories_of_recovery(store: JournalStore, run: RunId) -> list[str]:
+    """Return the stored inventories from which the follow-up of a recovery gets its own."""
+    runs = (run, *_unprotected_before(store, run))
+    files = filter(None, (_inputs_of(store, each).get("inventory") for each in runs))
+    digests = (file["sha256"] for file in files)
+    return [str(store.object_path(sha256)) for sha256 in digests if store.has_object(sha256)]
+
+
 def _recoveries(store: JournalStore) -> Iterator[tuple[RunId, int]]:
     """Yield the recoveries that have proved their keys, the newest first, each with its time."""
     marked = {run for mark in RECOVERY_MARKS for run in store.runs_beginning_with(mark)}

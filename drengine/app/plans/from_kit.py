@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -21,17 +21,23 @@ from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import absolute_reference, domain_file, register_folder
 from drengine.app.library import shipped
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory, read_back_to
-from drengine.app.plans.follow_up import follows_recovery, with_inputs_of_recovery
+from drengine.app.plans.follow_up import (
+    follows_recovery,
+    inventories_of_recovery,
+    with_inputs_of_recovery,
+)
 from drengine.app.plans.make_plan import FromKit, PlanRequest, load_runbook
+from drengine.app.plans.marks import edit_marks, inventory_marks
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
 from drengine.kit.config import Config
+from drengine.kit.edits import names_secret
 from drengine.model.addresses import backup_folder, hsm_name
 from drengine.model.backup_folders import folder_time_ms, primary_url
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.ids import RunId, group_of
-from drengine.model.known import SignedEstate
+from drengine.model.known import SignedEstate, parties_among
 from drengine.model.runbook import Objectives, Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.times import instant_ms, utc_text
@@ -108,7 +114,30 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     for warning in replaced_defaults(defaults, found):
         kit.reporter.warning(f"⚠ {warning}")
     found = {k: v for k, v in defaults.items() if k not in runbook.defaults} | found
-    return replace(request, runbook=source, inputs=found | given, kit=from_kit(kit, runbook))
+    inputs = found | given
+    if runbook.name_of("container_url") not in given:
+        refuse_sas_for_edited_container(kit, runbook, inputs)
+    inherited = _inherited_inventories(kit, runbook, request) if follows_recovery(runbook) else []
+    signed = from_kit(kit, runbook, inputs, inherited=inherited)
+    return replace(request, runbook=source, inputs=inputs, kit=signed)
+
+
+def refuse_sas_for_edited_container(kit: Kit, runbook: Runbook, inputs: JsonObject) -> None:
+    """Keep an unsigned edit from choosing where the SAS of an input or a runbook's default goes.
+
+    Raises:
+        InputError: the plan would send it there. The caller knows that nobody typed the container.
+    """
+    values = {**runbook.defaults, **inputs}
+    edited = kit.effective_edits.get("container_url")
+    sas = values.get(runbook.name_of("storage_sas"))
+    if edited and values.get(runbook.name_of("container_url")) and names_secret(sas):
+        raise InputError(
+            f"the SAS {sas} would be sent to {edited}, which only an unsigned edit of"
+            " drengine.yaml names; nothing was sent",
+            hint="Name the container yourself with --input container_url=URL. The signed one is"
+            f" {kit.content.config.container_url}\nAn owner signs the edit with: drengine init",
+        )
 
 
 def kit_for_hsm(kit: Kit | None, hsm: str) -> Kit | None:
@@ -137,8 +166,33 @@ def replaced_defaults(defaults: JsonObject, found: JsonObject) -> Iterator[str]:
             )
 
 
-def from_kit(kit: Kit, runbook: Runbook) -> FromKit:
-    """Return what a plan takes from the kit besides its inputs."""
+def from_kit(
+    kit: Kit,
+    runbook: Runbook,
+    inputs: JsonObject | None = None,
+    *,
+    inherited: Sequence[str] = (),
+    consulted: Sequence[str] = (),
+) -> FromKit:
+    """Return what a plan takes from the kit besides its inputs, and what no owner has signed.
+
+    Parameters:
+        inherited: the paths of the inventories that a follow-up takes from its recoveries.
+        consulted: those of other inventories from which inputs were taken.
+    """
+    values = {**runbook.defaults, **(inputs or {})}
+    file: Any = values.get(runbook.name_of("inventory"))
+    path = file.get("path") if isinstance(file, Mapping) else file
+    used = [str(path), *inherited] if path else inherited
+    identity = str(values.get(runbook.name_of("storage_identity")) or "")
+    marks = (*edit_marks(kit), *inventory_marks(kit, used, consulted, identity))
+    known = (*parties_among(kit.content.known), kit.config.hsm)
+    signed = SignedEstate(kit.id, kit.version.number, known, kit.config.consumers, kit.address)
+    return FromKit(signed, objectives_for(kit, runbook), tuple(dict.fromkeys(marks)))
+
+
+def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
+    """Return a runbook's objectives, with the kit's where they apply."""
     wanted = {name: parse_duration(text) for name, text in kit.config.objectives.items()}
     rto_ms, rpo_ms = runbook.objectives.rto_ms, runbook.objectives.rpo_ms
     # Planned work, such as a failback, keeps its own time limit.
@@ -147,10 +201,16 @@ def from_kit(kit: Kit, runbook: Runbook) -> FromKit:
     has_backup = any(one.source in _RECOVERY_POINTS for one in runbook.discovery)
     if rpo_ms is not None or (has_backup and runbook.name_of("incident_at")):
         rpo_ms = wanted.get("rpo", rpo_ms)
-    signed = SignedEstate(
-        kit.id, kit.version.number, kit.content.known, kit.config.consumers, kit.address
-    )
-    return FromKit(signed, Objectives(rto_ms, rpo_ms))
+    return Objectives(rto_ms, rpo_ms)
+
+
+def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:
+    """Return the paths of the inventories that a follow-up takes from its recoveries."""
+    given = with_own_names(runbook, request.inputs)
+    given.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+    with kit.home.open() as store:
+        taken = with_inputs_of_recovery(store, runbook, given, request.find_run)
+        return inventories_of_recovery(store, RunId(str(taken[runbook.name_of("recovery")])))
 
 
 def _hsm_input(runbook: Runbook) -> str:

@@ -40,6 +40,7 @@ from drengine.model.findings import Findings
 from drengine.model.gather import gather
 from drengine.model.ids import RunId
 from drengine.model.known import KIT, SignedEstate
+from drengine.model.marks import UNSIGNED, Mark
 from drengine.model.plan import Plan
 from drengine.model.runbook import Objectives, Runbook, RunClass
 from drengine.model.times import utc_text
@@ -61,6 +62,7 @@ class FromKit:
 
     signed: SignedEstate
     objectives: Objectives
+    marks: tuple[Mark, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +142,8 @@ def make_plan(
     request = replace(request, inputs=with_own_names(runbook, request.inputs))
     with home.open() as store, _hinting_at_storage_inputs(runbook, request.inputs):
         inputs = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
-        inputs = with_previous_inventory(home, store, runbook, inputs)
+        if request.kit is None:  # a kit supplies the previous inventory and the acceptances
+            inputs = with_previous_inventory(home, store, runbook, inputs)
         request = replace(request, inputs=with_recorded_retention(store, runbook, inputs))
         return run_in_loop(_plan(home, store, request, runbook, library, sign_in, reporter))
 
@@ -191,6 +194,8 @@ def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator
 
 def _summary_of(request: PlanRequest, home: Home) -> JsonObject:
     frozen = {KIT: plain(asdict(request.kit.signed))} if request.kit else {}
+    if request.kit and request.kit.marks:
+        frozen[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
     ways = {"ways": [*request.ways]} if request.ways else {}
     return {**checked_about(request.about), **frozen, **ways, "planned_by": home.user}
 

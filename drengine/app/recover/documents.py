@@ -85,6 +85,7 @@ class Documents:
         archives: archive files, which are not searched.
         lineage: its predecessors and restore points, from all inventories and earlier runs.
         reported: container and folder of each backup that a recovery took, and when it had ended.
+        unsigned: the inventories of earlier runs that were set aside, because there is a kit.
         in_kit: yields the kit's inventories, the newest first.
     """
 
@@ -101,6 +102,7 @@ class Documents:
     archives: list[str] = field(default_factory=list)
     lineage: Lineage = field(default_factory=Lineage)
     reported: list[tuple[str, str, int]] = field(default_factory=list)
+    unsigned: list[Inventory] = field(default_factory=list)
     in_kit: Callable[[], Iterable[Path]] = tuple
 
     def recorded_backups(self, container_url: str) -> list[Backup]:
@@ -168,11 +170,18 @@ class Documents:
         found = self.domains if name == "sd_file" else self.inventories
         return any(one.path == str(path.absolute()) for one in found)
 
-    def add_runs(self, store: JournalStore) -> None:
+    def add_domain_files(self, places: Iterable[Path], sha256: str) -> None:
+        """Add only the copies of one security domain from folders; any, without a digest."""
+        nearby = Documents(self.name)
+        nearby.add_folders(places)
+        self.domains += [domain for domain in nearby.domains if sha256 in ("", domain.sha256)]
+
+    def add_runs(self, store: JournalStore, *, with_inventories: bool = True) -> None:
         """Add the documents and inputs of the HSM's earlier runs.
 
         If a recovery created this HSM, its security domain, container and identity apply, too.
         """
+        named = len(self.inventories)
         self.lineage |= past_lineage(store, self.name)
         rows = store.runs()
         roots = [row for row in rows if root_of(row.run) == row.run]
@@ -188,6 +197,8 @@ class Documents:
                     self._add_closing_inventory(store, runs)
                 if name == str(given.get("source_hsm") or given.get("hsm")).lower():
                     self._add_recovery(store, row, created)
+        if not with_inventories:
+            self.inventories, self.unsigned = self.inventories[:named], self.inventories[named:]
 
     def _add_recovery(self, store: JournalStore, row: RunRow, first_record: JsonObject) -> None:
         """Add a run to the active, cancelled or finished ones, if it recovers the HSM."""

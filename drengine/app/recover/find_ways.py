@@ -63,7 +63,7 @@ from drengine.model.cloud import Consumer
 from drengine.model.consumers import kind_of
 from drengine.model.findings import counted, named
 from drengine.model.follow_up import ACCEPT_MISSING
-from drengine.model.ids import RunId, part_of_id, region_key
+from drengine.model.ids import RunId, is_same_id, part_of_id, region_key
 from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.lineage import lineage_of_tags
 from drengine.model.runbook import RunClass
@@ -83,6 +83,8 @@ class RecoverRequest:
             searched.
         way: the runbook of the way to plan; if empty, the best one is chosen.
         files: files and folders to search for inventories and security domains.
+        nearby: the folders to search if the user named none. With a kit, only its security domain
+            is taken from them.
         inputs: these replace the inputs that would be found.
         kit: it must stay open until `plan_request` has returned.
         use_shipped: ignore the kit's own runbooks.
@@ -104,6 +106,7 @@ class RecoverRequest:
     keeps_name: bool = False
     is_attended: bool = False
     switches_consumers: bool = False
+    nearby: Sequence[Path] = ()
 
     def runbooks(self) -> Runbooks:
         """Return the lookup of the runbooks to use."""
@@ -214,6 +217,8 @@ def find_ways(
     way = _choose(request, loss, expected, target)
     proposal.warnings += _unchecked_old_name(loss, way)
     proposal.warnings += _warn_of_stranded(loss, way)
+    if kit:
+        proposal.warnings += _warn_of_unused(documents, newest, resource_id)
     proposal.warnings += [f"Not usable: {file}" for file in documents.unusable]
     proposal.warnings += unfinished_runs(azure, proposal, documents, way, request.run_class)
     proposal.warnings += left_over_databases(azure, name, request.run_class)
@@ -271,9 +276,29 @@ def read_hsm(
 
 
 def _recorded_id(name: str, inventory: Inventory | None, kit: Kit | None) -> str:
-    """Return the HSM's resource id. A rebuild may have moved it since the kit was signed."""
-    signed = kit.config.hsm if kit and kit.config.hsm_name.lower() == name.lower() else ""
-    return str((inventory.hsm.get("id") if inventory else "") or signed)
+    """Return the HSM's resource id: the one that an owner signed, else the inventory's."""
+    if kit and kit.config.hsm_name.lower() == name.lower():
+        return kit.config.hsm
+    return str(inventory.hsm.get("id") or "") if inventory else ""
+
+
+def _warn_of_unused(documents: Documents, newest: Inventory | None, resource_id: str) -> list[str]:
+    """Return how to use what a signature has outranked: it may be right, and merely not signed."""
+    warnings = []
+    recorded = str(newest.hsm.get("id") or "") if newest else ""
+    if recorded and resource_id and not is_same_id(recorded, resource_id):
+        warnings.append(
+            f"The inventory has the HSM at {recorded}, but {resource_id} is used. If a rebuild has"
+            " moved the HSM there, give that resource id with --hsm"
+        )
+    unsigned = choose_inventory(documents.unsigned, None, None)
+    if unsigned and (newest is None or unsigned.taken_ms > newest.taken_ms):
+        warnings.append(
+            f"An earlier run has an inventory of {utc_seconds(unsigned.taken_ms)} that isn't used,"
+            " because the kit has no signature for it. To use it, add "
+            + command("--input inventory={}", unsigned.path)
+        )
+    return warnings
 
 
 def _read_loss(
@@ -326,10 +351,15 @@ def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | N
     documents = Documents(name)
     documents.add_named(request.inputs)
     with home.open() as store:
-        documents.add_runs(store)
-    documents.add_folders(request.files)
-    if kit:
-        add_documents(kit, documents)
+        documents.add_runs(store, with_inventories=kit is None)
+    if kit is None:
+        documents.add_folders(request.files or request.nearby)
+        return documents
+    if request.files:
+        documents.add_folders(request.files)
+    else:
+        documents.add_domain_files(request.nearby, str(kit.content.domain.get("sha256") or ""))
+    add_documents(kit, documents)
     return documents
 
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from drengine.app.home import Home
 from drengine.app.kit.runbooks import InUse, Runbooks
-from drengine.app.plans.from_kit import from_kit, replaced_defaults
+from drengine.app.plans.from_kit import from_kit, refuse_sas_for_edited_container, replaced_defaults
 from drengine.app.plans.make_plan import PlanRequest
 from drengine.app.recover.check_inputs import check_region, check_values
 from drengine.app.recover.compare import Outcome
@@ -24,7 +24,7 @@ from drengine.app.recover.fill import (
     replace_lost_container,
 )
 from drengine.app.recover.find_ways import Situation
-from drengine.app.recover.from_kit import add_inputs
+from drengine.app.recover.from_kit import add_inputs, consulted_inventories
 from drengine.app.recover.network_policy import follow_network_policy
 from drengine.app.recover.own_runbook import choose_runbook, prefer_defaults
 from drengine.app.recover.questions import Questions
@@ -109,7 +109,12 @@ def plan_request(
         follow_network_policy(proposal, documents, reader)
     _add_switch_consumers(proposal, used, situation)
     inputs = _declared_inputs(proposal, used, runbooks)
-    signed = from_kit(kit, runbook) if kit else None
+    signed = None
+    if kit:
+        if "container_url" not in proposal.given:
+            refuse_sas_for_edited_container(kit, runbook, inputs)
+        consulted = consulted_inventories(proposal, documents)
+        signed = from_kit(kit, runbook, inputs, consulted=consulted)
     request = PlanRequest(
         used.source, situation.run_class, inputs, kit=signed, ways=_ways(situation)
     )

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     type=click.Path(path_type=Path, exists=True),
     multiple=True,
     help="Where the security-domain file and inventories are, whatever their names; by default"
-    " the current folder.",
+    " the kit, or else the current folder.",
 )
 @click.option(
     "--way",
@@ -124,7 +124,7 @@ def recover_command(
     if what_if and (way or operator.starts or operator.has_out):
         raise click.UsageError("--what-if can't be combined with --way, --start or --out.")
     home, kit = operator.home, None if no_kit else operator.access.options
-    request = RecoverRequest(hsm, way, files or (Path(),), RunClass(run_class), given)
+    request = RecoverRequest(hsm, way, files, RunClass(run_class), given, nearby=(Path(),))
     # A resource id also says in which tenant a kit is that this machine doesn't know yet.
     kit_sign_in = follow_hsm(operator.sign_in, hsm, Terminal(home))
     with kit_for_planning(home, kit, kit_sign_in, Terminal(home), named_hsm(request)[0]) as opened:

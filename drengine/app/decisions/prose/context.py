@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from drengine.app.decisions.prose.wording import Wording, listed
+from drengine.model.marks import marks_in
 
 _ADMINS: Final = "Administrators of the new HSM: {admins}."
 _GRANTS: Final[Mapping[str, str]] = {
@@ -64,6 +65,7 @@ def _way(way: Any) -> str:
 
 def _sentences(context: Any) -> Iterator[str]:
     yield from dict.fromkeys(_effects(context))
+    yield from (mark.sentence for mark in marks_in(context))
     for way in context.get("ways", ()):
         if way["chosen"]:
             is_hopeless = all(one["in_time"] is False for one in context["ways"])
@@ -93,5 +95,6 @@ CONTEXT: Final = Wording(
     "source target principal reject_ends_run effects.action effects.title effects.admins"
     " planned_as effects.grants effects.irreversible effects.run effects.check"
     " effects.environment.name effects.environment.value effects.environment.secret"
-    " ways.runbook ways.title ways.chosen ways.keys_back_ms ways.in_time",
+    " ways.runbook ways.title ways.chosen ways.keys_back_ms ways.in_time"
+    " unsigned.kind unsigned.name unsigned.value",
 )

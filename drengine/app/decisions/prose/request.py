@@ -11,6 +11,7 @@ from drengine.app.decisions.prose.context import CONTEXT, OTHER_WAY, SAID_BY_FAC
 from drengine.app.decisions.prose.facts import FACTS
 from drengine.app.decisions.prose.wording import describe, first_rows, in_full
 from drengine.evidence.text import visible
+from drengine.model.marks import MARK_PREFIXES
 from drengine.model.unverified import SECOND_PERSON, UNVERIFIED, unverified_operator
 from drengine.shell import command
 from drengine.text import one_line
@@ -55,7 +56,8 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     planned = describe("context", context, CONTEXT)
     planned = [one for one in planned if not asked.facts.get(SAID_BY_FACT.get(one, ""))]
     names = {"drengine", *_texts([context, asked.facts])}
-    lines, warnings = [*hsms_of(context)], [one for one in planned if one.startswith(OTHER_WAY)]
+    lines = [*hsms_of(context)]
+    warnings = [line for line in planned if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
     for name in (*(one for one in FACTS if one in asked.facts), *sorted({*asked.facts} - {*FACTS})):
         excerpts: list[Any] = []
         lines += describe(name, first_rows(asked.facts[name], excerpts), FACTS.get(name))

@@ -1,0 +1,133 @@
+"""Find what a plan takes from outside the owners' signatures: edits, files and new settings."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from drengine.actions.common.inventory import parse_inventory
+from drengine.app.connect import MAX_INPUT_BYTES
+from drengine.app.kit.inventories import is_signed_inventory
+from drengine.app.kit.kit import Kit
+from drengine.app.notify.addresses import name_of
+from drengine.errors import DrError
+from drengine.files import read_file
+from drengine.model.canonical import sha256_hex
+from drengine.model.hsm_roles import BUILT_IN
+from drengine.model.ids import part_of_id
+from drengine.model.known import (
+    Setting,
+    firewall_in,
+    has_signed_settings,
+    regions_in,
+    role_assignments_in,
+)
+from drengine.model.marks import Mark, MarkKind
+
+_MAX_ROLE_MARKS: Final = 40
+"""A request must fit into one message of the kit."""
+
+_PLACE: Final = {"subscription": "subscriptions", "resource group": "resourceGroups"}
+
+
+def edit_marks(kit: Kit) -> Iterator[Mark]:
+    """Yield a mark for each unsigned edit of `drengine.yaml` that is in effect."""
+    for key, value in sorted(kit.effective_edits.items()):
+        if not value:
+            text = "removed"
+        elif key == "notify":
+            text = "; ".join(map(name_of, value))
+        else:
+            text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+        yield Mark(MarkKind.EDIT, key, text)
+
+
+def inventory_marks(
+    kit: Kit, used: Sequence[str], consulted: Sequence[str] = (), identity: str = ""
+) -> Iterator[Mark]:
+    """Yield a mark for each inventory that isn't signed, and for what no owner has signed in one.
+
+    Parameters:
+        used: the paths of the inventories that the run reads.
+        consulted: those from which the plan took only the HSM's place and identity.
+        identity: the one with which the plan accesses the backups.
+    """
+    for path in dict.fromkeys((*used, *consulted)):
+        inventory, sha256 = _read_inventory(path)
+        if not (inventory and is_signed_inventory(kit, inventory, sha256)):
+            yield Mark(MarkKind.FILE, "inventory", path)
+        if not inventory:
+            continue
+        yield from _place_marks(kit, inventory, identity)
+        if path in used:
+            yield from _firewall_marks(kit, inventory)
+            yield from _role_marks(kit, inventory)
+
+
+def _read_inventory(path: str) -> tuple[dict[str, Any], str]:
+    """Return an inventory and its digest; nothing if the file can't be read here."""
+    try:
+        file = Path(path).expanduser()
+        if not file.is_file():  # a pipe can be read only once, and the plan needs it
+            return {}, ""
+        data = read_file(file, "the inventory", max_bytes=MAX_INPUT_BYTES)
+        inventory = parse_inventory(data, path)
+    except (DrError, OSError, RuntimeError):  # the planner reports what is wrong with it
+        return {}, ""
+    return (inventory, sha256_hex(data)) if isinstance(inventory.get("hsm"), dict) else ({}, "")
+
+
+def _place_marks(kit: Kit, inventory: Mapping[str, Any], identity: str) -> Iterator[Mark]:
+    hsm, content = inventory["hsm"], kit.content
+    for name, part in _PLACE.items():
+        recorded = part_of_id(str(hsm.get("id") or ""), part)
+        if part == "resourceGroups":
+            recorded = recorded or str(hsm.get("resource_group") or "")
+        if recorded and recorded.lower() != part_of_id(content.config.hsm, part).lower():
+            yield Mark(MarkKind.NEW, name, recorded)
+    is_recorded = identity.lower() in (str(each).lower() for each in hsm.get("identities") or ())
+    is_signed = identity.lower() in (*content.known, content.config.storage_identity.lower())
+    if is_recorded and not is_signed:
+        yield Mark(MarkKind.NEW, "identity", identity)
+    if has_signed_settings(content.known):
+        yield from _new_settings(kit, regions_in(inventory))
+
+
+def _firewall_marks(kit: Kit, inventory: Mapping[str, Any]) -> Iterator[Mark]:
+    if has_signed_settings(kit.content.known):
+        yield from _new_settings(kit, firewall_in(inventory))
+    else:
+        yield Mark(MarkKind.NOT_COMPARED, "region and firewall rules", _why_not_compared(kit))
+
+
+def _new_settings(kit: Kit, settings: Sequence[Setting]) -> Iterator[Mark]:
+    known = set(kit.content.known)
+    for setting in settings:
+        if setting.known_as not in known:
+            yield Mark(MarkKind.NEW, setting.name, setting.value)
+
+
+def _role_marks(kit: Kit, inventory: Mapping[str, Any]) -> Iterator[Mark]:
+    known, assignments = set(kit.content.known), role_assignments_in(inventory)
+    if has_signed_settings(known):
+        new = [each for each in assignments if each.known_as not in known]
+    else:  # such a kit knows the principals, but not their roles
+        known |= {principal.lower() for principal in kit.content.config.consumers.values()}
+        new = [each for each in assignments if each.principal.lower() not in known]
+        if len(new) < len(assignments):
+            what = "roles of known principals"
+            yield Mark(MarkKind.ROLES_NOT_COMPARED, what, _why_not_compared(kit))
+    for assignment in new[:_MAX_ROLE_MARKS]:
+        built_in = BUILT_IN.get(assignment.role.lower())
+        role = built_in[0] if built_in else assignment.role
+        text = f"{role} on {assignment.scope} for {assignment.principal}"
+        yield Mark(MarkKind.NEW_ROLE, "role assignment", text)
+    if len(new) > _MAX_ROLE_MARKS:
+        text = f"beyond those that are named: {len(new) - _MAX_ROLE_MARKS}"
+        yield Mark(MarkKind.NEW_ROLE, "role assignments", text)
+
+
+def _why_not_compared(kit: Kit) -> str:
+    return f"version {kit.version.number} of the kit doesn't record them"

@@ -1,0 +1,82 @@
+"""Name what a plan rests on although no owner has signed it, so that every approver sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final
+
+UNSIGNED: Final = "unsigned"
+"""The member of a plan's summary, and of a gate's context, that lists the marks.
+
+It is not part of the summary's `kit`, because released versions refuse unknown members there.
+"""
+
+_FACTS_WITH_ROLES: Final = frozenset({"restored-roles", "standby-roles"})
+
+
+class MarkKind(StrEnum):
+    """Why a value is marked."""
+
+    EDIT = "edit"
+    FILE = "file"
+    NEW = "new"
+    NEW_ROLE = "new-role"
+    NOT_COMPARED = "not-compared"
+    ROLES_NOT_COMPARED = "roles-not-compared"
+
+
+_NEW: Final = "NEW in the inventory, not signed by an owner: {name} {value}"
+_SENTENCES: Final = {
+    MarkKind.EDIT: "UNSIGNED edit of drengine.yaml: {name}: {value}",
+    MarkKind.FILE: "UNSIGNED {name}: the kit has no signature for {value}",
+    MarkKind.NEW: _NEW,
+    MarkKind.NEW_ROLE: _NEW,
+    MarkKind.NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
+    MarkKind.ROLES_NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
+}
+MARK_PREFIXES: Final = ("UNSIGNED ", "NEW in the inventory", "NOT COMPARED")
+"""How the sentence of a mark starts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """One value that no owner has signed."""
+
+    kind: MarkKind
+    name: str
+    value: str
+
+    @classmethod
+    def from_json(cls, doc: Mapping[str, Any]) -> Mark:
+        """Return what `to_json` wrote."""
+        return cls(MarkKind(doc["kind"]), str(doc["name"]), str(doc["value"]))
+
+    def to_json(self) -> dict[str, str]:
+        """Return it as a plan freezes it."""
+        return {"kind": str(self.kind), "name": self.name, "value": self.value}
+
+    @property
+    def sentence(self) -> str:
+        """What people read."""
+        return _SENTENCES[self.kind].format(name=self.name, value=self.value)
+
+
+def marks_in(document: Mapping[str, Any]) -> list[Mark]:
+    """Return the marks of a plan's summary or a gate's context."""
+    return [Mark.from_json(doc) for doc in document.get(UNSIGNED, ())]
+
+
+def marks_at_gate(
+    marks: Iterable[Mark], facts: Collection[str], *, is_first: bool
+) -> Iterator[Mark]:
+    """Yield the marks that a gate shows. Those of role assignments go with the list of these."""
+    shows_roles = not _FACTS_WITH_ROLES.isdisjoint(facts)
+    for mark in marks:
+        if mark.kind in (MarkKind.NEW_ROLE, MarkKind.ROLES_NOT_COMPARED):
+            is_shown = shows_roles
+        else:
+            is_shown = is_first or mark.kind is not MarkKind.NOT_COMPARED
+        if is_shown:
+            yield mark
