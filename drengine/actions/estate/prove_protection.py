@@ -70,6 +70,8 @@ def _describe(change: Change) -> str:
         has_failed = change.state.cause is Cause.ON_LOST_HSM and not change.commands
         remarks = [change.why or change.state.reason, IF_REFUSED if has_failed else change.advice]
     why = "; ".join(filter(None, remarks))
+    if "(" in why:  # such as around the second command for a stopped instance
+        return f"{change.title}: {why}"
     return f"{change.title} ({why})" if why else change.title
 
 

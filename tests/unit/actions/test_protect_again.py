@@ -191,6 +191,19 @@ def test_the_proof_counts_the_consumers_and_a_stopped_one_is_only_a_task(
     assert (outputs["protected"], len(outputs[WORK_LEFT])) == (is_protected, 1)
 
 
+def test_the_task_for_a_stopped_instance_has_no_nested_parentheses(estate, monkeypatch):
+    async def consumers(_):
+        state, advice = KeyState(Cause.STOPPED, "it is stopped"), "start it, and revalidate (az b)"
+        change = ConsumerChange("mi", "mi's key", "owner", Next.PEOPLE, state=state, advice=advice)
+        return [replace(change, commands=("az a",))]
+
+    estate.missing = set()
+    monkeypatch.setitem(put_back.KINDS, "consumers", put_back.Kind("consumers", consumers))
+    assert proved(estate, inventory={"things": []})[WORK_LEFT] == [
+        "owner: restore mi's key: it is stopped; start it, and revalidate (az b): az a"
+    ]
+
+
 def test_the_estate_is_protected_only_when_nothing_is_missing(estate):
     estate.missing = {"b"}
     outputs = proved(estate)
