@@ -16,11 +16,11 @@ from drengine.cli.kit.options import kit_options
 from drengine.cli.main import cli
 from drengine.cli.options import auth_option
 
-# A new command either gets the option or is added here. The lab and drills never reach Azure.
+# A new command either gets the option or is added here. The lab never reaches Azure.
 WITHOUT_AZURE = {
     "": "watch card serve request deliver resolve skip mark-done rollback take-over incident-time"
     " note pause continue runbooks new validate lint schema report coverage diff trends rules"
-    " explain completion drill",
+    " explain completion",
     "actions": "add close list none reopen show start",
     "approval": "import request show sign withdraw",
     "ceremony": "inspect enroll check challenge keep script open contribute add drop combine"

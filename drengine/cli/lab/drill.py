@@ -19,7 +19,7 @@ from drengine.app.status.view import RunView
 from drengine.cli import output
 from drengine.cli.kit.options import can_ask, config_option
 from drengine.cli.lab.settings import estate_option, settings_of
-from drengine.cli.options import named_values
+from drengine.cli.options import named_values, record_answers_option
 from drengine.clock import Clock
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, list_drills
 from drengine.errors import VerificationError
@@ -105,6 +105,7 @@ hour or more. Only the wait until the databases lose access to their keys is ski
 @click.option("--run-commands", is_flag=True, help="Run your runbook's commands without asking.")
 @click.option("--shipped-runbook", is_flag=True, help="Ignore the runbooks in drengine.yaml.")
 @config_option
+@record_answers_option
 @click.option(
     "--tsa",
     metavar="URL",
