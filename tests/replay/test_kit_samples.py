@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 import tarfile
 from contextlib import closing
 from dataclasses import replace
@@ -26,6 +27,7 @@ from replay.promised.samples import SECRET
 from replay.promised.shapes import shape_of
 from replay.promised.story import ROLES, plain_environment
 from support import webhook
+from support.card import commands_on, text_of_page
 
 from drengine.actions.common.inventory import parse_inventory
 from drengine.app.home import Home
@@ -199,21 +201,49 @@ def test_the_plan_s_template_of_that_time_gets_all_that_it_uses(kit, tmp_path, m
         assert kit.version.words in read_plan(kit, HSM).html()
 
 
-@pytest.mark.tools
-def test_the_card_has_the_checksum_command_and_fits_on_one_page_with_six_people(kit):
+@pytest.mark.filterwarnings(  # WeasyPrint leaves a file for the collector to close
+    "ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning"
+)
+@pytest.mark.parametrize(
+    "address",
+    [
+        "https://contosodr.blob.core.windows.net/kit",
+        f"https://{'w' * 24}.blob.core.usgovcloudapi.net/{'drengine-kit-' * 4}west-europe",
+        (
+            "/mnt/files/IT Operations/Business continuity & disaster recovery (don't move)"
+            "/Managed HSM for payments, $HOME of the production keys in West Europe and in North Europe/kit"
+        ),
+    ],
+    ids=["short", "longest-container", "share"],
+)
+def test_the_fullest_card_fits_on_one_page_and_a_shell_reads_its_address(kit, tools, address):
+    tools("pdftotext")
     if why := pdf.why_no_pdf():
         pytest.skip(why)
-    weasyprint = pytest.importorskip("weasyprint")
-    plan = read_plan(kit, HSM)
-    person = ["maximilian.mustermann", ["owner", *ROLES], "+49 170 1234567, max@contoso.com"]
+    plan, name = read_plan(kit, HSM), "maximilian.mustermann"
+    people = [
+        [f"{name}{n}", ["owner", *ROLES], "+49 170 1234567, max@contoso.com"] for n in range(7)
+    ]
+    words = " ".join(["fountain"] * 12)  # no word is longer
     fullest = replace(
         plan,
-        address="https://contosodisasterrecovery1.blob.core.windows.net/drengine-kit-production",
-        substance=plan.substance | {"people": [person] * 6},
+        address=address,
+        inventory=plan.inventory | {"hsm": plan.inventory["hsm"] | {"private_endpoints": ["id"]}},
+        substance=plan.substance | {"people": people, "card": {"words": words, "version": 12}},
+        combiners=[f"{name}6", f"{name}0"],
     )
-    card, _, _ = fullest.html().partition("</section>")
+    printed = pdf.pdf_of(fullest.html().partition("<h2>1. Scope")[0], plan.at_ms)
+    card = text_of_page(printed)
+    assert text_of_page(printed, 2).split()[:3] == ["Recovery", "plan", "for"]
     assert card.index("sha256sum drengine-offline/requirements.txt") < card.index("pip install")
-    assert len(weasyprint.HTML(string=pdf.for_print(card)).render().pages) == 1
+    assert re.search(rf"{name}6 +owner", card)  # the combiner's contact, although there are seven
+    show_arguments = 'chmod() { :; }; drengine() { printf "%s\\0" "$@"; }\n'
+    script = ["bash", "-e", "-c", show_arguments + commands_on(card)]
+    arguments = subprocess.run(script, capture_output=True, text=True, check=True).stdout.split(
+        "\0"
+    )
+    assert arguments[:5] == ["join", "--key", "person.key", address, "--words"]
+    assert (arguments[5].split(), arguments[6:]) == (words.split(), ["recover", ""])
 
 
 def test_what_was_queued_while_the_kit_was_down_is_uploaded(files):

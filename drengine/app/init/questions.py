@@ -75,6 +75,9 @@ class Interview:
             text = "The kit's place (a blob container in another region, or a shared folder)"
             yield Question("--kit ADDRESS", text, self._kit)
         yield from name_question(self.setup)
+        if request.contact is None:
+            text = "How can you be reached at night (optional; for the emergency card)"
+            yield Question("--contact TEXT", text, self._contact, is_optional=True)
         if request.notify is None:
             text = (
                 "Alerts (optional: a chat's URL as env:NAME or file:PATH, or a file of addresses)"
@@ -119,6 +122,9 @@ class Interview:
         if not place.versions_at(self.setup, address):
             place.check_survival(self.setup, address, self.hsm, request.container_url)
         request.kit = replace(request.kit, address=address)
+
+    def _contact(self, text: str) -> None:
+        self.setup.request.contact = text
 
     def _notify(self, text: str) -> None:
         given.notify_addresses(self.setup.request, text)

@@ -29,6 +29,7 @@ class InitRequest:
     notify: str | None = None
     runbook: tuple[str, ...] = ()
     name: str = ""
+    contact: str | None = None
     key: Path | None = None
     trust: Path | None = None
     register: Path | None = None

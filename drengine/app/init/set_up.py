@@ -95,7 +95,8 @@ def _with_only_owner(setup: Setup, people: People, me: Identity) -> People:
     )
     people = replace(people, register=replace(people.register, people=tuple(others)))
     # With their login listed, they can't approve a run that they have started.
-    people = admit(people, JoinRequest(me.name, me.key, now_ms, (), (setup.home.user,)), now_ms)
+    logins, contact = (setup.home.user,), (setup.request.contact or "").strip()
+    people = admit(people, JoinRequest(me.name, me.key, now_ms, (), logins, contact), now_ms)
     return change_roles(people, me.name, now_ms, add=(OWNER, OPERATOR))
 
 
@@ -142,6 +143,8 @@ def _update(setup: Setup) -> None:
             write_config(setup, kit)  # first, because nothing below may block a recovery
             kit.file = load_config(request.path)
         draft = drafts.from_files(setup, kit.content, kit)
+        if me and request.contact:
+            draft = replace(draft, content=_with_contact(draft.content, me.name, request.contact))
         if me and is_owner:
             save_identity(home, replace(me, name=is_owner, kit=kit.address))
             draft = drafts.with_azure(setup, draft, kit)
@@ -151,6 +154,16 @@ def _update(setup: Setup) -> None:
             if draft.content != kit.content:
                 require_owner(kit.content, keyid)
             write_config(setup, kit)
+
+
+def _with_contact(content: Content, name: str, contact: str) -> Content:
+    """Correct a contact in the configuration, which unlike the people needs only one owner."""
+    contacts = content.config.contacts
+    entry = next((known for known in contacts if known.lower() == name.lower()), name)
+    if contact.strip() == contacts.get(entry, content.people.contacts.get(name, "")):
+        return content
+    config = replace(content.config, contacts={**contacts, entry: contact.strip()})
+    return replace(content, config=config)
 
 
 def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:

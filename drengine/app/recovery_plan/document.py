@@ -15,6 +15,7 @@ from drengine.app.kit.runbooks import InUse, Runbooks
 from drengine.app.plans.from_kit import config_for, from_kit
 from drengine.app.recover.ways import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
 from drengine.app.recovery_plan.approval import HTML, Approval, last_approval
+from drengine.app.recovery_plan.card import join_command, possible_combiners
 from drengine.app.runbooks.show import described
 from drengine.app.whatif.daily import last_forecast
 from drengine.errors import InputError
@@ -24,7 +25,6 @@ from drengine.evidence.report.readiness import Todo
 from drengine.evidence.report.render import render_page
 from drengine.model.consumers import kind_of
 from drengine.model.forecast import Forecast
-from drengine.shell import command
 
 _ANNEX_ROWS: Final = 200
 """More would make the PDF slow and unreadable. The CSV file has every key."""
@@ -37,6 +37,7 @@ class RecoveryPlan:
     Attributes:
         substance: by section, what an owner's signature covers. It has no daily figures.
         drills: when each rehearsal or recovery ended, and its run; the newest first.
+        combiners: who may combine the shares in a ceremony, the most suitable first.
     """
 
     hsm: str
@@ -51,6 +52,7 @@ class RecoveryPlan:
     findings: Sequence[Todo] | None
     keys: Sequence[KeyRow]
     approval: Approval | None
+    combiners: Sequence[str] = ()
 
     def html(self) -> str:
         """Return the plan as one page that loads nothing else."""
@@ -60,10 +62,8 @@ class RecoveryPlan:
             "recovery-plan.html.j2",
             plan=self,
             version=__version__,
-            join=command(
-                "drengine join {} \\\n --key KEY-FILE --words \\\n {}", self.address, words
-            ),
-            recover=command("drengine recover --kit {} \\\n --words \\\n {}", self.address, words),
+            join=join_command(self.address, words),
+            recover="drengine recover",
             ways=[described(way.runbook, way.children.__getitem__) for way in self.ways],
             annex=used_first[:_ANNEX_ROWS],
             key_note=NOTE,
@@ -101,6 +101,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
         findings=history.last.todo if history.last else None,
         keys=key_register(inventory, kit.config.consumers),
         approval=last_approval(kit),
+        combiners=possible_combiners(members(kit)),
     )
 
 

@@ -34,6 +34,7 @@ _estate_options = options(
     click.option("--container-url", default="", metavar="URL", help="The container for backups."),
     click.option("--storage-identity", default="", metavar="ID", help="The identity for backups."),
     click.option("--name", default="", help="Your name in approvals and evidence, such as olga."),
+    click.option("--contact", help="How to reach you, also at night; for the emergency card."),
     click.option(
         "--notify",
         metavar="REF|FILE",

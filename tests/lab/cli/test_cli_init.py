@@ -114,6 +114,14 @@ def test_an_archived_blob_is_a_missing_file_and_the_others_are_still_read(zone, 
         assert not kit.create("files/old", b"content")
 
 
+def test_the_operators_contact_is_stored_and_can_be_corrected_later():
+    run("init", "--kit", "kit", *FIRST, "--contact", "+41 1 #4711")
+    assert [person["contact"] for person in run("people")["people"]] == ["+41 1 #4711"]
+    assert run("init", "--contact", "+41 1 #4711")["result"] == "unchanged"
+    assert run("init", "--contact", "+41 2 #4712", "--yes", *SIGN)["result"] == "signed"
+    assert load_config(FILE).config.contacts == {"olga": "+41 2 #4712"}
+
+
 def test_what_is_missing_or_unsafe_is_named_before_anything_is_written():
     with pytest.raises(GuardError):
         run("init", "--kit", BACKUPS, *FIRST)

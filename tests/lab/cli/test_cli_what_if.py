@@ -72,11 +72,12 @@ def test_the_command_on_the_card_proposes_what_the_table_predicted(
 ):
     row = rows(estate.check())[loss]
     assert (row["state"], row["way"], len(row["left_behind"])) == ("open", way, left)
-    page = next(tmp_path.rglob("recovery-plan.html")).read_text().replace("\\\n", "")
-    card = shlex.split(html.unescape(re.search("<pre>drengine (recover .*?)</pre>", page)[1]))
+    page = next(tmp_path.rglob("recovery-plan.html")).read_text()
+    card = shlex.split(html.unescape(re.search("<pre>drengine (recover.*?)</pre>", page)[1]))
     commands.set_clock(lab.home, speed=1, advance_seconds=3600)
     commands.disaster(lab.home, *disaster)
     estate.wipe()
+    estate.machine.do("join", "--key", estate.key_file("olga"))  # the card's step before it
 
     empty = {key: value for key, value in estate.environment.items() if key != "DRENGINE_CONFIG"}
     (folder := tmp_path / "empty").mkdir()
