@@ -2,12 +2,14 @@
 
 import io
 import sys
+from dataclasses import replace
 
 import pytest
 from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
 
 from drengine.app.kit.config_file import load_config
+from drengine.app.kit.lock import read_lock
 from drengine.app.kit.roles import gates_of, unfilled_roles
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
@@ -172,3 +174,21 @@ def test_someone_whose_admission_is_proposed_no_longer_waits(site, by, join):
     site.change(lambda old: with_person(old, "ben", "owner"))
     listed = by("olga", "people", "--admit", join("ada")["code"]).document
     assert (listed["waiting"], len(listed["proposals"])) == ([], 1)
+
+
+def test_people_writes_the_lock_and_asks_for_new_cards_only_after_a_loss(site, by, join):
+    lock = site.write_config().with_name("drengine.lock")
+    admitted = by("olga", "people", "--admit", join("ada")["code"])
+    assert ("drengine.lock" in admitted.err, "cards" in admitted.err) == (True, False)
+    removed = by("olga", "people", "--remove", "ada")
+    assert "in version 3, ada lost a key" in removed.err
+    assert [version.number for version in read_lock(lock).versions.values()] == [1, 2, 3]
+
+
+def test_the_second_owner_reads_the_changed_lines_of_a_runbook(site, by):
+    site.change(lambda old: replace(with_person(old, "ben", "owner"), runbooks={"a.yaml": "x\ny"}))
+    site.change(lambda old: replace(old, runbooks={"a.yaml": "x\nz"}), by="ben")
+    signed = by("olga", "people", typed=("y",))
+    assert "a.yaml, compared with the signed one:" in signed.err
+    assert "    -y\n    +z\n" in signed.err
+    assert by("olga", "people").document["version"] == 3

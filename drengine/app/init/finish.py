@@ -17,8 +17,10 @@ from drengine.app.kit.identity import Identity
 from drengine.app.kit.inventories import inventory_files, newest_inventory, put_inventory
 from drengine.app.kit.job_key import job_key_file
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.people import advice
 from drengine.app.kit.publish import update_file
+from drengine.app.kit.review import new_cards_advice
 from drengine.app.kit.roles import gates_of, known_roles
 from drengine.files import read_file, replace_file, write_new
 from drengine.kit.version import OPERATOR
@@ -28,7 +30,7 @@ _ROLES: Final = "drengine-roles"
 
 
 def write_config(setup: Setup, kit: Kit) -> None:
-    """Write `drengine.yaml`, and describe the kit in the result."""
+    """Write `drengine.yaml` and its lock, and describe the kit in the result."""
     outcome, path = setup.outcome, setup.request.path
     if kit.file and outcome.result == "signed":  # an option may have overridden an edit
         save_config(
@@ -38,6 +40,10 @@ def write_config(setup: Setup, kit: Kit) -> None:
         outcome.written.append(str(path))
     elif update_file(kit) if kit.file else save_config(path, kit.config):
         outcome.written.append(str(path))
+    if write_lock(lock_path(path), kit.chain):
+        outcome.written.append(str(lock_path(path)))
+    if outcome.result == "signed":
+        outcome.warnings += new_cards_advice(kit.chain, kit.chain[-2])
     outcome.kit, outcome.version, outcome.words = kit.address, kit.version.number, kit.version.words
     outcome.config, outcome.advice = kit.content.config.signed_part(), list(advice(kit.content))
 

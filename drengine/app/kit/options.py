@@ -28,7 +28,7 @@ class KitOptions:
     Attributes:
         config: the configuration file; by default the one in the current folder, if any.
         address: the kit's address, in place of the file's.
-        words: the fingerprint of the kit's newest version.
+        words: the words of a version of the kit.
         ask_words: asks a person for those words; None if there is no one to ask.
         has_file: False if no file belongs to this kit, as before `init` has written it.
         ask_which: has a person choose one of several kits; None if there is no one to ask.

@@ -25,7 +25,7 @@ config_option = click.option(
 words_option = click.option(
     "--words",
     default="",
-    help="The twelve words of the kit's newest version, on a machine that doesn't know the kit.",
+    help="The kit's twelve words, from a card or an owner, on a machine that doesn't know the kit.",
 )
 passphrase_option = click.option(
     "--passphrase",
@@ -71,7 +71,7 @@ def ask_which_kit(kits: Sequence[str]) -> str:
 
 
 def ask_words() -> str:
-    """Ask for the fingerprint of the kit's newest version."""
+    """Ask for the words of a version of the kit."""
     output.talk(
         "This machine doesn't know the kit yet. Ask an owner for its twelve words by voice."
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from textwrap import fill
@@ -16,8 +17,10 @@ from drengine.app.kit.identity import read_identity
 from drengine.app.kit.job_key import create_job_key, job_key_file
 from drengine.app.kit.join import submit
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
+from drengine.app.kit.review import changes_to_sign, new_cards_advice
 from drengine.app.kit.roles import (
     gates_of,
     known_roles,
@@ -31,12 +34,11 @@ from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError, InputError, UsageError
+from drengine.errors import DrError, InputError, KitUnavailable, UsageError
 from drengine.files import read_file
-from drengine.kit.changes import describe_changes
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import is_admitted
-from drengine.kit.version import OWNER, Content
+from drengine.kit.version import OWNER, Content, Version
 from drengine.model.runbook import Gate
 from drengine.shell import command
 
@@ -99,13 +101,13 @@ def people_command(
     with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
         for path in wanted.pop("request"):
             submit(opened, read_file(path, "the request"), str(path))
-        gates = gates_of(opened)
+        gates, before, was_owner = gates_of(opened), opened.version, bool(_own_name(opened))
         if any(wanted.values()):
             _change(opened, person, wanted, known_roles(gates), asks=asks)
         elif asks and not export and not opened.problem and (owner := _own_name(opened)):
             _guide(opened, person, owner, gates)
-        if opened.file and not opened.problem and _own_name(opened) and publish.update_file(opened):
-            output.talk(f"✓ {opened.file.path} has the new fingerprint. Commit it.")
+        if was_owner and not opened.problem:
+            _update_copies(opened, before)
         for folder in people.export_folders(opened, export) if export else ():
             output.talk(f"✓ Wrote {folder}")
         listing = _listing(opened, gates)
@@ -113,6 +115,20 @@ def people_command(
         if _depends_on_one_owner(opened, listing):
             lines.append(publish.IF_OWNERS_HAVE_LEFT)
         return output.result(output_format, "drengine/people/v1", listing, *lines)
+
+
+def _update_copies(kit: Kit, before: Version) -> None:
+    """Write the newest version wherever it is missing, and say whether cards are outdated."""
+    with suppress(KitUnavailable):  # an owner may only be able to read here
+        kit.put_versions_back()
+    if kit.file:
+        written = [kit.file.path] if publish.update_file(kit) else []
+        if write_lock(lock := lock_path(kit.file.path), kit.chain):
+            written.append(lock)
+        if written:
+            output.talk(f"✓ Wrote, to commit: {', '.join(map(str, written))}")
+    for advice in new_cards_advice(kit.chain, before):
+        output.talk(f"⚠ {advice}")
 
 
 def _depends_on_one_owner(kit: Kit, listing: dict[str, Any]) -> bool:
@@ -210,7 +226,7 @@ def _ask(question: str, default: str, read: Callable[[str], T]) -> T:
 
 
 def _confirmed(title: str, before: Content, after: Content, *, asks: bool) -> bool:
-    output.talk("\n  ".join([f"\n{title}", *describe_changes(before, after)]))
+    output.talk("\n  ".join([f"\n{title}", *changes_to_sign(before, after)]))
     return not asks or click.confirm("Sign these changes?", err=True)
 
 
@@ -239,7 +255,7 @@ def _countersign(kit: Kit, person: Person, proposal: publish.Proposal, *, asks: 
 def _listing(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
     def described(one: publish.Proposal) -> dict[str, Any]:
         base = next(link.content for link in kit.chain if link.digest == one.version.previous)
-        return {"id": one.id, "by": one.by, "changes": describe_changes(base, one.version.content)}
+        return {"id": one.id, "by": one.by, "changes": changes_to_sign(base, one.version.content)}
 
     proposed = [] if kit.problem else publish.proposals(kit)
     waiting = [
@@ -268,7 +284,7 @@ def _lines(listing: dict[str, Any]) -> Iterator[str]:
         roles = ", ".join([*one["roles"], *([f"custodian{shown}"] if one["custodian"] else [])])
         contact = f" · {one['contact']}" if one["contact"] else ""
         yield f"  {one['name']:<{width}}  {roles or 'no role'}{contact}"
-    yield f"\nThe words of version {listing['version']}, which replace all earlier ones:"
+    yield f"\nThe words of version {listing['version']}:"
     yield f"  {listing['words']}\n"
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in listing["advice"])
     for one in listing["proposals"]:
