@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -28,7 +29,8 @@ from drengine.kit.changes import describe_changes
 from drengine.kit.config import Config
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles
-from drengine.kit.version import OPERATOR, OWNER, Content, People, signing_keys
+from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
+from drengine.shell import command
 
 
 def set_up(setup: Setup) -> Outcome:
@@ -109,7 +111,8 @@ def _create(
     people = _with_only_owner(setup, content.people, me)
     if before:
         setup.outcome.changes = describe_changes(before, replace(content, people=people))
-        setup.user.confirm([f"+ a new kit at {address}, and a new job key", *setup.outcome.changes])
+        new = f"+ a new kit at {address}, and a new job key"
+        setup.user.confirm([new, *setup.outcome.changes, *_carried_people(people)])
     signer = setup.user.signer(me)
     try:
         if not is_container(address):
@@ -128,6 +131,13 @@ def _create(
             finish(setup, kit, draft, me)
     except KitUnavailable as error:
         raise place.with_remedy(setup, address, error) from None
+
+
+def _carried_people(people: People) -> Iterator[str]:
+    """Yield everyone who keeps a key in a new kit, because its only owner now vouches for them."""
+    for person in people.register.people:
+        if not all(map(has_end, person.keys)) or person.roles:
+            yield f"= {person.name} keeps their key: {', '.join(person.roles) or 'no role'}"
 
 
 def _update(setup: Setup) -> None:
@@ -217,6 +227,12 @@ def _start_over(setup: Setup) -> None:
         ):
             text = f"there is already a kit at {address}; nothing in it was changed"
             raise KitRefused(text, hint="A new kit needs another address.")
+        for incident in history.work.incidents(serving):
+            option = command("--kit {}", kit.address)
+            setup.reporter.warning(
+                f"⚠ The recovery {incident.run} is open, and stays with the old kit. Until it ends,"
+                f" whoever has moved adds this to their commands: {option}"
+            )
         setup.user.answer(list(name_question(setup)))
         draft = drafts.with_azure(setup, drafts.from_files(setup, kit.content, kit), kit)
         if not draft.inventory and (last := next(inventory_files(kit, serving), None)):

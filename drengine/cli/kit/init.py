@@ -128,7 +128,7 @@ def init_command(
     home = Home.from_environment()
     user = _User(home, passphrase, can_answer=can_ask(output_format), agrees=yes)
     outcome = set_up(Setup(home, InitRequest(**given), SignIn(auth), user, Terminal(home)))
-    steps = _next(outcome)
+    steps = _next_after_new_kit(outcome) if given["new_kit"] else _next(outcome)
     lines = [line for text, typed in steps for line in (text, f"  {typed}")]
     document = {**asdict(outcome), "next": [typed for _, typed in steps]}
     return output.result(output_format, "drengine/init/v1", document, *_lines(outcome), *lines)
@@ -151,6 +151,20 @@ def _next(outcome: Outcome) -> list[tuple[str, str]]:
         ]
     lost = [] if outcome.inventory else [("Or, if the HSM is lost:", "drengine recover")]
     return [("Next, check the estate:", "drengine check"), *lost]
+
+
+def _next_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
+    remove = "Next, remove those who have left, and appoint owners:"
+    move = (
+        "Then everyone moves their machine with the newest words, and keeps their key and roles."
+        "\nUntil then, their machine uses the old kit, and doesn't see new requests:"
+    )
+    job = "Then give the daily job its new key. If its machine keeps state, run this there once:"
+    return [
+        (remove, "drengine people --remove NAME --role NAME=owner"),
+        (move, command("drengine join {}", outcome.kit)),
+        (job, "drengine check --words WORDS"),
+    ]
 
 
 def _lines(outcome: Outcome) -> Iterator[str]:

@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from support.kits import CONFIG, Site, first_content, public_key, signer
@@ -242,3 +243,9 @@ def test_the_check_reports_a_file_that_names_another_kit(home, site, tmp_path):
     (finding,) = daily._ignored_file(opened(home, config=config), KitOptions(config))
     assert finding.message.endswith(f"this machine still uses {site.address}")
     assert daily._ignored_file(opened(home), KitOptions()) == []
+
+
+def test_a_stored_record_of_a_known_kit_is_read(home):
+    (record,) = home.folder.glob("kits/*/known.json")
+    shutil.copy(Path(__file__).parents[2] / "replay/kits/known-kit-v1.json", record)
+    assert address_found(home, "contoso-hsm2") == "/mnt/dr/kit"
