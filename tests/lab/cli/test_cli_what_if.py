@@ -171,6 +171,6 @@ def test_a_signed_plan_outlasts_a_daily_check_but_not_a_new_objective(estate):
     estate.wipe()
     assert outdated() == set()
     configure(estate, objectives={"rto": "30m"}, contacts={"Olga": "+41 44 555 0100"})
-    assert outdated() == {"recovery-plan", "card", "what-if-time"}
+    assert outdated() == {"recovery-plan", "what-if-time"}
     page, *_ = answer(estate, "recovery-plan")["files"]
     assert "+41 44 555 0100" in (estate.kit.folder / page).read_text()
