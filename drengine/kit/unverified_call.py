@@ -55,7 +55,7 @@ def sign_unverified_call(
     Parameters:
         confirmation: the request that two people approved as `shown`, and their `approvals`.
     """
-    doc: dict[str, Any] = {"kit": kit_id, "at_ms": at_ms, "call": call.to_json()}
+    doc: dict[str, Any] = {"kit": kit_id, "at_ms": at_ms, "body": call.to_json()}
     doc |= {"join": join_request.decode(), "confirmation": confirmation}
     envelope = sign_document(_KIND, doc, signer)
     return _file_name(call.run, signer.keyid, at_ms, envelope.payload), file_bytes(envelope)
@@ -90,7 +90,7 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
         known = people.register.owner_of(keyid)
         if known and has_end(known[1]):
             raise ValueError("its key was retired")
-        call = Call.from_json(doc["call"], f"{request.name} (unverified)", at_ms)
+        call = Call.from_json(doc["body"], f"{request.name} (unverified)", at_ms)
         if any(_root_of_gate(gate.request) != call.run for gate in call.gates):
             raise ValueError("it asks about another run")
         approvals = _confirming_approvals(doc["confirmation"], call, keyid, people, now_ms)

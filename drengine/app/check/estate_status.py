@@ -15,6 +15,7 @@ from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.open_work import IMPORT, OpenWork
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.unverified_calls import unsigned_incidents
 from drengine.app.notify.outbox import send_due
 from drengine.app.reporter import SILENT
 from drengine.app.schedule.notify import queue_overdue
@@ -121,6 +122,8 @@ def _elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
             f"The recovery {one.run} is open on another machine. If that machine is lost:"
             f" {command(IMPORT, one.run)} --take-over REASON"
         )
+    for run, text, remedy in unsigned_incidents(kit):
+        found[run] = f"{text}. {remedy}"
     if found and kit.home.has_runs():
         with kit.home.open(only_reads=True) as store:
             found = {run: text for run, text in found.items() if not store.exists(RunId(run))}

@@ -12,6 +12,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.roles import gates_of, unfilled_roles
 from drengine.app.kit.survival import why_lost_with_hsm
 from drengine.app.kit.unpack import custody_proofs
+from drengine.app.kit.unverified_calls import unsigned_incidents
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Todo
@@ -44,11 +45,13 @@ def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
 
 
 def people_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield the gates that no one can approve, and a security domain file that no one has shown."""
+    """Yield what people have left undone: unfilled roles, unsigned incidents, an unshown domain."""
     for role, text, blocks in unfilled_roles(kit, gates_of(kit)):
         give = command("drengine people --role NAME={}", role)
         advice = f"A person runs 'drengine join'; then an owner runs: {give}"
         yield Todo("roles", text, advice, stops=blocks)
+    for _, text, remedy in unsigned_incidents(kit):
+        yield Todo("unsigned-journal", text, remedy, stops=True)
     sha256 = kit.content.domain.get("sha256")
     shown = [one.proof.at_ms for one in custody_proofs(kit) if one.domain == sha256]
     if not shown or kit.home.clock().now_ms() - shown[-1] > YEAR_MS:

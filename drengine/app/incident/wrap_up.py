@@ -18,7 +18,7 @@ from drengine.app.reporter import SILENT
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
-from drengine.errors import DrError
+from drengine.errors import DrError, UsageError
 from drengine.model.ids import RunId
 from drengine.shell import command
 
@@ -56,5 +56,7 @@ def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
                 access.record_result(kit, store, run, operator_signer(kit, access))
                 kit.flush()
     except DrError as error:
-        again = command("drengine journal copy {}", run)
-        kit.reporter.warning(f"⚠ The kit lacks the result of {run}: {error.message}. Run: {again}")
+        again = command("Run: drengine journal copy {}", run)
+        if error.hint and isinstance(error, UsageError):
+            again = f"{error.hint} {again}"
+        kit.reporter.warning(f"⚠ The kit lacks the result of {run}: {error.message}. {again}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +38,26 @@ def domain_input(plan: Any) -> str:
     """Return the digest of the security domain file in a plan's JSON; empty if it has none."""
     given = plan["root"]["inputs"].get("sd_file")
     return str(given.get("sha256")) if isinstance(given, dict) else ""
+
+
+def note_sender(home_folder: Path, run: RunId, *, has_key: bool) -> None:
+    """Store whether the process that drives a run can sign calls; screens must not promise them."""
+    mark = _keyless_mark(home_folder, run)
+    with suppress(OSError):
+        if has_key:
+            mark.unlink(missing_ok=True)
+        else:
+            mark.parent.mkdir(mode=0o700, exist_ok=True)
+            mark.touch()
+
+
+def sends_calls(home_folder: Path, run: RunId) -> bool:
+    """Return False if the last process that drove a run had no key to sign its calls."""
+    return not _keyless_mark(home_folder, run).exists()
+
+
+def _keyless_mark(home_folder: Path, run: RunId) -> Path:
+    return exchange_folder(home_folder, run).with_suffix(".no-key")
 
 
 def exchange_folder(home_folder: Path, run: RunId) -> Path:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from drengine.app.kit.run_link import exchange_folder, kit_link
+from drengine.app.kit.run_link import exchange_folder, kit_link, sends_calls
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.view import RunView
 from drengine.journal.store import JournalStore
@@ -13,6 +13,8 @@ from drengine.journal.store import JournalStore
 def with_kit(store: JournalStore, view: RunView) -> RunView:
     """Return the view, with its exchange folder if the run asks people through a kit."""
     with suppress(*UNREADABLE):
+        if not sends_calls(store.home, view.root_run):
+            return view
         if view.approvers and (link := kit_link(store, view.root_run)) and link.address:
             view.exchange_folder = str(exchange_folder(store.home, view.root_run))
     return view

@@ -59,9 +59,15 @@ _target_options = options(
     click.option(
         "--again", is_flag=True, help="Also show requests that you have already answered."
     ),
+    click.option(
+        "--operator-code",
+        default="",
+        metavar="WORDS",
+        help="The code that an operator without an admitted key reads to you.",
+    ),
     click.option("--yes", "sure", is_flag=True, help="With RUN STEP: don't ask for confirmation."),
 )
-_WITHOUT_STEP: Final = ("request", "again", "blob_words", "accept_failed_checks")
+_WITHOUT_STEP: Final = ("request", "again", "blob_words", "accept_failed_checks", "operator_code")
 _KEYS: Final = ("key", "passphrase", "ssh_key", "certificate", "certificate_key")
 
 

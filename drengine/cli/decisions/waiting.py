@@ -61,6 +61,7 @@ class Choices:
     again: bool
     blob_words: str = ""
     accept_failed_checks: bool = False
+    operator_code: str = ""
 
 
 def answer_waiting(
@@ -76,7 +77,7 @@ def answer_waiting(
         session = _Session(kit, waiting.approver_in(kit, name), wanted, choices, open_signer)
         mine = [gate for gate in gates if gate.is_for(session.me, wanted)]
         if choices.request:
-            return session.decide(_named(mine, choices.request))
+            return session.decide(_named(mine, choices))
         sent = [gate for gate in mine if session.has_answered(gate)]
         mine, others = [g for g in mine if g not in sent], [g for g in gates if g not in mine]
         if not mine and not (choices.file and gates):
@@ -87,17 +88,62 @@ def answer_waiting(
             return output.emit("drengine/waiting/v1", {"person": session.me.name, **doc})
         if not mine:
             _say(f"Nothing waits for {session.me.name}.", *_other_waits(sent, others, calls))
-            if calls and not gates:
+            if any(not call.needs_code for call in calls) and not gates:
                 _say("The run may ask you soon. Run this command again then.")
         elif len(mine) > 1:
             _say(f"{len(mine)} requests wait for {session.me.name}.")
-        return max((session.decide(gate) for gate in mine), default=0)
+        codes = [session.decide(gate) for gate in mine if not gate.needs_code]
+        if unverified := [gate for gate in mine if gate.needs_code]:
+            codes += [session.decide(gate) for gate in _ask_for_code(unverified, choices)]
+        return max(codes, default=0)
 
 
-def _named(gates: list[OpenGate], request: str) -> OpenGate:
+def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
+    """Return the requests of the unverified person whose code the approver hears.
+
+    Nothing of a request is shown before that, because anyone who can write to the kit can add one.
+    """
+    _say("⚠ Someone without an operator's key asks for approval. Continue only if you know them.")
+    if choices.operator_code or not can_ask("text"):
+        return _with_code(gates, choices.operator_code)
+    for attempt in range(1, _TRIES + 1):
+        typed = _prompt("Ask them to read their code aloud. Type it, or press Enter to skip:")
+        if not typed:
+            _say("Nothing was signed. The request keeps waiting.")
+            break
+        try:
+            return _with_code(gates, typed, attempt)
+        except GuardError as error:
+            if attempt == _TRIES:
+                raise
+            output.talk(f"✗ {error.hint}")
+    return []
+
+
+def _with_code(gates: list[OpenGate], code: str, attempt: int = 1) -> list[OpenGate]:
+    by_digest: dict[str, list[OpenGate]] = {}
     for gate in gates:
-        if gate.id == request.strip().lower():
-            return gate
+        if gate.call and gate.call.unverified:
+            by_digest.setdefault(gate.call.unverified.code_digest, []).append(gate)
+    if not code:
+        raise GuardError(
+            "the request is from an unverified person, and needs their code; nothing was signed",
+            hint="Ask them to read it aloud, and add --operator-code WORDS.",
+        )
+    comparison = compare_words(code, by_digest)
+    if not comparison.matches:
+        raise GuardError(
+            "no waiting request is from the person with this code; nothing was signed",
+            hint=f"{comparison.describe_mistake(attempt)} Have the code read again. If it is"
+            " right, ask them for their request file, and run: drengine approve FILE".strip(),
+        )
+    return by_digest[comparison.digest]
+
+
+def _named(gates: list[OpenGate], choices: Choices) -> OpenGate:
+    request = choices.request
+    if named := [gate for gate in gates if gate.id == request.strip().lower()]:
+        return _with_code(named, choices.operator_code)[0] if named[0].needs_code else named[0]
     raise InputError(
         f"request {request[:40]} doesn't wait for you, or has changed; nothing was signed",
         hint="List what waits now: drengine approve -o json",
@@ -105,7 +151,7 @@ def _named(gates: list[OpenGate], request: str) -> OpenGate:
 
 
 def _other_waits(sent: list[OpenGate], others: list[OpenGate], calls: list[Call]) -> Iterator[str]:
-    for gate in (*sent, *others):
+    for gate in (*sent, *(gate for gate in others if not gate.needs_code)):
         asked, people = gate.request.asked, ", ".join(gate.people) or "a role that no one has"
         state = f"waits at {asked.step} for {people}."
         if gate in sent:

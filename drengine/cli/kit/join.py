@@ -29,7 +29,6 @@ from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
 from drengine.errors import ShareError, UsageError
 from drengine.files import require_new, write_new
-from drengine.keyfiles.encryption import require_long
 from drengine.kit.join_request import JoinRequest, read_request
 from drengine.kit.people import is_admitted
 from drengine.kit.version import OWNER
@@ -183,9 +182,8 @@ def _identity(person: Person, name: str, given: dict[str, Any]) -> Identity:
         public = public_key_of(path if path.suffix == ".pub" else Path(f"{path}.pub"))
         return Identity(name, public.kind, str(path.absolute()), public.text)
     if given["new_key"]:
-        require_long(person.passphrase(is_new=True).reveal().encode(), "your key")
-        join.set_keys_aside(person.home)
-    elif not given["key"] and (before := read_identity(person.home)):
+        return person.with_new_key(name)
+    if not given["key"] and (before := read_identity(person.home)):
         return replace(before, name=name)
     return person.with_key(name, given["key"])
 

@@ -14,11 +14,13 @@ from drengine.app.kit.identity import (
     read_identity,
     valid_name,
 )
+from drengine.app.kit.join import set_keys_aside
 from drengine.app.secrets import SecretResolver
 from drengine.cli import output
 from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
 from drengine.errors import InputFileError, UsageError, Waiting
 from drengine.files import read_file
+from drengine.keyfiles.encryption import require_long
 from drengine.model.secret import Secret
 from drengine.trust.keys import load_key
 from drengine.trust.signatures import Signer, key_signer, ssh_signer
@@ -69,6 +71,12 @@ class Person:
         """Return an unsaved identity with a given key file, or with this home's own or new one."""
         name, is_new = valid_name(name), not (key_file or default_key_file(self.home).exists())
         return identity_with_key(self.home, name, key_file, self.passphrase(is_new=is_new))
+
+    def with_new_key(self, name: str) -> Identity:
+        """Return an unsaved identity with a new key. This home's earlier keys are renamed."""
+        require_long(self.passphrase(is_new=True).reveal().encode(), "your key")
+        set_keys_aside(self.home)
+        return self.with_key(name)
 
     def signer(self, identity: Identity) -> Signer:
         """Open a person's key."""

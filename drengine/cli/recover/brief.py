@@ -125,7 +125,10 @@ def show_end(session: Session, recovery: Result, *, verbose: bool) -> None:
         output.say(f"Page for managers: {folder / 'reports' / 'executive.html'}")
     if view.protection and (folder := session.bundles.get(view.protection.run)):
         output.say(f"Its follow-up, with the protection: {folder / 'reports' / 'executive.html'}")
-    if view.protection and not view.protection.is_protected:
+    if view.protection and view.protection.unsigned:
+        output.say(f"Next: {view.protection.unsigned.command}")
+        output.say(f"Then, to seal the evidence and continue: {same_command()}")
+    elif view.protection and not view.protection.is_protected:
         output.say(f"Next: {same_command()}   # at a terminal, once what is missing is in place")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cache
 from typing import TYPE_CHECKING
 
 from drengine.app.home import Home
@@ -23,17 +22,29 @@ def kit_access(
     home: Home, kit: KitOptions, passphrase: str | None, output_format: str
 ) -> KitAccess:
     """Return how a run reaches the kit. It asks for a passphrase only if a person is there."""
+    signers: dict[str, Signer] = {}  # by key id; `recover` drives several runs, and asks once
 
-    @cache  # `recover` drives several runs, and asks once
     def open_own_key(me: Identity) -> Signer:
         from drengine.cli.kit.person import Person  # noqa: PLC0415 - loads the key formats
 
         if not (passphrase or me.kind == "ssh" or can_ask(output_format)):
             hint = "Add --passphrase env:NAME, file:PATH or fd:N."
             raise UsageError("your key needs a passphrase", hint=hint)
-        return Person(home, passphrase).signer(me)
+        if me.key.keyid not in signers:
+            signers[me.key.keyid] = Person(home, passphrase).signer(me)
+        return signers[me.key.keyid]
 
-    return KitAccess(kit, open_own_key, _record_result)
+    def create_key(before: Identity | None, name: str, why: str) -> Identity | None:
+        from drengine.cli.kit.new_key import offer_new_key  # noqa: PLC0415 - as above
+        from drengine.cli.kit.person import Person  # noqa: PLC0415 - as above
+
+        person = Person(home, passphrase)
+        me = offer_new_key(person, before, name, why, asks=can_ask(output_format))
+        if me:
+            signers[me.key.keyid] = person.signer(me)
+        return me
+
+    return KitAccess(kit, open_own_key, _record_result, create_key)
 
 
 def _record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:

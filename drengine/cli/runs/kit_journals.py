@@ -17,10 +17,15 @@ from drengine.cli.kit.options import can_ask
 from drengine.cli.terminal import Terminal
 from drengine.errors import InputError, UsageError
 from drengine.model.times import utc_seconds
+from drengine.shell import command
+from drengine.text import one_line
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from drengine.app.kit.kit import Kit
     from drengine.app.runs.transfer import Imported
+    from drengine.app.status.view import RunView
 
 
 def take_from_kit(
@@ -58,6 +63,25 @@ def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
     except InputError as error:
         error.hint = hint
         raise
+
+
+def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: str) -> None:
+    """Describe a run that an unverified person has started, and ask for its id."""
+    run, first = view.root_run, view.root.first_record
+    output.talk(one_line(f"{run}  {first['class']}, {view.root.status}  {first['title']}"))
+    output.talk(one_line(f"  Started by {first['initiator']}, without an operator's key."))
+    for name in ("source_hsm", "target_hsm", "target_container_url"):
+        if value := first["inputs"].get(name):
+            output.talk(one_line(f"  {name}: {value}"))
+    output.talk("⚠ With your signature, the daily check and other operators rely on this run.")
+    output.talk(command("  Review it first: drengine report {}", run))
+    if run not in confirmed and can_ask(output_format):
+        confirmed = [click.prompt("To sign the run, type its id", err=True).strip().lower()]
+    if run not in confirmed:
+        raise InputError(
+            f"the review of {run} wasn't confirmed with its id; it wasn't signed",
+            hint=f"Repeat the command and type the id, or add --confirm {run}",
+        )
 
 
 def _describe(head: CopyHead) -> str:
