@@ -81,11 +81,12 @@ def recover(site, source=HSM, target="second", *, by="otto", approver="ines", **
     request = (R.GATE_REQUESTED, {"roles": [ROLE], "findings": []})
     _, head = chained(now_ms, (R.RUN_CREATED, first), request)
     asked = Asked(RUN, "a" * 64, first["class"], False, "declare", 1, "b" * 64, head, {})
+    notes = [(R.NOTE, {"kit_version": label}) for label in other.get("versions", ())]
     said = Approval(asked, "approve", approver, ROLE, "", now_ms, now_ms + 9, "c" * 32)
     approved = (R.GATE_APPROVED, {"envelope": signed(said.to_bytes(), signer(approver)).to_json()})
     inputs |= other.get("edited", {})
     end = (other.get("end", R.RUN_FINISHED), {})
-    journal, _ = chained(now_ms, (R.RUN_CREATED, first), request, approved, end)
+    journal, _ = chained(now_ms, (R.RUN_CREATED, first), request, *notes, approved, end)
     with site.open() as kit:
         kit.put_record("successions", {"journal": kit.put_object(journal)}, signer(by))
         kit.flush()
@@ -135,6 +136,15 @@ def test_a_succession_outlives_its_people_unless_both_keys_were_stolen(site, sto
     site.change(lambda content: replace(content, people=people))
     recover(site, "second", "third", register=site.content.people.register.digest)
     assert served(site).hsm == hsm
+
+
+def test_the_check_follows_a_recovery_whose_only_approver_was_admitted_during_the_run(site):
+    register = site.chain[-1].content.people.register.digest
+    site.change(lambda content: with_person(content, "nina", ROLE))
+    recover(site, approver="nina", register=register)
+    assert served(site).hsm == HSM
+    recover(site, approver="nina", register=register, versions=[{"digest": site.chain[-1].digest}])
+    assert served(site).hsm == "second"
 
 
 def test_an_owner_overrules_earlier_recoveries_but_not_later_ones(site):

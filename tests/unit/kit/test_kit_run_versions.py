@@ -11,9 +11,13 @@ from support import kits
 from support.gated_run import Person, Place
 
 from drengine.app.approvers import current_approvers, names_by_role, with_approvers
+from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
+from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_chain import match_versions
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.run_versions import add_newer_versions, versions_of
+from drengine.app.runs.kit_transfer import import_from_kit
+from drengine.app.runs.options import KitAccess
 from drengine.app.status.needed import needs
 from drengine.app.status.view import read_run
 from drengine.engine.core.commands import Append, Session
@@ -202,6 +206,34 @@ def test_a_machine_with_an_older_kit_gets_the_run_s_versions(run):
     resumed = with_approvers(replace(run.place.world, judge=None), run.run, None)
     run.place.world = resumed
     assert run.refusal(ADA) == "ada does not hold the role 'security-officer'"
+
+
+def take_over(run):
+    """Import the run on an empty machine, from a kit that has only its first version."""
+    with run.site.open() as kit:
+        KitCopy(kit, run.store, run.run, kits.signer("olga")).update()
+    with run.site.open("otto", words=run.site.chain[0].words) as kit:
+        head = newest_head(kit, *kit_runs(kit))
+        import_from_kit(kit, head, "lost", KitAccess(KitOptions(), None, None))
+        return kit
+
+
+def test_a_take_over_brings_the_versions_that_were_deleted_from_the_kit(run):
+    run.revoke("ada")
+    kit = take_over(run)
+    with kit.home.open() as store:
+        assert names_by_role(store, run.run)[ROLE] == ["ben", "ines"]
+    assert kit.local.chain()[-1].number == 2
+
+
+def test_a_copy_is_not_taken_over_if_its_own_versions_revoke_its_signer(run):
+    def replace_olga(people, now_ms):
+        people = change_roles(people, "ben", now_ms, add=["owner"])
+        return remove(people, "olga", now_ms, is_compromised=True)
+
+    run.change(replace_olga)
+    with pytest.raises(KitRefused, match="changes whose copy counts"):
+        take_over(run)
 
 
 def test_a_kit_on_another_branch_is_not_used_by_the_run(run):
