@@ -12,9 +12,11 @@ from drengine.app.evidence.verify import verify
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
+from drengine.app.kit.run_chain import extend_chain
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.plans.incident import SEALED
 from drengine.app.reporter import SILENT
+from drengine.app.run_versions import versions_of
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
@@ -32,6 +34,8 @@ def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
     """Seal a run unless that was done, and return the bundle if it verifies."""
     home, folder = kit.home, bundle_folder(kit.home.folder, run)
     try:
+        with home.open() as store:  # the kit was opened before owners admitted keys in the run
+            extend_chain(kit, versions_of(store, run))
         if not folder.exists():
             seal(home, run, operator_signer(kit, access), folder, SealOptions(), kit.reporter)
         with home.open() as store:  # a crash may have come between the bundle and this mark
