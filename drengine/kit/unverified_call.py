@@ -16,7 +16,7 @@ from drengine.kit.signed import file_bytes, is_signed, read_unverified, sign_doc
 from drengine.kit.version import People, has_end
 from drengine.model.canonical import JsonObject, digest, sha256_hex
 from drengine.model.ids import RunId, root_of
-from drengine.model.times import DAY_MS, HOUR_MS
+from drengine.model.times import DAY_MS, describe_clock_ahead
 from drengine.model.unverified import unverified_operator
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.check_approval import signer_in
@@ -85,8 +85,9 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
             raise ValueError("it isn't signed with the key that it contains")
         if doc["kit"] != kit_id:
             raise ValueError("it belongs to another kit")
-        if at_ms > now_ms + HOUR_MS:
-            raise ValueError("it is dated in the future; check the clocks of both machines")
+        # A wrong time zone must not hide a request, but a later date would never let it expire.
+        if at_ms > now_ms + DAY_MS:
+            raise ValueError(describe_clock_ahead(request.name, at_ms, now_ms))
         known = people.register.owner_of(keyid)
         if known and has_end(known[1]):
             raise ValueError("its key was retired")

@@ -69,6 +69,9 @@ class Night:
     def passphrase(self, _name):
         return PASS
 
+    def has_access(self, _name):
+        return self.kit.exists()
+
     def log(self, name, said):
         sys.stdout.write(f"\n{name}$\n{said}")
 
@@ -149,7 +152,7 @@ class Night:
 
     def approve(self, runbook, call):
         self.commands[runbook] += 1
-        given = [] if self.kit.exists() else [self.carry(runbook, call, "ines")]
+        given = [] if self.has_access("ines") else [self.carry(runbook, call, "ines")]
         answers = {"Approve as": "y", "Your passphrase": self.passphrase("ines")}
         answers["blob's words"] = self.blob_words
         approver = self.open(AtTerminal, "ines", "approve", *given, answers=answers)
@@ -160,7 +163,7 @@ class Night:
 
     def hold_ceremony(self, runbook, call, exchange_words):
         self.commands[runbook] += 3
-        by_hand = not (self.is_connected and self.kit.exists())
+        by_hand = not (self.is_connected and self.has_access("cleo"))
 
         def given(file, name):
             return ("--offline", "--file", self.carry(runbook, file, name)) if by_hand else ()

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Thread
 from typing import Final, NamedTuple
 
-from drengine.app.home import Home
-from drengine.app.kit.config_file import load_config
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.messages import (
     Reply,
     new_replies,
@@ -22,17 +19,12 @@ from drengine.app.kit.messages import (
     read_call_file,
     send_reply,
 )
-from drengine.app.kit.open import Use, open_kit
-from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.storage import Folder
-from drengine.app.reporter import Reporter
-from drengine.app.sign_in import SignIn
 from drengine.ceremony.crypto.certificates import thumbprint_of
 from drengine.ceremony.crypto.recover import load_exchange_certificate
 from drengine.ceremony.documents.contribution import SHARE_TYPE
 from drengine.ceremony.documents.request import REQUEST_TYPE
 from drengine.ceremony.documents.result import type_of
-from drengine.errors import CeremonyError, DrError, InputFileError, KitRefused
+from drengine.errors import CeremonyError, DrError, InputFileError
 from drengine.files import UNFINISHED, is_litter, read_file, replace_file
 from drengine.kit.call import MAX_CALL_FILE_BYTES
 from drengine.kit.config import OFFLINE
@@ -72,37 +64,6 @@ class Message(NamedTuple):
     name: str
     data: bytes
     is_carried: bool
-
-
-@contextmanager
-def open_mailbox(
-    home: Home,
-    options: KitOptions,
-    sign_in: SignIn,
-    reporter: Reporter,
-    *,
-    offline: bool,
-) -> Iterator[Mailbox]:
-    """Open the kit that `find_kit` has returned.
-
-    With `offline`, only this machine's copy is used. An explicit address is still read once,
-    because it can be a carried copy of the kit.
-    """
-    unused = KitRefused("--offline was given")
-    is_given = bool(options.address) and options.found_by is FoundBy.FLAG
-    if offline and not is_given:
-        file = load_config(options.config_path) if options.config_path else None
-        address = file.address if file else options.address
-        if not (chain := remembered_chain(home, address, "")):
-            hint = "Bring a copy of the kit's folder, and add --kit FOLDER."
-            raise KitRefused("this machine has no copy of the kit", hint=hint)
-        yield Mailbox(Kit(home, address, file, Folder(home.folder), reporter, chain, unused))
-        return
-    with open_kit(home, options, sign_in, Use.READ, reporter) as kit:
-        if offline:
-            open_calls(kit)  # keeps them in this machine's copy
-            kit.problem = unused
-        yield Mailbox(kit)
 
 
 @dataclass(slots=True)

@@ -27,6 +27,7 @@ from drengine.app.kit.messages import (
     read_call_file,
     send_reply,
 )
+from drengine.app.kit.removals import require_known_removals
 from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
 from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
@@ -150,6 +151,8 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]
     if file:
         carried = read_call_file(kit, file)
         calls = [_current_call(kit, carried) or carried]
+        if calls[0].at_ms <= carried.at_ms:  # otherwise the file is merely an earlier one
+            require_known_removals(kit, file)
     else:
         calls = open_calls(kit)
         calls += _unconfirmed_calls(kit)

@@ -24,9 +24,10 @@ REWRITE_LOCK: Final = (
     "Restore it from git, or have an owner run 'drengine people' in its folder and commit it."
 )
 
+_FORMAT: Final = "drengine/lock/v1"
 _HEADER: Final = (
     "# The signed versions of a drengine kit. Commit this file, and don't edit it.\n"
-    "# 'drengine init' and 'drengine people' write it. Format: drengine/lock/v1\n"
+    f"# 'drengine init' and 'drengine people' write it. Format: {_FORMAT}\n"
 )
 _KIT_LINE: Final = re.compile(rb"kit ([0-9a-f]{64})")
 _MERGE_MARKERS: Final = (b"<<<<<<<", b"|||||||", b"=======", b">>>>>>>")
@@ -52,6 +53,11 @@ class Lock:
 def lock_path(config_path: Path | None) -> Path:
     """Return the lock beside a configuration. Two configurations in one folder have one each."""
     return (config_path or Path(CONFIG_FILE)).with_suffix(".lock")
+
+
+def is_lock(data: bytes) -> bool:
+    """Return whether a file says that it is a lock, whatever its name."""
+    return _FORMAT.encode() in utf8_bytes(data)[: 2 * len(_HEADER)]
 
 
 def read_lock(path: Path) -> Lock:

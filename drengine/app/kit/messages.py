@@ -16,17 +16,14 @@ from drengine.app.kit.unverified_calls import confirmed_calls, keep_carried_call
 from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import MAX_CALL_FILE_BYTES, Call
+from drengine.kit.call_file import CallFile, pack_call, unpack_call
 from drengine.kit.chain import verify_chain
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
 from drengine.kit.unverified_call import is_unverified_call
-from drengine.kit.version import read_version
-from drengine.model.canonical import canonical, parse_file, sha256_hex
-from drengine.text import utf8_bytes
-from drengine.trust.dsse import parse_json
+from drengine.model.canonical import sha256_hex
 from drengine.trust.signatures import Signer
 
-_CALL_FILE: Final = "drengine/call/v1"
 _CALLS: Final = "calls"
 _REPLIES: Final = "replies"
 
@@ -51,9 +48,7 @@ def queue_call(kit: Kit, call: Call, signer: Signer) -> bytes:
 
 def call_file(kit: Kit, record: bytes) -> bytes:
     """Return a signed call as a file that can be carried."""
-    # Most people last read the kit when they joined, so their copy lacks even their own admission.
-    versions = [version.envelope.to_json() for version in kit.chain]
-    return canonical({"schema": _CALL_FILE, "call": parse_json(record), "versions": versions})
+    return pack_call(record, kit.chain)
 
 
 def newest_call(kit: Kit, run: str) -> Call | None:
@@ -76,6 +71,18 @@ def open_calls(kit: Kit) -> list[Call]:
     return sorted(calls, key=lambda call: (-call.at_ms, call.run))
 
 
+def unpack_call_file(path: Path) -> CallFile:
+    """Return what a carried call says, unverified.
+
+    Raises:
+        InputFileError: it is another kind of file, or is damaged.
+    """
+    try:
+        return unpack_call(read_file(path, "the operator's request", max_bytes=MAX_CALL_FILE_BYTES))
+    except ValueError as error:
+        raise _not_a_call(path, str(error)) from None
+
+
 def read_call_file(kit: Kit, path: Path) -> Call:
     """Verify a carried call, and keep it and its newer versions in this machine's copy of the kit.
 
@@ -83,10 +90,11 @@ def read_call_file(kit: Kit, path: Path) -> Call:
         InputFileError: neither a current operator nor an unverified person has signed it.
         KitRefused: its versions are a fork of those that this machine has seen.
     """
-    data = read_file(path, "the operator's request", max_bytes=MAX_CALL_FILE_BYTES)
+    carried = unpack_call_file(path)
+    _follow_carried_versions(kit, carried)
+    data = carried.call
     try:
         with untrusted():
-            data = _unpacked(kit, data)
             if is_unverified_call(data):
                 return keep_carried_call(kit, data)
             name, now_ms = record_name(data), kit.home.clock().now_ms()
@@ -120,22 +128,14 @@ def new_replies(kit: Kit, run: str, kind: Reply, seen: set[str]) -> Iterator[tup
             yield name, data
 
 
-def _unpacked(kit: Kit, data: bytes) -> bytes:
-    """Return a carried file's call. Its versions count by the same rules as those in the kit."""
-    doc = parse_file(utf8_bytes(data).decode())
-    if not isinstance(doc, dict) or doc.get("schema") != _CALL_FILE:
-        raise ValueError("it is another kind of file")
-    if kit.problem:  # otherwise the kit itself has just said what is current
-        carried = {one.digest: one for one in map(read_version, map(canonical, doc["versions"]))}
-        verified = verify_chain(carried, seen=kit.chain)
-        if verified.forks:
-            text = (
-                "the kit is forked: the request's versions aren't those that this machine has seen"
-            )
-            raise KitRefused(text, hint="Tell the owners.")
-        kit.chain = verified.chain
-        kit.local.remember(kit.chain, kit.address)
-    return canonical(doc["call"]) + b"\n"
+def _follow_carried_versions(kit: Kit, carried: CallFile) -> None:
+    """Continue the chain even if the kit can be read: a read-only replica may lag behind."""
+    verified = verify_chain(carried.versions, seen=kit.chain)
+    if verified.forks:
+        text = "the kit is forked: the request's versions aren't those that this machine has seen"
+        raise KitRefused(text, hint="Tell the owners.")
+    kit.chain = verified.chain
+    kit.local.remember(kit.chain, "")
 
 
 def _call_of(record: KitRecord) -> Call | None:

@@ -85,7 +85,7 @@ def _open_named(
             if use is Use.CHANGE or not kit.chain:
                 raise
             kit.fall_back(error)
-        _require_same_world(kit)
+        require_same_world(kit)
         kit.local.remember((), "")  # only its folders, until the kit is admitted
         stack.enter_context(prefetching(kit))
         admit_kit(kit, known, options)
@@ -128,7 +128,8 @@ def _known_hsm(remembered: Chain, file: ConfigFile | None) -> str:
     return file.config.hsm if file else ""
 
 
-def _require_same_world(kit: Kit) -> None:
+def require_same_world(kit: Kit) -> None:
+    """Raise `LabMismatch` if the kit is a lab's and this session isn't, or the reverse."""
     if kit.content.is_lab and kit.home.lab is None:
         hint = "Put 'drengine lab exec --' in front of the command, or use another folder."
         raise LabMismatch("this kit belongs to a lab, but this session is in Azure", hint=hint)

@@ -16,7 +16,9 @@ from typing import Final
 
 from drengine.app.decisions.deliver import is_ceremony_result
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.lock import is_lock
 from drengine.app.kit.messages import Reply, is_call_damaged, new_replies, newest_call
+from drengine.app.kit.removals import follow_carried_versions
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.kit.storage import Folder
 from drengine.app.reporter import SILENT
@@ -25,7 +27,7 @@ from drengine.app.runs.calls import announce, call_of, close_ended_calls, contac
 from drengine.app.runs.replies import DECISIONS, Replies
 from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.status.view import Follower
-from drengine.errors import DrError, KitUnavailable, StoreFailed
+from drengine.errors import DrError, KitRefused, KitUnavailable, StoreFailed
 from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, CeremonyCall
 from drengine.model.kit_version import KIT_VERSION
@@ -134,6 +136,7 @@ class Relay:
             # An answer that was refused may be from a person who is admitted now.
             self._seen.pop(None, None)
             self._call, self._version = None, version
+            self._announced = None  # approvers refuse a file that lacks a removal
         self._call = call = self._call or call_of(self._local, self._store, self._plan, view)
         self._warn_if_unanswerable(call)
         if call.is_open and self._folder.is_dir():
@@ -180,6 +183,8 @@ class Relay:
             self._reporter.warning(
                 f"⚠ Requests can't pass through the kit. Send {self._folder / CALL_FILE} to the"
                 " people who are needed, and save their answers in the same folder."
+                f" Approvers run 'drengine approve {CALL_FILE}'; custodians and the combiner run"
+                f" 'drengine ceremony --file {CALL_FILE}'."
             )
         elif was_down and not self._is_down:
             self._reporter.warning("✓ Requests pass through the kit again.")
@@ -194,9 +199,24 @@ class Relay:
             seen = self._seen.setdefault(ceremony, set())
             if stat.st_size and version not in seen:
                 data = Folder(path.parent).read(path.name) or b""
-                if is_ceremony_result(data) == bool(ceremony):
+                if is_lock(data):
+                    self._take_versions(path)
+                elif is_ceremony_result(data) == bool(ceremony):
                     self._submit(str(path), data, ceremony)
                 seen.add(version)
+
+    def _take_versions(self, path: Path) -> None:
+        known_number = self._local.version.number
+        try:
+            follow_carried_versions(self._local, path)
+        except KitRefused as error:
+            self._warn(f"⚠ Refused {path}: {error.message}.")
+        if self._local.version.number > known_number:
+            self._opened.chain = self._local.chain
+            self._warn(
+                f"✓ Read version {self._local.version.number} of the kit from {path.name}. Send"
+                f" {CALL_FILE} again to those who haven't answered."
+            )
 
     def _submit(self, name: str, data: bytes, ceremony: CeremonyCall | None) -> None:
         try:

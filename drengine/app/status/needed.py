@@ -28,8 +28,14 @@ def needs(view: RunView) -> list[tuple[str, ...]]:
     found = [_need(view, state, step) for state, step in _waiting(view)]
     found += _other_ceremonies(view)
     if found and view.exchange_folder:
-        how = "  If the kit is down, send them request.json from this folder; save answers there:"
-        found.append((how, f"    {view.exchange_folder}"))
+        found.append(
+            (
+                "  If they can't use the kit, send them request.json from this folder. Save their",
+                "  answers there, and also the restore blob of an offline ceremony:",
+                f"    {view.exchange_folder}",
+                "  They run: drengine approve FILE, or drengine ceremony --file FILE",
+            )
+        )
     return list(dict.fromkeys(found))
 
 

@@ -17,8 +17,8 @@ from drengine.app.decisions.offline import check_offline_answer, signed_answer
 from drengine.app.decisions.submit import Person
 from drengine.app.decisions.waiting import OpenGate, Outcome
 from drengine.app.home import Home
+from drengine.app.kit.carried import open_with_files
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
 from drengine.ceremony.documents.spoken import compare_words
@@ -40,7 +40,8 @@ _OLD_MINUTES: Final = 60
 _TRIES: Final = 3
 _NOUNS: Final = {"approve": "approval", "reject": "rejection"}
 _OUTCOMES: Final = {
-    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
+    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. The operator saves it next to"
+    " request.json. Give them this file: {file}",
     Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
     " the operator whether drengine is still running, or has refused it.",
     Outcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
@@ -72,7 +73,8 @@ def answer_waiting(
     owner = KeyOwner(home, keys["passphrase"])
     name = wanted.person.name.strip() or owner.joined().name
     open_signer = cache(lambda: signer_of(**keys) or owner.signer(owner.joined()))
-    with open_kit(home, where, sign_in, Use.READ, Terminal(home)) as kit:
+    files = [choices.file] if choices.file else []
+    with open_with_files(home, where, sign_in, Terminal(home), files) as kit:
         gates, calls = waiting.open_gates(kit, choices.file)  # a file can bring newer people
         session = _Session(kit, waiting.approver_in(kit, name), wanted, choices, open_signer)
         mine = [gate for gate in gates if gate.is_for(session.me, wanted)]
@@ -90,6 +92,8 @@ def answer_waiting(
             _say(f"Nothing waits for {session.me.name}.", *_other_waits(sent, others, calls))
             if any(not call.needs_code for call in calls) and not gates:
                 _say("The run may ask you soon. Run this command again then.")
+            if not choices.file:  # the operator may be unable to write to the kit
+                _say("If the operator has sent you a file, run: drengine approve FILE")
         elif len(mine) > 1:
             _say(f"{len(mine)} requests wait for {session.me.name}.")
         codes = [session.decide(gate) for gate in mine if not gate.needs_code]

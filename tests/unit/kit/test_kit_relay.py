@@ -11,6 +11,7 @@ import pytest
 from support import kits
 from support.gated_run import Person, Place
 
+from drengine.app.kit.lock import write_lock
 from drengine.app.kit.messages import Reply, open_calls, queue_call, read_call_file, send_reply
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.reporter import SILENT
@@ -166,6 +167,28 @@ def test_a_key_that_is_revoked_during_the_run_is_not_asked_and_passes_no_gate(it
     one_round(it)
     one_round(it)
     assert (it.place.gate.approvers, asked(it)) == ((), [("ben",)])
+
+
+def test_a_carried_lock_brings_a_removal_to_the_run_while_the_kit_is_down(it, tmp_path):
+    def revoke(content):
+        people = admit(content.people, JoinRequest("ada", ADA.key, 0), 0)
+        return replace(content, people=remove(people, "ada", 1, is_compromised=True))
+
+    it.site.change(revoke)
+    it.site.root.rename(tmp_path / "away")
+    write_lock(file := tmp_path / "drengine.lock", it.site.chain)
+    (it.folder / "attachment.txt").write_bytes(file.read_text().encode("utf-16"))
+    one_round(it)
+    one_round(it)
+    assert read_call_file(it.adas, it.folder / CALL_FILE).gates[0].people == ("ben",)
+    assert (it.kit.version.number, it.adas.version.number) == (2, 2)
+
+
+def test_the_file_to_carry_gets_each_new_version_even_if_the_call_is_the_same(it):
+    it.site.change(lambda content: kits.with_person(content, "otto", "operator"))
+    it.relay._follow_versions()
+    one_round(it)
+    assert len(json.loads((it.folder / CALL_FILE).read_bytes())["versions"]) == 2
 
 
 def test_a_call_that_was_damaged_in_the_kit_is_written_again(it, monkeypatch):

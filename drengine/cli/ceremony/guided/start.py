@@ -9,9 +9,9 @@ import click
 
 from drengine.app.ceremony.combiner import words_to_approve
 from drengine.app.ceremony.custodian import is_custodian
-from drengine.app.ceremony.mailbox import Mailbox, Need, open_mailbox
+from drengine.app.ceremony.mailbox import Mailbox, Need
 from drengine.app.home import Home
-from drengine.app.kit.find import find_kit
+from drengine.app.kit.carried import open_with_files
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
@@ -43,13 +43,13 @@ def guide(
     """Guide the person at this terminal. Without one, only list the ceremonies that wait."""
     home = Home.from_environment()
     me = read_identity(home)
-    named = find_kit(home, kit, Terminal(home)) if me else None
-    if me is None or named is None:
+    if me is None:
         raise UsageError(
             "you haven't joined a kit on this machine",
             hint="Run 'drengine join KIT'. For a ceremony without a kit: drengine ceremony --help",
         )
-    with open_mailbox(home, named, SignIn(auth), Terminal(home), offline=offline) as box:
+    with open_with_files(home, kit, SignIn(auth), Terminal(home), files, offline=offline) as opened:
+        box = Mailbox(opened)
         for file in files:
             box.carry(file)
         needs, part = box.needs(), "custodian" if is_custodian(box, me.name) else "combiner"

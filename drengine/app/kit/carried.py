@@ -1,0 +1,209 @@
+"""Open the kit of an approver, custodian or combiner, who may have only a carried request.
+
+Such a request brings the kit's versions. They are verified like those in the kit itself, against
+typed words, and are then remembered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from drengine.app.home import Home
+from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
+from drengine.app.kit.config_file import ConfigFile, load_config
+from drengine.app.kit.find import candidate_kits, require_kit
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.known import KnownKit, known_kits, last_joined_address
+from drengine.app.kit.local_copy import VERSIONS, remembered_chain
+from drengine.app.kit.messages import open_calls, unpack_call_file
+from drengine.app.kit.move import admit_kit
+from drengine.app.kit.open import Use, open_kit, require_same_world
+from drengine.app.kit.options import FoundBy, KitOptions
+from drengine.app.kit.storage import Folder
+from drengine.app.reporter import Reporter
+from drengine.app.sign_in import SignIn
+from drengine.errors import InputFileError, KitRefused, KitUnavailable, UsageError
+from drengine.kit.call_file import CallFile
+from drengine.kit.chain import Chain
+from drengine.kit.signed import file_bytes
+from drengine.trust.dsse import MAX_ENVELOPE_BYTES
+
+_OFFLINE: Final = "--offline was given"
+_ASK_FOR_REQUEST: Final = (
+    "Ask the operator for the file request.json. Approvers then run: drengine approve request.json"
+    "\nCustodians and the combiner add: --file request.json"
+)
+
+
+@contextmanager
+def open_with_files(
+    home: Home,
+    options: KitOptions,
+    sign_in: SignIn,
+    reporter: Reporter,
+    files: Sequence[Path],
+    *,
+    offline: bool = False,
+) -> Iterator[Kit]:
+    """Open the kit, else this machine's copy, else the versions in a carried request.
+
+    Parameters:
+        files: what the person was sent. The caller reads the call in them.
+        offline: don't contact the kit. `--kit` is still read once: it can be a carried copy.
+
+    Raises:
+        UsageError: the machine knows no kit, and none of the files is an operator's request.
+        KitRefused, KitUnavailable: as `open_kit`, or the words don't match the request.
+    """
+    request = _first_request(files)
+    named = _kit_with_address(home, options, reporter, request)
+    with ExitStack() as stack:
+        if named is None:
+            kit = _copy_without_address(home, reporter, request)
+        elif offline and not (named.address and named.found_by is FoundBy.FLAG):
+            kit = _copy_at_address(home, named, reporter)
+        else:
+            try:
+                kit = stack.enter_context(open_kit(home, named, sign_in, Use.READ, reporter))
+            except KitUnavailable as outage:
+                if request is None:
+                    outage.hint += f"\nIf you can't reach the kit: {_ASK_FOR_REQUEST}"
+                    raise
+                reporter.warning(f"⚠ The kit isn't used: {outage.message.rstrip('.')}.")
+                kit = _copy_without_address(home, reporter, request)
+            if kit and offline:
+                open_calls(kit)  # keeps them in this machine's copy
+                kit.problem = KitRefused(_OFFLINE)
+        if kit is None:
+            if request is None:
+                raise _no_kit(files, is_joined=named is not None)
+            kit = _from_request(home, options, reporter, request)
+        yield kit
+
+
+def _first_request(files: Sequence[Path]) -> CallFile | None:
+    for path in files:
+        with suppress(InputFileError):  # the caller names the files that it can't use
+            return unpack_call_file(path)
+    return None
+
+
+def _kit_with_address(
+    home: Home, options: KitOptions, reporter: Reporter, request: CallFile | None
+) -> KitOptions | None:
+    """Return what `find_kit` returns, except that a request says which joined kit is meant."""
+    if options.address or options.config_path:
+        return options
+    known = _kits_in_use(home) if request else []
+    if request and known:
+        for kit in known:
+            if kit.copy.id == request.kit_id and kit.address:
+                found_by = FoundBy.JOIN if kit.is_joined else FoundBy.EARLIER_USE
+                return options.at(kit.address, found_by)
+        return None
+    if candidate_kits(home, options) or last_joined_address(home):
+        return require_kit(home, options, reporter)
+    return None
+
+
+def _kits_in_use(home: Home) -> list[KnownKit]:
+    return [kit for kit in known_kits(home) if not kit.is_replaced]
+
+
+def _copy_at_address(home: Home, named: KitOptions, reporter: Reporter) -> Kit | None:
+    file = _config_file(named)
+    address = file.address if file else named.address
+    chain = remembered_chain(home, address, "")
+    if not chain:
+        return None
+    return Kit(home, address, file, Folder(home.folder), reporter, chain, KitRefused(_OFFLINE))
+
+
+def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | None) -> Kit | None:
+    """Return this machine's copy of the request's kit or, without a request, of its only kit."""
+    chains: list[Chain] = [
+        kit.copy.chain
+        for kit in _kits_in_use(home)
+        if request is None or kit.copy.id == request.kit_id
+    ]
+    if len(chains) != 1:
+        return None
+    kit = Kit(home, "", None, Folder(home.folder), reporter, chains[0], _only_files())
+    reporter.notice(
+        f"Using this machine's copy of the kit for {kit.content.config.hsm_name} (checked against"
+        f" {kit.anchor.value})"
+    )
+    require_same_world(kit)
+    return kit
+
+
+def _from_request(home: Home, options: KitOptions, reporter: Reporter, request: CallFile) -> Kit:
+    """Verify a request's versions as if they were in the kit, and remember them."""
+    known = known_kits(home)
+    reporter.notice("Using the copy of the kit that the request brings")
+    if known:
+        reporter.warning("⚠ The request belongs to another kit than this machine has used so far.")
+    if options.ask_words and not options.words:
+        reporter.notice("Take the kit's words from your card or an owner, never from the sender.")
+    kit = Kit(home, "", _config_file(options), _CarriedVersions(request), reporter)
+    try:
+        verify_kit(kit, options, is_unattended=False)
+    except (KitRefused, KitUnavailable) as error:
+        error.hint += "\nIf your words are right and current, ask the operator for a newer request."
+        raise
+    kit.problem = _only_files()
+    require_same_world(kit)
+    kit.local.remember((), "")  # only its folders, until the kit is admitted
+    admit_kit(kit, known, options)
+    report_anchor(kit)
+    remember_chain(kit)
+    reporter.notice(f"✓ The request's kit matches {kit.anchor.value}. This machine remembers it.")
+    return kit
+
+
+def _config_file(options: KitOptions) -> ConfigFile | None:
+    return load_config(options.config_path) if options.config_path else None
+
+
+def _only_files() -> KitRefused:
+    return KitRefused(
+        "this machine knows the kit only from files",
+        hint="If you have access to the kit, run 'drengine join ADDRESS'.",
+    )
+
+
+def _no_kit(files: Sequence[Path], *, is_joined: bool) -> KitRefused | UsageError:
+    hint = _ASK_FOR_REQUEST
+    if files:
+        hint = f"{files[0]} doesn't bring a copy of the kit, or is damaged. {hint}"
+    if is_joined:
+        return KitRefused("this machine has no copy of the kit", hint=hint)
+    return UsageError(
+        "you haven't joined a kit on this machine",
+        hint=f"{hint}\nIf you have access to the kit: drengine join KIT",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _CarriedVersions:
+    """A read-only `Storage` that has only the versions of a request."""
+
+    request: CallFile
+
+    def names(self, folder: str) -> Iterator[str]:
+        digests = sorted(self.request.versions) if folder == VERSIONS else []
+        return (f"{VERSIONS}/{digest}" for digest in digests)
+
+    def read(self, name: str, max_bytes: int = MAX_ENVELOPE_BYTES) -> bytes | None:  # noqa: ARG002 - as `Storage`
+        version = self.request.versions.get(name.removeprefix(f"{VERSIONS}/"))
+        return file_bytes(version.envelope) if version else None
+
+    def create(self, name: str, data: bytes) -> bool:  # noqa: ARG002 - as `Storage`
+        raise KitUnavailable("a carried request can't be written to")
+
+    def close(self) -> None:
+        pass
