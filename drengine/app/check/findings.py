@@ -9,6 +9,7 @@ from typing import Final
 from drengine.app.connect import signed_in
 from drengine.app.kit.history import History
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.lock import REWRITE_LOCK
 from drengine.app.kit.roles import gates_of, unfilled_roles
 from drengine.app.kit.survival import why_lost_with_hsm
 from drengine.app.kit.unpack import custody_proofs
@@ -17,6 +18,7 @@ from drengine.app.sign_in import SignIn
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Todo
 from drengine.evidence.text import utc
+from drengine.kit.chain import why_words_outdated
 from drengine.kit.succession import Serving
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn
@@ -68,16 +70,33 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         text = f"{counted(len(kit.skipped), 'file')} of the kit can't be used"
         advice = "Find out who changed the kit; then restore or remove each file."
         yield Todo("kit-files", f"{text}: {named(sorted(kit.skipped))}", advice)
+    if kit.deleted:
+        numbers = [str(version.number) for version in kit.deleted]
+        text = f"{counted(len(numbers), 'version')} had been deleted from the kit: {named(numbers)}"
+        advice = "The next write to the kit puts them back. Find out who or what deletes its files."
+        yield Todo("kit-versions", text, advice)
     if kit.file is None:
         return
     name = kit.file.path.name
-    if kit.unconfirmed or (kit.file_version or kit.version).number < kit.version.number:
-        text = f"the fingerprint in {name} isn't that of the kit's newest version"
-        advice = "An owner runs 'drengine people' in its folder, and commits the updated file."
-        yield Todo("fingerprint", text, advice)
+    if kit.lock and kit.lock.problem:
+        yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
+    if why := _why_checkout_outdated(kit, kit.file.config.fingerprint):
+        advice = "An owner runs 'drengine people' in its folder, and commits the updated files."
+        yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
     if kit.edits:
         text = f"{name} has changes that no owner has signed: {', '.join(kit.edits)}"
         yield Todo("unsigned", text, "Undo them, or have an owner sign them: drengine init")
+
+
+def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
+    """Return why the files in git need a commit. An admission or a setting is no reason."""
+    if kit.unconfirmed:
+        return f"in version {kit.version.number + 1}, the owners or their keys changed"
+    if why := why_words_outdated(kit.chain, fingerprint):
+        return why
+    in_lock = kit.lock.versions.values() if kit.lock else ()
+    locked = [version for version in kit.chain if version in in_lock]
+    return why_words_outdated(kit.chain, locked[-1].words) if locked else ""
 
 
 def standby_findings(kit: Kit, history: History) -> Iterator[Todo]:

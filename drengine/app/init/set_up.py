@@ -23,9 +23,10 @@ from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy
 from drengine.app.kit.publish import create_kit, planned_by, publish, require_owner
 from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.review import changes_to_sign
 from drengine.app.kit.storage import is_container, kit_address
 from drengine.errors import InputError, InputFileError, KitRefused, KitUnavailable, UsageError
-from drengine.kit.changes import describe_changes
+from drengine.kit.chain import needs_two
 from drengine.kit.config import Config
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles
@@ -110,7 +111,7 @@ def _create(
     me = _identity(setup)
     people = _with_only_owner(setup, content.people, me)
     if before:
-        setup.outcome.changes = describe_changes(before, replace(content, people=people))
+        setup.outcome.changes = changes_to_sign(before, replace(content, people=people))
         new = f"+ a new kit at {address}, and a new job key"
         setup.user.confirm([new, *setup.outcome.changes, *_carried_people(people)])
     signer = setup.user.signer(me)
@@ -198,9 +199,9 @@ def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
 
     if after == before:
         return
-    outcome.changes, outcome.result = describe_changes(before, after), "proposed"
+    outcome.changes, outcome.result = changes_to_sign(before, after), "proposed"
     planned = planned_by(kit, require_owner(before, me.key.keyid))
-    if change(planned) != planned or after.people == before.people:
+    if change(planned) != planned or not needs_two(before, after):
         setup.user.confirm(outcome.changes)
         if publish(kit, change, setup.user.signer(me)) is None:
             outcome.result = "signed"

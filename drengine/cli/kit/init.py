@@ -197,5 +197,5 @@ def _lines(outcome: Outcome) -> Iterator[str]:
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in outcome.advice)
     for one in outcome.missing:
         yield "\n  ".join([f"⚠ {one['what']}:", *one["command"]])
-    yield f"\nThe words of version {outcome.version}. Each version has new ones; keep the newest:"
+    yield f"\nThe words of version {outcome.version}, for the emergency card:"
     yield f"  {outcome.words}\n"

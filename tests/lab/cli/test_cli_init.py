@@ -78,6 +78,7 @@ def test_it_finds_the_estate_and_changes_only_the_kit(zone):
     assert not [action for action in actions if "delete" in action]
     on_storage = [action for action in actions if "Storage" in action]
     assert on_storage == ["Microsoft.Storage/storageAccounts/write"]  # to switch contoso-files
+    assert made["written"][:2] == ["drengine.yaml", "drengine.lock"]
     again = run("init")
     assert (again["result"], again["version"], again["written"]) == ("unchanged", 1, [])
 

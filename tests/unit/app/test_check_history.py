@@ -324,7 +324,7 @@ def test_an_unreadable_resource_is_kept_until_an_operator_accepts_that_it_is_gon
 def test_an_outdated_or_edited_file_a_bad_record_and_a_missing_standby_are_findings(site):
     site.change(lambda content: replace(content, config=replace(CONFIG, standby="spare")))
     config = site.write_config(objectives={"rto": "1h"})
-    site.change(lambda content: with_person(content, "sam"))
+    site.change(lambda content: with_person(content, "sam", "owner"))
     recover(site, by="job")
     with site.open("runner", Use.UNATTENDED, config=config) as kit:
         history = History.read(kit, serving(kit).hsm)
