@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from base64 import b64encode
+from dataclasses import replace
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -20,6 +21,7 @@ from drengine.engine.chain import Chain
 from drengine.engine.create_run import create_run
 from drengine.engine.environment import Environment
 from drengine.engine.inbox import record_signals
+from drengine.engine.second_person import unverified_terms
 from drengine.model.canonical import digest, sha256_hex
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import RecordType as R
@@ -91,6 +93,7 @@ class Place:
         register: Register | None = None,
         now: int = NOW,
         role: str = "security-officer",
+        unverified=None,
         kit_version=None,
     ) -> None:
         self.role = role
@@ -128,6 +131,7 @@ class Place:
             inputs=part.inputs,
             initiator="operator:ines",
             tool={},
+            unverified=unverified,
         )
         self.store.put_document(plan.run_id, "plan", plan.to_json())
         self.chain = Chain.open(self.world, plan.run_id)
@@ -139,6 +143,7 @@ class Place:
         shown |= {"generation": 0, "approvals": 2, "roles": list(gate.roles)}
         if gate.break_glass:
             shown["break_glass"] = True
+        shown |= unverified_terms(self.world, self.chain.state, "agree", replace(gate, approvals=1))
         self.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
 
     @property

@@ -222,8 +222,8 @@ def _check_and_drive(job: _Job, view: RunView | None, outputs: Outputs) -> drive
     check_files(plan, store, resuming=job.is_resume, optional=domain)
     check_secrets(plan, library, job.secret, reporter)
     check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)  # before anyone signs in
-    if kit and not outputs.no_copy:
-        kit.unlock()
+    if kit:
+        job = replace(job, start=kit.unlock(job.start, no_copy=outputs.no_copy))
     reporter.never_block()
     notify, has_kit = outputs.notify, bool(kit and link and link.address)
     with (
@@ -292,6 +292,7 @@ async def _sign_in_and_drive(
         )
         env = replace(env, turn=job.turn, acts_as=acts_as)
         if kit := job.kit:
+            env = replace(env, unverified_keyid=kit.unverified_keyid)
             env = replace(env, warnings=kit.notes, judge=kit.without_removed_keys(env.judge))
         work = asyncio.ensure_future(driver.drive(env, plan.run_id, job.stopping))
         with job.stop.while_driving(job.stopping, work):

@@ -20,7 +20,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.run_chain import match_versions
-from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
+from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_sender
 from drengine.app.kit.starters import DRIVER, add_own_starters
 from drengine.app.kit.unpack import notify_file, trust_folder
 from drengine.app.notify.addresses import read_addresses, store_addresses, with_secrets
@@ -28,12 +28,14 @@ from drengine.app.reporter import Reporter
 from drengine.app.runs.copy_journals import Copier
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.relay import Relay
+from drengine.app.runs.unverified import UnverifiedSender, open_personal_key
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
 from drengine.engine.environment import Judge
 from drengine.errors import DrError, KitRefused, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
+from drengine.kit.join_request import read_request
 from drengine.kit.version import OPERATOR
 from drengine.model.ids import RunId
 from drengine.model.known import SignedEstate
@@ -41,12 +43,15 @@ from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState
+from drengine.model.runbook import RunClass
+from drengine.model.unverified import UnverifiedOperator, how_to_sign
 from drengine.shell import command
 from drengine.trust.approval import Judged, Terms
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import Signer
 
 _WAIT_SECONDS: Final = 3.0
+_NO_KEY: Final = "The journal isn't copied to the kit, and no request is sent there"
 
 
 @contextmanager
@@ -95,6 +100,7 @@ class RunKit:
     kit: Kit | None = None
     _notes: deque[str] = field(default_factory=deque)
     _signer: Signer | None = None
+    _unverified: UnverifiedSender | None = None
     _copier: Copier | None = None
     _intents: set[RunId] = field(default_factory=set)
     _has_ended: bool = False
@@ -159,10 +165,80 @@ class RunKit:
             self._warn("⚠ --approvers differs from the kit, so no one can take this run from it.")
         return start
 
-    def unlock(self) -> None:
-        """Open the operator's key, which signs the copy."""
-        with self._tolerating("The journal isn't copied to the kit, and no request is sent there"):
-            self._signer = operator_signer(self.kit, self.access) if self.kit else None
+    @property
+    def unverified_keyid(self) -> str:
+        """The key that signs the calls, if it isn't an operator's."""
+        return self._unverified.signer.keyid if self._unverified else ""
+
+    def unlock(self, start: Start, *, no_copy: bool = False) -> Start:
+        """Open the key that signs the calls and the copy.
+
+        Returns:
+            `start`; a new run with gates is marked as unverified unless it is an operator's key.
+        """
+        if (kit := self.kit) is None:
+            return start
+        is_new, asks_people = not self.store.exists(self.plan.run_id), self._asks_people(kit, start)
+        is_operator = False
+        if not no_copy:
+            with self._tolerating(_NO_KEY):
+                if asks_people:
+                    self._open_personal_key(kit, start)
+                else:
+                    self._signer = operator_signer(kit, self.access)
+                is_operator = self._signer is not None
+        elif is_new and asks_people:
+            with self._tolerating("You can't show that you are an operator"):
+                operator_signer(kit, self.access)
+                is_operator = True
+        if is_operator or not (is_new and asks_people):
+            return start
+        return self._as_unverified(kit, start)
+
+    def _asks_people(self, kit: Kit, start: Start) -> bool:
+        """Return whether the run has gates, and the kit's people approve them."""
+        run = self.plan.run_id
+        if not self.plan.summary.get("gates"):
+            return False
+        if self.store.exists(run):
+            return is_signed_register(kit, next(self.store.read(run)).body.get("approvers"))
+        register = read_trust(start.approvers).register if start.approvers else None
+        return register is not None and is_signed_register(kit, register.digest)
+
+    def _open_personal_key(self, kit: Kit, start: Start) -> None:
+        run = self.plan.run_id
+        me, signer = open_personal_key(kit, self.access, self._stated_name(start))
+        add_own_starters(self.home, kit, self.store, run)
+        if kit.content.people.signer_in_role(signer.keyid, OPERATOR):
+            self._signer = signer
+            return
+        self._unverified = sender = UnverifiedSender.asking_to_join(kit, me, signer)
+        self._warn(
+            f"⚠ This key of {me.name} isn't an admitted operator's, so requests are marked as"
+            " unverified, and the journal isn't copied to the kit."
+        )
+        self.reporter.warning("Read your code to each approver, and to an owner who can admit you:")
+        self.reporter.warning(f"  {sender.code}")
+        if self.store.exists(run):
+            sender.ask_gates_again(kit, self.store, run)
+
+    def _stated_name(self, start: Start) -> str:
+        return (start.initiator or self.home.user).rpartition(":")[2]
+
+    def _as_unverified(self, kit: Kit, start: Start) -> Start:
+        operator = UnverifiedOperator(self._stated_name(start))
+        with suppress(DrError):  # a damaged identity has had its warning
+            if me := read_identity(self.home):
+                operator = UnverifiedOperator(me.name, me.key.keyid)
+                if not start.begun_by:  # the key has just been created
+                    starters = add_own_starters(self.home, kit, self.store, self.plan.run_id)
+                    start = self._started_by(starters, start)
+        if self.plan.run_class is not RunClass.TABLETOP and start.standing is None:
+            self._warn(
+                "⚠ No operator's key starts this run, so its first gate also needs a second"
+                " admitted person, in any role."
+            )
+        return replace(start, unverified=operator)
 
     @contextmanager
     def copying(self, is_stopping: Callable[[], bool], *, no_copy: bool) -> Iterator[None]:
@@ -176,7 +252,8 @@ class RunKit:
                 self._copier = Copier(
                     lambda _: self._update(copy), "the kit", self._warn, meanwhile
                 )
-        relay = Relay(kit, self.store, self.plan, signer) if kit else None
+        relay = Relay(kit, self.store, self.plan, signer, self._unverified) if kit else None
+        note_sender(self.home.folder, run, has_key=bool(signer or self._unverified))
         try:
             with relay.running() if relay else nullcontext():
                 yield
@@ -188,7 +265,10 @@ class RunKit:
                 is_copied = is_copied and kit.flush()
             except Exception as error:  # noqa: BLE001 - the run's own result must still be shown
                 self.reporter.warning(f"⚠ The result wasn't recorded in the kit: {error}")
-        if not (is_copied and signer) and (self._has_ended or not no_copy):
+        if self._unverified:
+            name = read_request(self._unverified.join_request).name
+            self.reporter.notice(f"To get this run into the kit: {how_to_sign(run, name)}")
+        elif not (is_copied and signer) and (self._has_ended or not no_copy):
             self.reporter.notice(command("To update the kit: drengine journal copy {}", run))
 
     def _update(self, copy: KitCopy) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -74,23 +75,39 @@ def export_command(*, run: str, out: Path, hand_over: bool, to: str, output_form
 
 @journal.command("copy", short_help="Update a run's copy in the kit.")
 @run_argument
+@click.option(
+    "--confirm",
+    metavar="RUN",
+    multiple=True,
+    help="The id of an unverified person's run that you have reviewed, if there is no terminal.",
+)
 @kit_options
 @passphrase_option
 @record_answers_option
 @output.output_option
-def copy_command(*, run: str, kit: KitOptions, passphrase: str | None, output_format: str) -> int:
+def copy_command(
+    *,
+    run: str,
+    confirm: tuple[str, ...],
+    kit: KitOptions,
+    passphrase: str | None,
+    output_format: str,
+) -> int:
     """Write a complete, signed copy of RUN to the kit, and its result if it has ended.
 
     'run' and 'resume' keep the copy current. Use this command after 'cancel' or 'note', after a
-    run ended while the kit was unavailable, or to replace a damaged copy.
+    run ended while the kit was unavailable, or to replace a damaged copy. It also signs a run
+    that was started without an operator's key.
     """
     from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
+    from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
     access = kit_access(home, kit, passphrase, output_format)
     with home.open() as store:
         found = root_of(find_run(store, run))
-        address = copy_to_kit(home, store, found, access, Terminal(home))
+        review = partial(confirm_review, confirmed=confirm, output_format=output_format)
+        address = copy_to_kit(home, store, found, access, Terminal(home), review)
     if output_format == "json":
         return output.emit("drengine/journal-copied/v1", {"run": found, "kit": address})
     output.say(f"✓ The kit has a current copy of {found}")

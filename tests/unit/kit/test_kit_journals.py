@@ -63,7 +63,7 @@ def take_over(it):
 def opened(it, outputs=None):
     found = with_kit.RunKit(it.kit.home, it.store, it.place.world.plan, ACCESS, SILENT)
     start = found.open(it.stack, SignIn(), Start(), outputs or Outputs())
-    found.unlock()
+    found.unlock(start)
     return found, start
 
 

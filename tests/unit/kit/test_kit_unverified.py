@@ -1,0 +1,238 @@
+"""A person without an operator's key reaches approvers, and gains nothing without two of them."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from support import kits
+from support.gated_run import Person, Place
+
+from drengine.app.decisions.waiting import check_nothing_is_hidden, open_gates
+from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.kit.messages import open_calls, queue_call
+from drengine.app.kit.options import KitOptions
+from drengine.app.kit.people import waiting
+from drengine.app.kit.run_link import CALL_FILE, KitLink, exchange_folder, link_to_kit
+from drengine.app.kit.unverified_calls import unsigned_incidents, unverified_calls
+from drengine.app.reporter import SILENT
+from drengine.app.runs.calls import call_of
+from drengine.app.runs.kit_transfer import copy_to_kit
+from drengine.app.runs.options import KitAccess, Outputs, Start
+from drengine.app.runs.unverified import UnverifiedSender
+from drengine.app.runs.with_kit import RunKit
+from drengine.app.sign_in import SignIn
+from drengine.app.status.unsigned_journal import unsigned_starter
+from drengine.app.status.view import read_run
+from drengine.engine.second_person import unverified_terms
+from drengine.errors import GuardError, InputFileError, UsageError
+from drengine.kit.call import CeremonyCall
+from drengine.kit.join_request import JoinRequest
+from drengine.kit.people import admit, change_roles, remove
+from drengine.kit.unverified_call import sign_unverified_call
+from drengine.model.known import KIT
+from drengine.model.records import RecordType as R
+from drengine.model.runbook import RunClass
+from drengine.model.unverified import UnverifiedOperator
+
+ROLE = "security-officer"
+ADA, BEN, CYD = Person("ada", ROLE), Person("ben"), Person("cyd")
+
+
+def identity(name):
+    return Identity(name, "p256", "", kits.public_key(name).public)
+
+
+DORA = UnverifiedOperator("dora", identity("dora").key.keyid)
+
+
+def with_people(content):
+    people = content.people
+    for person in (ADA, BEN, CYD):
+        people = admit(people, JoinRequest(person.name, person.key, 0), 0)
+    return replace(content, people=change_roles(people, "ada", 0, add=[ROLE]))
+
+
+@pytest.fixture
+def it(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    site = kits.Site(tmp_path, with_people(kits.first_content()))
+    with ExitStack() as stack:
+        kit, adas = (
+            stack.enter_context(site.open(name, words=site.words)) for name in ("dora", "ada")
+        )
+        store, register = stack.enter_context(kit.home.open()), kit.content.people.register
+        now = kit.home.clock().now_ms()
+        place = Place(store=store, register=register, now=now, unverified=DORA)
+        store.put_document(run := place.chain.run, "approvers", register.to_json())
+        yield SimpleNamespace(
+            site=site, kit=kit, adas=adas, store=store, place=place, run=run, stack=stack
+        )
+
+
+def sender(it, name="dora", says=""):
+    me = replace(identity(name), name=says or name)
+    return UnverifiedSender.asking_to_join(it.kit, me, kits.signer(name))
+
+
+def current_call(it):
+    call = call_of(it.kit, it.store, it.place.world.plan, read_run(it.store, it.run))
+    return replace(call, ceremonies=(CeremonyCall(it.run, "blob", "hsm", "", "PEM"),))
+
+
+def send(it, by):
+    by.announce(it.kit, it.store, read_run(it.store, it.run), current_call(it))
+    it.kit.flush()
+
+
+def pass_gate(it):
+    it.place.decide(BEN, role="")
+    it.place.decide(ADA)
+    it.place.chain.append(R.STEP_SUCCEEDED, {"step": "agree", "outputs": {}})
+
+
+def ceremonies(kit):
+    return [ceremony.target for call in open_calls(kit) for ceremony in call.ceremonies]
+
+
+def test_the_first_gate_needs_the_role_and_one_more_person_in_any_role(it):
+    it.place.decide(BEN, role="")
+    it.place.decide(CYD, role="")
+    assert (it.place.gate.approvers, it.place.gate.suffices(1)) == (("approver:ben",), False)
+    it.place.decide(ADA)
+    assert it.place.gate.suffices(1)
+
+
+def test_the_holder_of_the_role_does_not_pass_the_first_gate_alone(it):
+    it.place.decide(ADA)
+    assert (it.place.gate.approvers, it.place.gate.suffices(1)) == (("approver:ada",), False)
+    assert [gate.people for gate in current_call(it).gates] == [("olga", "ben", "cyd")]
+
+
+def test_the_second_person_cannot_reject(it):
+    assert it.place.decide(BEN, "reject", role="").type is R.NOTE
+
+
+def test_later_gates_need_a_second_person_again_only_for_another_key(it):
+    pass_gate(it)
+    gate = replace(it.place.runbook.step("agree").gate, approvals=1)
+    for keyid, needs_second in ((DORA.keyid, False), ("", False), ("another", True)):
+        env = replace(it.place.world, unverified_keyid=keyid)
+        terms = unverified_terms(env, it.place.chain.state, "later", gate)
+        assert ("second_person" in terms) == needs_second
+
+
+def test_an_unverified_request_needs_the_code_of_a_request_that_an_owner_can_admit(it):
+    send(it, dora := sender(it))
+    (gate,), _ = open_gates(it.adas, None)
+    (request,) = waiting(it.adas)
+    assert (gate.needs_code, gate.call.operator) == (True, "dora (unverified)")
+    assert (gate.call.unverified.code_digest, dora.code) == (request.digest, request.code)
+    assert sender(it).code == dora.code
+
+
+def test_an_unverified_request_can_be_carried(it):
+    dora = sender(it)
+    dora.announce(it.kit, it.store, read_run(it.store, it.run), current_call(it))
+    (gate,), _ = open_gates(it.adas, exchange_folder(it.kit.home.folder, it.run) / CALL_FILE)
+    assert (gate.needs_code, gate.request.asked.step) == (True, "agree")
+
+
+def test_custodians_are_called_only_after_the_first_gate(it):
+    send(it, dora := sender(it))
+    assert (ceremonies(it.adas), list(unsigned_incidents(it.adas))) == ([], [])
+    pass_gate(it)
+    send(it, dora)
+    assert ceremonies(it.adas) == ["hsm"]
+    assert [run for run, _, _ in unsigned_incidents(it.adas)] == [it.run]
+
+
+def test_a_stranger_cannot_call_custodians_with_the_approvals_for_another_key(it):
+    pass_gate(it)
+    confirmation = next(sender(it)._confirmations(it.store, read_run(it.store, it.run)))
+    eve, now_ms = sender(it, "eve", says="dora"), it.kit.home.clock().now_ms()
+    it.kit.put_file(
+        *sign_unverified_call(
+            it.kit.id, current_call(it), eve.join_request, confirmation, now_ms, eve.signer
+        )
+    )
+    it.kit.flush()
+    assert [(call.needs_code, call.ceremonies) for call in unverified_calls(it.adas)] == [
+        (True, ())
+    ]
+
+
+def test_the_approval_of_a_removed_person_no_longer_calls_custodians(it):
+    pass_gate(it)
+    send(it, sender(it))
+    it.site.change(lambda old: replace(old, people=remove(old.people, "ben", 1)))
+    it.adas.refresh()
+    assert ceremonies(it.adas) == []
+
+
+def test_a_stranger_neither_replaces_an_operator_s_call_nor_makes_the_kit_unusable(it):
+    queue_call(it.kit, current_call(it), kits.signer("olga"))
+    send(it, sender(it, "eve", says="olga"))
+    for number in range(150):
+        it.kit.storage.create(f"unverified/r-{number}/key/junk.json", b"{}")
+    gates, calls = open_gates(it.adas, None)
+    check_nothing_is_hidden(it.adas, gates, calls)
+    assert [gate.call.operator for gate in gates] == ["olga"]
+    assert (it.adas.problem, it.adas.skipped) == (None, {})
+
+
+def test_a_request_that_names_another_key_is_asked_again(it):
+    it.place.chain.release()
+    sender(it).ask_gates_again(it.kit, it.store, it.run)
+    assert list(it.store.read(it.run))[-1].type is not R.GATE_VOIDED
+    sender(it, "eve").ask_gates_again(it.kit, it.store, it.run)
+    assert list(it.store.read(it.run))[-1].type is R.GATE_VOIDED
+
+
+def own_key(me):
+    return kits.signer(me.name)
+
+
+def test_another_operator_signs_an_unverified_run_only_after_a_review(it):
+    save_identity(it.kit.home, identity("olga"))
+    link_to_kit(it.store, it.run, KitLink(it.kit.address, it.kit.id))
+    copy = (it.kit.home, it.store, it.run, KitAccess(KitOptions(), own_key, None), SILENT)
+    with pytest.raises(GuardError):
+        copy_to_kit(*copy)
+    assert unsigned_starter(it.store, it.run) == DORA
+    copy_to_kit(*copy, lambda _: None)
+    assert unsigned_starter(it.store, it.run) is None
+
+
+def no_passphrase(_me):
+    raise UsageError("your key needs a passphrase")
+
+
+def wrong_passphrase(_me):
+    raise InputFileError("the passphrase is wrong")
+
+
+@pytest.mark.parametrize("no_copy", [False, True])
+@pytest.mark.parametrize(
+    ("joined", "open_key", "is_unverified"),
+    [
+        ("olga", own_key, False),
+        ("olga", no_passphrase, True),
+        ("olga", wrong_passphrase, True),
+        ("dora", own_key, True),
+        ("", own_key, True),
+    ],
+)
+def test_only_an_operator_s_opened_key_starts_a_verified_run(
+    it, joined, open_key, is_unverified, no_copy
+):
+    if joined:
+        save_identity(it.kit.home, identity(joined))
+    summary = {"gates": [{"step": "agree"}], KIT: {"id": it.kit.id, "address": it.kit.address}}
+    plan = replace(it.place.world.plan, run_class=RunClass.DRILL, summary=summary)
+    access = KitAccess(KitOptions(address=it.kit.address), open_key, None)
+    kit = RunKit(it.kit.home, it.store, plan, access, SILENT)
+    start = kit.open(it.stack, SignIn(), Start("operator:olga"), Outputs())
+    assert (kit.unlock(start, no_copy=no_copy).unverified is not None) == is_unverified
