@@ -81,20 +81,17 @@ def test_the_printed_roles_are_enough_and_fewer_lose_nothing_that_was_recorded(
             for name in ("main", "workloads", "connectivity", "dns")
         }
         with as_job(lab, estate, roles, data_actions) as job:
-            assert job.check()["findings"] == []
+            with expiring_blobs(lab, lab.status["storage"]["second_account"]):
+                assert [finding["rule"] for finding in job.check()["findings"]] == ["kit-lifecycle"]
             assert check_tomorrow(lab, job)["findings"] == []
         complete = read_inventory(estate)
         assert [len(endpoint["records"]) for endpoint in complete["endpoints"]] == [1, 0]
 
         lost = (subscriptions["dns"], subscriptions["workloads"])
         fewer = [(name, scope) for name, scope in roles if not scope.endswith(lost)]
-        with (
-            as_job(lab, estate, fewer, data_actions) as job,
-            expiring_blobs(lab, lab.status["storage"]["second_account"]),
-        ):
+        with as_job(lab, estate, fewer, data_actions) as job:
             findings = check_tomorrow(lab, job)["findings"]
-            rules = sorted(finding["rule"] for finding in findings)
-            assert rules == ["gap", "inventory", "kit-lifecycle"]
+            assert sorted(finding["rule"] for finding in findings) == ["gap", "inventory"]
             estate.work_as("olga")
             for finding in findings:
                 estate.machine.do("check", "--accept", finding["id"], "--note", "asked for")
