@@ -169,7 +169,7 @@ def replaced_defaults(defaults: JsonObject, found: JsonObject) -> Iterator[str]:
 def from_kit(
     kit: Kit,
     runbook: Runbook,
-    inputs: JsonObject | None = None,
+    inputs: JsonObject,
     *,
     inherited: Sequence[str] = (),
     consulted: Sequence[str] = (),
@@ -180,7 +180,7 @@ def from_kit(
         inherited: the paths of the inventories that a follow-up takes from its recoveries.
         consulted: those of other inventories from which inputs were taken.
     """
-    values = {**runbook.defaults, **(inputs or {})}
+    values = {**runbook.defaults, **inputs}
     file: Any = values.get(runbook.name_of("inventory"))
     path = file.get("path") if isinstance(file, Mapping) else file
     used = [str(path), *inherited] if path else inherited

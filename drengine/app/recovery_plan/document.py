@@ -12,7 +12,7 @@ from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.people import members
 from drengine.app.kit.runbooks import InUse, Runbooks
-from drengine.app.plans.from_kit import config_for, from_kit
+from drengine.app.plans.from_kit import config_for, objectives_for
 from drengine.app.recover.ways import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
 from drengine.app.recovery_plan.approval import HTML, Approval, last_approval
 from drengine.app.recovery_plan.card import join_command, possible_combiners
@@ -108,7 +108,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
 def _substance(
     kit: Kit, hsm: str, inventory: dict[str, Any], ways: dict[str, InUse]
 ) -> dict[str, Any]:
-    objectives = from_kit(kit, ways[REBUILD].runbook).objectives
+    objectives = objectives_for(kit, ways[REBUILD].runbook)
     consumers = [["SQL managed instance", x["name"]] for x in inventory.get("instances") or ()]
     consumers += [[kind_of(x["type"]).singular, x["name"]] for x in inventory.get("consumers", ())]
     consumers += [["application", name] for name in kit.config.consumers]

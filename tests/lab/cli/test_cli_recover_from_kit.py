@@ -20,7 +20,7 @@ from drengine.drills.processes import Engine
 from drengine.kit.config import Config
 from drengine.lab import commands, estatefile
 from drengine.model.ids import run_id_of
-from drengine.model.known import known_in
+from drengine.model.known import firewall_in, known_in, role_assignments_in
 from drengine.model.times import utc_text
 from drengine.trust.keys import save_key
 
@@ -122,7 +122,8 @@ def protect(site, folder):
         doc["endpoints"][0]["subnet"].lower(),
         *known_in({name: doc[name] for name in ("azure_roles", "diagnostic_settings")}),
     }
-    known = tuple(sorted(set(known_in(doc)) - new))
+    settings = {firewall_in(doc)[0].known_as, role_assignments_in(doc)[0].known_as}
+    known = tuple(sorted(set(known_in(doc)) - new - settings))
     content = kits.first_content(
         config=config, domain=doc["security_domain"], known=known, is_lab=True
     )
@@ -182,6 +183,9 @@ def test_the_description_of_the_domain_is_enough_to_rebuild_adopt_and_protect(si
     )
     assert plan["root"]["inputs"]["sd_file"]["path"].endswith("description.json")
     site.carry_out(plan)
+    marked = {gate["step"]: gate["context"]["unsigned"] for gate in site.gates}
+    assert [mark["name"] for mark in marked["declare"]] == ["firewall public access"]
+    assert [mark["kind"] for mark in marked["approve-restore"]] == ["new", "new-role"]
     secret = ("--passphrase", "env:PASS")
     site.do("people", *kit, "--export", "people")
     run = run_id_of(plan["digest"])
