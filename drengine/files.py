@@ -133,6 +133,21 @@ def typed_path(text: str) -> Path:
     return Path(os.path.expanduser(unquoted(text)))  # noqa: PTH111 - never raises
 
 
+def require_file(path: Path, what: str) -> Path:
+    """Return a path that will be read later, so that a typo in it is noticed now.
+
+    Raises:
+        InputFileError: there is nothing at this path.
+    """
+    try:
+        path.stat()
+    except (OSError, ValueError) as error:  # a path with a NUL is a ValueError
+        reason = error.strerror if isinstance(error, OSError) else error
+        hint = "Check the path and its permissions."
+        raise InputFileError(f"reading {what} {path}: {reason}", hint=hint) from None
+    return path
+
+
 def require_new(path: Path, what: str, *, option: str = "--out") -> None:
     """Refuse an output path that is taken, or whose folder does not exist.
 

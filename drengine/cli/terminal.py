@@ -114,7 +114,7 @@ def confirm_passphrase(typed: str, what: str) -> None:
     if again != typed:
         raise InputError(
             f"creating {what}: the two passphrases are different; nothing was created",
-            hint="Try the command again.",
+            hint="Type the same passphrase twice.",
         )
 
 

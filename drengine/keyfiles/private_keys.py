@@ -68,6 +68,10 @@ class KeyRefused(ValueError):
         self.hint = hint
 
 
+class PassphraseRefused(KeyRefused):
+    """The passphrase doesn't open the key, and another one might."""
+
+
 @dataclass(frozen=True, slots=True)
 class OpenedKey:
     """A private key, whether a passphrase was needed, and the certificate that came with it."""
@@ -95,7 +99,7 @@ def open_private_key(data: bytes, passphrase: bytes | None, path: str) -> Opened
     for spelt in dict.fromkeys(_spellings(passphrase)):
         with suppress(_PassphraseNeeded):
             return _with_certificate(_load(data, spelt, path), given)
-    raise KeyRefused(
+    raise PassphraseRefused(
         "the passphrase is wrong, or the encrypted key is damaged",
         "Try the passphrase again; nothing was opened.",
     )

@@ -69,10 +69,12 @@ def verify_chain(
     candidates = list(versions.values())
     named = _named_chain(candidates, words)
     if not seen and not named:
+        digests = [version.digest for version in candidates]
+        mistake = compare_words(words, digests, accept_digits=True).describe_mistake()
         raise KitRefused(
             "no version of the kit has these words: they are mistyped, or the kit is older, forked"
             " or foreign",
-            hint=ASK_AN_OWNER,
+            hint=f"{mistake} {ASK_AN_OWNER}".strip(),
         )
     chain = (*_with_earlier(seen[0], candidates), *seen[1:]) if seen else named
     anchor, chosen = chain[-1], {version.digest for version in named}

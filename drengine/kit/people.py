@@ -103,7 +103,7 @@ def change_roles(
     """
     person = people.named(name)
     if person is None or all(key.refuses(now_ms + 1) for key in person.keys):
-        raise _unknown(people, name)
+        raise unknown_person(people, name)
     roles = {*person.roles, *add} - {*drop}
     if roles & {OWNER, OPERATOR} and not signing_keys(person):
         raise InputError(
@@ -127,7 +127,7 @@ def remove(people: People, name: str, now_ms: int, *, is_compromised: bool = Fal
     """
     held = {x for x, one in custodians(people).items() if comparable(one.name) == comparable(name)}
     if (person := people.named(name)) is None and not held:
-        raise _unknown(people, name)
+        raise unknown_person(people, name)
     people = _without_certificates(people, held)
     if person is None:
         return people
@@ -158,7 +158,8 @@ def _with_person(people: People, person: Approver, now_ms: int) -> People:
     return replace(people, register=register, sealers=tuple(sealers.values()))
 
 
-def _unknown(people: People, name: str) -> InputError:
+def unknown_person(people: People, name: str) -> InputError:
+    """Return the error for a name that no current person has, with a similar one if any."""
     names = [one.name for one in people.register.people if one is not people.named(name)]
     return InputError(
         f"{shown(name)} isn't one of the kit's people{did_you_mean(name, names)}",

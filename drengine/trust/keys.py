@@ -24,7 +24,7 @@ from drengine.errors import InputFileError
 from drengine.files import read_file, write_new
 from drengine.keyfiles.certificates import certificates_in, is_der, last_of_chain
 from drengine.keyfiles.encryption import lock_key, require_long
-from drengine.keyfiles.private_keys import KeyRefused, open_private_key
+from drengine.keyfiles.private_keys import KeyRefused, PassphraseRefused, open_private_key
 from drengine.model.canonical import sha256_hex
 from drengine.shell import command
 from drengine.system import Exposure, exposure
@@ -151,6 +151,10 @@ def storage_note(path: Path) -> str:
     return ""
 
 
+class WrongPassphrase(InputFileError):
+    """The passphrase doesn't open a key file."""
+
+
 def load_key(path: Path, passphrase: bytes) -> PrivateKey:
     """Read a private key.
 
@@ -171,7 +175,8 @@ def load_key(path: Path, passphrase: bytes) -> PrivateKey:
     try:
         opened = open_private_key(data, passphrase, str(path))
     except KeyRefused as refused:
-        raise InputFileError(
+        kind = WrongPassphrase if isinstance(refused, PassphraseRefused) else InputFileError
+        raise kind(
             f"opening the signing key {path}: {refused}; nothing was signed", hint=refused.hint
         ) from None
     if not opened.encrypted:

@@ -4,15 +4,24 @@ import io
 import sys
 from dataclasses import replace
 
+import click
 import pytest
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    PrivateFormat,
+    load_pem_private_key,
+)
 from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
 
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.lock import read_lock
+from drengine.app.kit.people import waiting
 from drengine.app.kit.roles import gates_of, unfilled_roles
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
+from drengine.errors import KitRefused
 from drengine.keyfiles import encryption
 from drengine.trust.keys import save_key
 from drengine.trust.register import read_trust
@@ -192,3 +201,82 @@ def test_the_second_owner_reads_the_changed_lines_of_a_runbook(site, by):
     assert "a.yaml, compared with the signed one:" in signed.err
     assert "    -y\n    +z\n" in signed.err
     assert by("olga", "people").document["version"] == 3
+
+
+@pytest.fixture
+def prompted(monkeypatch):
+    """Have passphrases asked, and read from the typed lines like the other answers."""
+    monkeypatch.setattr(click.termui, "hidden_prompt_func", lambda _: input())
+    return lambda: monkeypatch.delenv("DRENGINE_KEY_PASSPHRASE_REF")
+
+
+def test_join_asks_again_after_each_mistake_and_keeps_the_other_answers(site, by, prompted):
+    prompted()
+    words = site.words.split()
+    typed = (
+        *(site.folder / "kti", site.address),
+        *(" ".join(words[:11]), ", ".join(words).upper()),
+        "hsm-administrator",
+        *("ada lovelace!", "ada", "+353 1"),
+        *("short", PASSPHRASE, "something else", PASSPHRASE, PASSPHRASE),
+    )
+    joined = by("ada", "join", r"K:\kit", "--role", "hsm-admin", typed=tuple(map(str, typed)))
+    assert (joined.code, joined.err.count("✗")) == (0, 7)
+    assert "is missing." in joined.err
+    with site.open() as kit:
+        (request,) = waiting(kit)
+    assert (request.name, request.contact, request.roles) == (
+        "ada",
+        "+353 1",
+        ("hsm-administrator",),
+    )
+
+
+def test_without_a_terminal_wrong_words_are_an_error_that_names_the_position(site, by):
+    words = site.words.split()
+    right, words[3] = words[3], "xyzzy"
+    ended = by("ada", "join", site.address, "--words", " ".join(words), "--name", "ada")
+    assert ended.code == KitRefused.exit_code
+    assert ended.document["hint"].startswith("Word 4 is wrong. Ask an owner")
+    assert right not in ended.document["hint"].split()
+
+
+def test_an_empty_answer_stops_the_question_for_the_words(site, by):
+    ended = by("ada", "join", site.address, typed=("wolf " * 12, ""))
+    assert ended.code == KitRefused.exit_code
+
+
+def test_people_asks_again_for_a_code_a_name_and_the_passphrase(by, join, prompted):
+    code = join("ada")["code"]
+    prompted()
+    given = ("--admit", f"{code} wolf", "--role", "adda=operator")
+    typed = (code, "ada=operator", "y", *["wrong"] * 4, PASSPHRASE)
+    signed = by("olga", "people", *given, typed=typed)
+    assert (signed.code, signed.err.count("✗")) == (0, 6)
+    assert roles(by("olga", "people")) == {"ada": ["operator"]}
+
+
+@pytest.mark.usefixtures("prompted")
+def test_a_custodian_is_asked_for_the_passphrase_of_their_own_key(site, by):
+    key = load_pem_private_key((site.folder / "1.key").read_bytes(), None)
+    locked = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"own"))
+    (site.folder / "1.key").write_bytes(locked)
+    given = ("--name", "ada", "--contact", "", "--words", site.words, *custodian(11))
+    joined = by("ada", "join", site.address, *given, typed=("1.key", "owm", "own"))
+    assert (joined.code, joined.err.count("✗")) == (0, 3)
+
+
+def test_people_refuses_a_cut_contact_and_join_warns_of_it(site, by):
+    path = site.write_config()
+    path.write_text(f"{path.read_text()}contacts:\n  network: Teams channel #dr-oncall\n")
+    refused, warned = by("olga", "people"), by("olga", "join")
+    assert (refused.code, "'#dr-oncall'" in refused.document["message"]) == (3, True)
+    assert (warned.code, "'#dr-oncall'" in warned.err) == (0, True)
+
+
+def test_in_a_lab_the_owner_is_not_told_to_work_as_the_person_who_joined(site, by, monkeypatch):
+    monkeypatch.setenv("DRENGINE_PREFIX", "drengine lab exec --person ines --")
+    joined = by("ines", "join", site.address, typed=(site.words, "ines", ""))
+    (line,) = (line for line in joined.out.splitlines() if line.startswith("They run"))
+    assert line.startswith("They run: drengine lab exec -- ")
+    assert "ines" not in line

@@ -2,30 +2,88 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
 
 from drengine.app.init import find, given, place
 from drengine.app.init.request import Question, Setup
 from drengine.app.kit.identity import read_identity, valid_name
-from drengine.app.kit.storage import kit_address
+from drengine.app.kit.storage import is_container, kit_address
 from drengine.ceremony.documents.domain import describe_domain
-from drengine.ceremony.domain_file import read_domain_file
+from drengine.ceremony.domain_file import read_domain_file, split_reference
+from drengine.errors import InputFileError
+from drengine.files import require_file, typed_path
 from drengine.kit.config import Config
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import named
 from drengine.model.hsm_presence import HsmSurvey
 from drengine.model.runbook import InputType
 
+_KIT_QUESTION: Final = "The kit's place (a blob container in another region, or a shared folder)"
+_DOMAIN_QUESTION: Final = "The security domain file"
+_NOTIFY_QUESTION: Final = (
+    "Alerts (optional: a chat's URL as env:NAME or file:PATH, or a file of addresses)"
+)
+
 
 def name_question(setup: Setup) -> Iterator[Question]:
     """Yield the question for the person's name, unless that is known."""
-
-    def accept(text: str) -> None:
-        setup.request.name = valid_name(text)
-
     if not (setup.request.name or read_identity(setup.home)):
-        yield Question("--name NAME", "Your name", accept, setup.home.user)
+        yield Question("--name NAME", "Your name", partial(_accept_name, setup), setup.home.user)
+
+
+def check_options(setup: Setup) -> None:
+    """Check names, paths and addresses before any question, and have wrong ones typed again."""
+    request = setup.request
+    checks = (
+        ("--name", "Your name", _accept_name, request.name),
+        ("--kit", _KIT_QUESTION, _accept_address, request.kit.address),
+        ("--sd-file", _DOMAIN_QUESTION, _accept_domain_path, request.sd_file),
+        ("--key", "Your key file", _accept_key, request.key),
+        ("--notify", _NOTIFY_QUESTION, _accept_notify, request.notify),
+    )
+    for flag, text, accept, value in checks:
+        if value:
+            setup.user.check(Question(flag, text, partial(accept, setup)), str(value))
+
+
+def _accept_name(setup: Setup, text: str) -> None:
+    setup.request.name = valid_name(text)
+
+
+def _accept_address(setup: Setup, text: str) -> None:
+    address = kit_address(text)
+    if setup.user.can_answer and not setup.request.path.exists():
+        place.versions_at(setup, address)  # raises if the container or the share isn't there
+    setup.request.kit = replace(setup.request.kit, address=address)
+
+
+def _accept_domain_path(setup: Setup, text: str) -> None:
+    # Which domain of a Terraform state is meant can only be decided when the HSM is known.
+    path = typed_path(text)
+    require_file(split_reference(path)[0], "the security domain file")
+    setup.request.sd_file = path
+
+
+def _accept_key(setup: Setup, text: str) -> None:
+    setup.request.key = require_file(typed_path(text), "your key")
+
+
+def _accept_notify(setup: Setup, text: str) -> None:
+    given.notify_addresses(setup.request, text.strip())
+    setup.request.notify = text or None
+
+
+def _require_writable(address: str) -> None:
+    """Refuse a folder now, and not after the remaining questions."""
+    folder = Path(address) if os.path.lexists(address) else Path(address).parent
+    if not is_container(address) and not os.access(folder, os.W_OK):
+        hint = "Choose a folder in which you may write."
+        raise InputFileError(f"you may not write in {folder}", hint=hint)
 
 
 @dataclass(slots=True)
@@ -42,13 +100,17 @@ class Interview:
         """Ask the questions, and return the configuration."""
         request, user = self.setup.request, self.setup.user
         names = [one.name for one in self.survey.live if not find.is_standby(one)]
-        if request.hsm or len(names) <= 1:
+        which = Question("--hsm NAME", f"The HSM to protect ({named(names)})", self._hsm)
+        if request.hsm and names:
+            user.check(which, request.hsm)
+        elif len(names) <= 1:
             self._hsm(request.hsm or "".join(names))
         else:
-            which = Question("--hsm NAME", f"The HSM to protect ({named(names)})", self._hsm)
             user.answer([which, *(() if user.can_answer else self._questions())])
+        if self.hsm and request.sd_file:
+            user.check(Question("--sd-file", _DOMAIN_QUESTION, self._domain), str(request.sd_file))
         if request.kit.address:
-            self._kit(request.kit.address)
+            user.check(Question("--kit", _KIT_QUESTION, self._kit), request.kit.address)
         user.answer(list(self._questions()))
         sas = "" if self.identity else "mint:user-delegation"
         config = given.with_options(
@@ -70,19 +132,16 @@ class Interview:
             text = f"The backup container's URL ({why})"
             yield Question("--container-url URL", text, self._container)
         if not request.sd_file and (self.hsm or not given.find_domain(request.path.parent, "")):
-            yield Question("--sd-file FILE", "The security domain file", self._domain)
+            yield Question("--sd-file FILE", _DOMAIN_QUESTION, self._domain)
         if not request.kit.address:
-            text = "The kit's place (a blob container in another region, or a shared folder)"
-            yield Question("--kit ADDRESS", text, self._kit)
+            yield Question("--kit ADDRESS", _KIT_QUESTION, self._kit)
         yield from name_question(self.setup)
         if request.contact is None:
             text = "How can you be reached at night (optional; for the emergency card)"
             yield Question("--contact TEXT", text, self._contact, is_optional=True)
         if request.notify is None:
-            text = (
-                "Alerts (optional: a chat's URL as env:NAME or file:PATH, or a file of addresses)"
-            )
-            yield Question("--notify", text, self._notify, is_optional=True)
+            accept = partial(_accept_notify, self.setup)
+            yield Question("--notify", _NOTIFY_QUESTION, accept, is_optional=True)
 
     def _hsm(self, text: str) -> None:
         setup, request = self.setup, self.setup.request
@@ -90,7 +149,8 @@ class Interview:
         request.hsm = hsm.name
         setup.reporter.notice(f"Found {hsm.name} in {hsm.location}.")
         if request.container_url:
-            self._container(request.container_url)
+            question = Question("--container-url", "The backup container's URL", self._container)
+            setup.user.check(question, request.container_url)
         else:
             self._search_backups(hsm)
         if not request.sd_file and (path := given.find_domain(request.path.parent, hsm.name)):
@@ -114,18 +174,15 @@ class Interview:
         self.identity = find.find_backups(self.setup, self.hsm).identity if self.hsm else ""
 
     def _domain(self, text: str) -> None:
-        describe_domain(read_domain_file(given.typed_path(text), hsm=self.setup.request.hsm))
-        self.setup.request.sd_file = given.typed_path(text)
+        describe_domain(read_domain_file(typed_path(text), hsm=self.setup.request.hsm))
+        self.setup.request.sd_file = typed_path(text)
 
     def _kit(self, text: str) -> None:
         request, address = self.setup.request, kit_address(text)
         if not place.versions_at(self.setup, address):
             place.check_survival(self.setup, address, self.hsm, request.container_url)
+            _require_writable(address)
         request.kit = replace(request.kit, address=address)
 
     def _contact(self, text: str) -> None:
         self.setup.request.contact = text
-
-    def _notify(self, text: str) -> None:
-        given.notify_addresses(self.setup.request, text)
-        self.setup.request.notify = text or None

@@ -63,6 +63,9 @@ class User(Protocol):
     def answer(self, questions: Sequence[Question]) -> None:
         """Ask the questions, or raise one error that names them all."""
 
+    def check(self, question: Question, given: str) -> None:
+        """Accept an option's value as the answer. If it is wrong, ask the question or raise."""
+
     def confirm(self, changes: Sequence[str]) -> None:
         """Show changes, and raise unless they are to be signed."""
 

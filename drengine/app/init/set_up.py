@@ -11,9 +11,9 @@ from drengine.app.estate_tenant import follow_hsm
 from drengine.app.init import draft as drafts
 from drengine.app.init import find, given, place
 from drengine.app.init.finish import finish, write_config
-from drengine.app.init.questions import Interview, name_question
+from drengine.app.init.questions import Interview, check_options, name_question
 from drengine.app.init.request import Outcome, Setup
-from drengine.app.kit.config_file import configured_hsm, load_config
+from drengine.app.kit.config_file import configured_hsm, load_config, require_unambiguous
 from drengine.app.kit.history import History
 from drengine.app.kit.identity import Identity, read_identity, save_identity, valid_name
 from drengine.app.kit.inventories import inventory_files
@@ -39,8 +39,10 @@ def set_up(setup: Setup) -> Outcome:
     request = setup.request
     if not request.path.parent.is_dir():
         raise InputFileError(f"there is no folder {request.path.parent}", hint="Create it first.")
-    given.with_options(Config(), request)  # a mistyped option is named before any search
+    require_unambiguous(request.kit.config_path)
     setup = _in_tenant_of(setup, configured_hsm(request.kit.config_path, request.hsm))
+    check_options(setup)
+    given.with_options(Config(), request)  # a mistyped option is named before any search
     if request.new_kit:
         _start_over(setup)
     elif request.path.exists() or request.kit.words or _has_kit(setup):

@@ -33,6 +33,8 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
     remembered, lock = kit.chain, read_lock(lock_path(kit.file.path if kit.file else None))
     stored, outage = _read_stored(kit)
     versions = {**stored, **lock.versions}
+    if options.words and stored and not remembered:
+        options = replace(options, words=options.corrected(options.words, versions.values()))
     try:
         verified = _find_anchor(kit, versions, options, outage)
         if verified.outdated and kit.anchor is not Anchor.SEEN:
@@ -110,7 +112,8 @@ def _find_anchor(
     if options.words:
         return _from_words(kit, versions, options.words, Anchor.WORDS)
     if options.ask_words:
-        return _from_words(kit, versions, options.ask_words(), Anchor.WORDS)
+        words = options.corrected(options.ask_words(), versions.values())
+        return _from_words(kit, versions, words, Anchor.WORDS)
     why = "this machine hasn't used the kit before"
     if kit.file:
         why += f", and the kit lacks the version that {kit.file.path} names"
@@ -127,7 +130,8 @@ def _ask_for_newer_words(
     """
     if options.ask_words:
         kit.reporter.warning(f"⚠ Newer words are needed: {verified.outdated}.")
-        verified = _from_words(kit, versions, options.ask_words(), Anchor.WORDS)
+        words = options.corrected(options.ask_words(), versions.values())
+        verified = _from_words(kit, versions, words, Anchor.WORDS)
     if verified.outdated:
         whose = "these are" if kit.anchor is Anchor.WORDS else "the fingerprint has"
         text = f"{whose} the words of version {verified.anchor.number}, and newer ones are needed"

@@ -44,7 +44,8 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
             kit.reporter.warning(
                 f"⚠ {_describe_move(kit, rival)}. Only the new kit's words move this machine to it."
             )
-            is_confirmed = with_words(kit.chain, options.ask_words()) is not None
+            words = options.corrected(options.ask_words(), kit.chain)
+            is_confirmed = with_words(kit.chain, words) is not None
         if not is_confirmed:
             raise MoveRefused(kit, rival)
     if rival and rival.gives_way_to(kit):

@@ -8,7 +8,7 @@ from enum import Enum, auto
 
 from drengine.app.home import Home
 from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
-from drengine.app.kit.config_file import ConfigFile, load_config
+from drengine.app.kit.config_file import ConfigFile, load_config, warn_of_misreading
 from drengine.app.kit.find import require_kit
 from drengine.app.kit.kit import Anchor, Kit
 from drengine.app.kit.known import known_kits
@@ -76,6 +76,7 @@ def _open_named(
     remembered, known = remembered_chain(home, address, words), known_kits(home)
     anchor = _expected_anchor(remembered, options, file)
     reporter.notice_once(address, _first_line(address, options, file, anchor))
+    warn_of_misreading(file, address, reporter)
     storage = remote_storage(home, address, sign_in, _known_hsm(remembered, file))
     with closing(storage), ExitStack() as stack:
         kit = Kit(home, address, file, storage, reporter, remembered)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from drengine.kit.version import Version
 
 CONFIG_FILE: Final = "drengine.yaml"
 
@@ -33,6 +36,8 @@ class KitOptions:
         has_file: False if no file belongs to this kit, as before `init` has written it.
         ask_which: has a person choose one of several kits; None if there is no one to ask.
         uses_joined: without an address or a file, use the kit that this machine has joined.
+        correct_words: gets typed words and the digests of the versions. It asks again until they
+            match one, or the person gives up.
     """
 
     config: Path | None = None
@@ -43,6 +48,13 @@ class KitOptions:
     ask_which: Callable[[Sequence[str]], str] | None = None
     uses_joined: bool = True
     found_by: FoundBy = FoundBy.FLAG
+    correct_words: Callable[[str, Sequence[str]], str] | None = None
+
+    def corrected(self, words: str, versions: Iterable[Version]) -> str:
+        """Return typed words, after the person has had the chance to correct a mistake in them."""
+        if self.ask_words is None or self.correct_words is None:
+            return words
+        return self.correct_words(words, [version.digest for version in versions])
 
     @property
     def config_path(self) -> Path | None:

@@ -18,7 +18,7 @@ from drengine.errors import GuardError, InputFileError
 from drengine.files import require_new
 from drengine.kit import people as changes
 from drengine.kit.join_request import JoinRequest
-from drengine.kit.version import OWNER, Content, has_end
+from drengine.kit.version import OWNER, Content, People, has_end
 from drengine.model.known import has_signed_settings
 from drengine.model.times import DAY_MS, utc_seconds
 from drengine.trust.approvers import TrustedKey
@@ -93,6 +93,18 @@ def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> J
         " 'drengine join' again."
     )
     raise GuardError("no waiting request has this code; nobody was admitted", hint=hint.strip())
+
+
+def require_known_name(people: People, requests: Iterable[JoinRequest], name: str) -> str:
+    """Return a name if it is that of a person, a custodian or someone who waits to be admitted.
+
+    Raises:
+        InputError: it isn't.
+    """
+    others = (*changes.custodians(people).values(), *requests)
+    if people.named(name) or any(comparable(other.name) == comparable(name) for other in others):
+        return name
+    raise changes.unknown_person(people, name)
 
 
 @dataclass(slots=True)

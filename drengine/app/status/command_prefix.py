@@ -33,9 +33,10 @@ _AZURE: Final = (
     "|servicebus|sql|storage|tag"
 )
 _PRINTED: Final = re.compile(
-    r"(?<![\w./-])(?<!-- )"
+    r"(?<![\w./-])(?<!-- )(?<!-m )"
     rf"(?:(?P<ours>drengine)(?= (?:{OF_A_HOME})(?![\w-]))|az(?= (?:{_AZURE}) ))"
 )
+_PERSON: Final = re.compile(r" --person \S+")
 _HOLD_COMMANDS: Final = (
     "next",
     "hint",
@@ -50,7 +51,15 @@ _HOLD_COMMANDS: Final = (
 
 def prefixed(text: str) -> str:
     """Return `text` with each command in it as it must be typed in the person's shell."""
-    prefix = os.environ.get(VARIABLE)
+    return _with_prefix(text, os.environ.get(VARIABLE, ""))
+
+
+def for_another_person(text: str) -> str:
+    """Return `text` with commands for someone else, who doesn't share this one's `--person`."""
+    return _with_prefix(text, _PERSON.sub("", os.environ.get(VARIABLE, "")))
+
+
+def _with_prefix(text: str, prefix: str) -> str:
     if not prefix:
         return text
     ours = shlex.join(program())

@@ -14,11 +14,12 @@ from drengine.app.init.request import InitRequest, Outcome, Question, Setup
 from drengine.app.kit.identity import read_identity
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
+from drengine.cli.asking import ask, read_or_ask
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError, UsageError
+from drengine.errors import UsageError
 from drengine.model.addresses import hsm_name
 from drengine.model.findings import counted
 from drengine.shell import command
@@ -71,7 +72,8 @@ class _User(Person):
     def answer(self, questions: Sequence[Question]) -> None:
         if self.can_answer:
             for question in questions:
-                _ask(question)
+                default = question.default or ("" if question.is_optional else None)
+                ask(question.text, question.accept, default)
             return
         missing = {one.flag: one.text for one in questions if not one.is_optional}
         me = read_identity(self.home)
@@ -83,22 +85,14 @@ class _User(Person):
             hint = "\n".join(["Run it in a terminal, or add:", *lines])
             raise UsageError(f"options are missing: {flags}; nothing was written", hint=hint)
 
+    def check(self, question: Question, given: str) -> None:
+        read_or_ask(given, question.text, question.accept, can_ask=self.can_answer)
+
     def confirm(self, changes: Sequence[str]) -> None:
         output.talk("\n  ".join(["Changes:", *changes]))
         question = "Sign these changes?"
         if not (self.agrees or (self.can_answer and click.confirm(question, err=True))):
             raise UsageError("the changes were not signed", hint="To sign them, add --yes.")
-
-
-def _ask(question: Question) -> None:
-    default = question.default or ("" if question.is_optional else None)
-    while True:
-        text = click.prompt(question.text, default, show_default=bool(default), err=True).strip()
-        try:
-            if text or question.is_optional:
-                return question.accept(text)
-        except DrError as error:
-            output.talk(f"✗ {error.message}\n  {error.hint}".rstrip())
 
 
 @click.command("init")
@@ -126,7 +120,7 @@ def init_command(
     from drengine.app.init.set_up import set_up  # noqa: PLC0415 - not for --help
 
     home = Home.from_environment()
-    user = _User(home, passphrase, can_answer=can_ask(output_format), agrees=yes)
+    user = _User(home, passphrase, keeps_asking=True, can_answer=can_ask(output_format), agrees=yes)
     outcome = set_up(Setup(home, InitRequest(**given), SignIn(auth), user, Terminal(home)))
     steps = _next_after_new_kit(outcome) if given["new_kit"] else _next(outcome)
     lines = [line for text, typed in steps for line in (text, f"  {typed}")]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,20 +17,25 @@ from drengine.app.keys import public_key_of
 from drengine.app.kit import join
 from drengine.app.kit.identity import Identity, read_identity, save_identity, valid_name
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import Use
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.roles import gates_of, known_roles, typed_roles
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
+from drengine.app.status.command_prefix import for_another_person
+from drengine.ceremony.documents.domain import SecurityDomain
 from drengine.ceremony.documents.register import ACKNOWLEDGEMENT
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.cli import output
+from drengine.cli.asking import ask, read_or_ask, show_mistake
+from drengine.cli.ceremony.prompts import ask_secret
+from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
 from drengine.errors import ShareError, UsageError
-from drengine.files import require_new, write_new
+from drengine.files import require_file, require_new, typed_path, write_new
 from drengine.kit.join_request import JoinRequest, read_request
 from drengine.kit.people import is_admitted
 from drengine.kit.version import OWNER
@@ -40,6 +47,13 @@ if TYPE_CHECKING:
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 _REMEMBERED = ("custodian_key", "cert", "module", "token_label", "signing_key")
+_IF_OWN_PASSPHRASE = "If your custodian key has its own passphrase: --custodian-secret prompt:"  # noqa: S105 - advice
+_FILES = {
+    "key": "your key",
+    "custodian_key": "your custodian key",
+    "cert": "your certificate",
+    "signing_key": "your signing key",
+}
 _person_options = options(
     click.option("--name", default="", help="Your name in approvals and evidence, such as ada."),
     click.option(
@@ -108,13 +122,14 @@ def join_command(
     security domain file, and needs no owner.
     """
     home, asks, out = Home.from_environment(), can_ask(output_format), given["out"]
-    person = Person(home, given["passphrase"])
+    person = Person(home, given["passphrase"], keeps_asking=True)
     _check_options(given)
+    _check_files(given, asks=asks)
     where = replace(kit, address=address or kit.address)
-    opening = open_kit(home, where, SignIn(auth), Use.CHANGE, Terminal(home))
+    opening = open_typed_kit(home, where, SignIn(auth), Use.CHANGE, asks=asks)
     with nullcontext() if out else opening as opened:
-        roles = typed_roles(given["roles"], known_roles(gates_of(opened))) if given["roles"] else ()
-        domain = join.shown_domain(opened, given["sd_file"]) if given["sd_file"] else None
+        roles = _read_roles(opened, given["roles"], asks=asks)
+        domain = _read_domain(opened, given, asks=asks)
         if opened and given["key"] and not given["name"]:  # a key that is brought to a new machine
             keyid = person.with_key("anyone", given["key"]).key.keyid
             owner = opened.content.people.register.owner_of(keyid)
@@ -128,7 +143,7 @@ def join_command(
         save_identity(home, replace(me, kit=opened.address if opened else me.kit))
         if holder := _holder(person, given):
             custodian = join.Custodian(holder, given["signing_key"], domain, given["location"])
-            request = _with_custody(person, opened, request, custodian)
+            request = _with_custody(person, opened, request, custodian, asks=asks)
             remember(home, **{option: given[option] for option in _REMEMBERED})
         if domain:
             remember(home, sd_file=given["sd_file"])
@@ -149,13 +164,49 @@ def _check_options(given: dict[str, Any]) -> None:
         require_new(given["out"], "the request")
 
 
+def _check_files(given: dict[str, Any], *, asks: bool) -> None:
+    """Find a mistyped path before the first question, and have it typed again."""
+    for option, what in _FILES.items():
+        if given[option]:
+            read = partial(_existing_file, what=what)
+            given[option] = read_or_ask(str(given[option]), f"Path of {what}", read, can_ask=asks)
+
+
+def _existing_file(text: str, what: str) -> Path:
+    return require_file(typed_path(text), what)
+
+
+def _read_roles(kit: Kit | None, typed: Sequence[str], *, asks: bool) -> tuple[str, ...]:
+    if not typed:
+        return ()
+    known = known_roles(gates_of(kit))
+    question = "The roles that you expect"
+    return read_or_ask(
+        ",".join(typed), question, lambda text: typed_roles([text], known), can_ask=asks
+    )
+
+
+def _read_domain(kit: Kit | None, given: dict[str, Any], *, asks: bool) -> SecurityDomain | None:
+    def read(text: str) -> SecurityDomain:
+        given["sd_file"] = typed_path(text)
+        return join.shown_domain(kit, given["sd_file"])
+
+    if not given["sd_file"]:
+        return None
+    question = "Path of the security domain file"
+    return read_or_ask(str(given["sd_file"]), question, read, can_ask=asks)
+
+
 def _about(home: Home, kit: Kit | None, given: dict[str, Any], *, asks: bool) -> tuple[str, str]:
     """Return name and contact, and have a custodian accept the duties."""
     before = read_identity(home)
     name, contact = given["name"] or (before.name if before else ""), given["contact"]
     if not name and not asks:
         raise UsageError("your name is missing", hint="Add --name, such as --name ada.")
-    name = valid_name(name or click.prompt("Your name", default=home.user, err=True))
+    if name:
+        name = read_or_ask(name, "Your name", valid_name, can_ask=asks)
+    else:
+        name = ask("Your name", valid_name, home.user)
     same_key = before and given["key"] and before.key_file == str(given["key"].absolute())
     if before and before.name.lower() != name.lower() and not (given["new_key"] or same_key):
         raise UsageError(
@@ -201,15 +252,27 @@ def _holder(person: Person, given: dict[str, Any]) -> KeySource | TokenSource | 
 
 
 def _with_custody(
-    person: Person, kit: Kit | None, request: JoinRequest, custodian: join.Custodian
+    person: Person, kit: Kit | None, request: JoinRequest, custodian: join.Custodian, *, asks: bool
 ) -> JoinRequest:
-    try:
-        custody = join.prove_custody(person.home, kit, request, custodian, person.passphrase())
-    except ShareError as error:
-        if "passphrase" in error.message:
-            error.hint = "If your custodian key has its own passphrase: --custodian-secret prompt:"
-        raise
-    return replace(request, custody=custody)
+    while True:
+        try:
+            custody = join.prove_custody(person.home, kit, request, custodian, person.passphrase())
+            return replace(request, custody=custody)
+        except ShareError as error:
+            # The keys are opened in another process, of whose errors only the text arrives.
+            if "passphrase" not in error.message:
+                raise
+            holder = custodian.holder
+            is_holder = isinstance(holder, KeySource) and f"{holder.path.name}: " in error.message
+            if not asks or (person.reference and not is_holder):
+                error.hint = _IF_OWN_PASSPHRASE
+                raise
+            show_mistake(error)
+        if isinstance(holder, KeySource) and is_holder:
+            secret = ask_secret(f"Passphrase of {holder.path.name}")
+            custodian = replace(custodian, holder=replace(holder, passphrase=secret))
+        else:
+            person.forget_passphrase()
 
 
 def _show(
@@ -244,9 +307,10 @@ def _show(
             lines.append(
                 command("Next: send {} to an owner, and read them the code.", given["out"])
             )
-            lines.append(command("They run: drengine people --request {}", given["out"].name))
+            admit = command("They run: drengine people --request {}", given["out"].name)
+            lines.append(for_another_person(admit))
         else:
             lines.append(f"Next: call an owner ({owners}), and read them the code.")
-            lines.append("They run: drengine people")
+            lines.append(for_another_person("They run: drengine people"))
     facts = {"name": me.name, "code": request.code, "key": me.key_file, "admitted": admitted}
     return output.result(output_format, "drengine/joined/v1", facts, *lines)

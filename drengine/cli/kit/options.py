@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import wraps
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -50,7 +51,9 @@ def kit_options(command: Callable[..., int]) -> Any:
     def with_kit(*, config: Path | None, kit: str, words: str, **others: Any) -> int:
         given = KitOptions(config, kit, words)
         if can_ask(others.get("output_format", "text")):
-            given = replace(given, ask_words=ask_words, ask_which=ask_which_kit)
+            given = replace(
+                given, ask_words=ask_words, ask_which=ask_which_kit, correct_words=correct_words
+            )
         return command(kit=given, **others)
 
     return options(config_option, _address_option, words_option)(with_kit)
@@ -76,3 +79,24 @@ def ask_words() -> str:
         "This machine doesn't know the kit yet. Ask an owner for its twelve words by voice."
     )
     return str(click.prompt("The kit's words (four letters of each are enough)", err=True))
+
+
+def correct_words(typed: str, digests: Sequence[str]) -> str:
+    """Ask for the kit's words until they are those of a version. An empty answer gives up."""
+    from drengine.ceremony.documents.spoken import compare_words  # noqa: PLC0415 - not for --help
+
+    for attempt in count(1):
+        comparison = compare_words(typed, digests, accept_digits=True)
+        if comparison.matches:
+            break
+        mismatch = (
+            f"✗ No version of the kit has these words. {comparison.describe_mistake(attempt)}"
+        )
+        advice = "  If they are read to you again and still differ, this is not your kit: stop."
+        output.say_wrapped([mismatch.strip(), advice], err=True)
+        question = "All twelve words again (Enter to stop)"
+        answer = click.prompt(question, "", show_default=False, err=True).strip()
+        if not answer:
+            break
+        typed = answer
+    return typed

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
+from itertools import count
 from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -13,12 +15,13 @@ import click
 
 from drengine.app.home import Home
 from drengine.app.kit import people, publish
+from drengine.app.kit.config_file import require_unambiguous
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.job_key import create_job_key, job_key_file
 from drengine.app.kit.join import submit
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import Use
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.review import changes_to_sign, new_cards_advice
 from drengine.app.kit.roles import (
@@ -30,12 +33,13 @@ from drengine.app.kit.roles import (
 )
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
+from drengine.cli.asking import ask, read_or_ask
+from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
-from drengine.cli.terminal import Terminal
-from drengine.errors import DrError, InputError, KitUnavailable, UsageError
-from drengine.files import read_file
+from drengine.errors import InputError, KitUnavailable, UsageError
+from drengine.files import read_file, typed_path
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import is_admitted
 from drengine.kit.version import OWNER, Content, Version
@@ -45,9 +49,9 @@ from drengine.shell import command
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
+_SIGNATURES: Final = 2
 T = TypeVar("T")
 
-_SIGNATURES: Final = 2
 _PATH = click.Path(path_type=Path)
 _changing = options(
     click.option("--admit", multiple=True, metavar="CODE", help="Admit the person with this code."),
@@ -95,12 +99,14 @@ def people_command(
       drengine people --export for-auditors     the folders for 'verify' and for a ceremony
     """
     home, asks = Home.from_environment(), can_ask(output_format)
-    person, use = Person(home, passphrase), Use.CHANGE if any(wanted.values()) else Use.READ
+    person = Person(home, passphrase, keeps_asking=True)
+    use = Use.CHANGE if any(wanted.values()) else Use.READ
     if wanted["compromised"] and not wanted["remove"]:
         raise UsageError("--compromised needs --remove NAME")
-    with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
+    require_unambiguous(kit.config_path)
+    with open_typed_kit(home, kit, SignIn(auth), use, asks=asks) as opened:
         for path in wanted.pop("request"):
-            submit(opened, read_file(path, "the request"), str(path))
+            read_or_ask(str(path), "Path of the request", partial(_submit, opened), can_ask=asks)
         gates, before, was_owner = gates_of(opened), opened.version, bool(_own_name(opened))
         if any(wanted.values()):
             _change(opened, person, wanted, known_roles(gates), asks=asks)
@@ -115,6 +121,11 @@ def people_command(
         if _depends_on_one_owner(opened, listing):
             lines.append(publish.IF_OWNERS_HAVE_LEFT)
         return output.result(output_format, "drengine/people/v1", listing, *lines)
+
+
+def _submit(kit: Kit, typed: str) -> None:
+    path = typed_path(typed)
+    submit(kit, read_file(path, "the request"), str(path))
 
 
 def _update_copies(kit: Kit, before: Version) -> None:
@@ -148,16 +159,7 @@ def _own_name(kit: Kit) -> str:
 def _change(
     kit: Kit, person: Person, wanted: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> None:
-    held = [role for one in kit.content.people.register.people for role in one.roles]
-    requests = people.waiting(kit)
-    wishes = people.Wishes(
-        kit.home.clock().now_ms(),
-        admit=[people.with_code(requests, code) for code in wanted["admit"]],
-        roles=list(_named_roles(wanted["role"], roles)),
-        dropped=list(_named_roles(wanted["drop_role"], list(dict.fromkeys((*roles, *held))))),
-        remove=tuple(name.strip() for name in wanted["remove"]),
-        is_compromised=wanted["compromised"],
-    )
+    wishes = _read_wishes(kit, wanted, roles, asks=asks)
     owner = publish.require_owner(kit.content, person.joined().key.keyid)
     if wanted["withdraw"]:
         publish.propose(kit, kit.content, person.signer(person.joined()))
@@ -173,14 +175,44 @@ def _change(
         output.talk(f"When the change is in effect, give the daily job its new key: {path}")
 
 
-def _named_roles(
-    pairs: Iterable[str], known: Sequence[str]
-) -> Iterator[tuple[str, tuple[str, ...]]]:
-    for pair in pairs:
-        name, _, roles = pair.partition("=")
-        if not roles.strip():
+def _read_wishes(
+    kit: Kit, wanted: dict[str, Any], roles: Sequence[str], *, asks: bool
+) -> people.Wishes:
+    """Return what the options ask for. A mistyped code, name or role is asked again."""
+    requests = people.waiting(kit)
+    held = [role for member in kit.content.people.register.people for role in member.roles]
+    droppable = list(dict.fromkeys((*roles, *held)))
+
+    def read_name(typed: str) -> str:
+        return people.require_known_name(kit.content.people, requests, typed.strip())
+
+    def read_roles(pair: str, known: Sequence[str]) -> tuple[str, tuple[str, ...]]:
+        name, _, typed = pair.partition("=")
+        if not typed.strip():
             raise UsageError(f"{pair!r} is not NAME=ROLE", hint="For example: ada=database-owner")
-        yield name.strip(), typed_roles([roles], known)
+        chosen = typed_roles([typed], known)
+        return read_name(name), chosen
+
+    def read_each(option: str, question: str, read: Callable[[str], T]) -> list[T]:
+        return [read_or_ask(text, question, read, can_ask=asks) for text in wanted[option]]
+
+    return people.Wishes(
+        kit.home.clock().now_ms(),
+        admit=[
+            read_or_ask(code, "The person's code", _code_reader(requests), can_ask=asks)
+            for code in wanted["admit"]
+        ],
+        roles=read_each("role", "NAME=ROLE to give", partial(read_roles, known=roles)),
+        dropped=read_each("drop_role", "NAME=ROLE to drop", partial(read_roles, known=droppable)),
+        remove=tuple(read_each("remove", "The person to remove", read_name)),
+        is_compromised=wanted["compromised"],
+    )
+
+
+def _code_reader(requests: Sequence[JoinRequest]) -> Callable[[str], JoinRequest]:
+    """Return what finds the request with a code, and counts the attempts at that code."""
+    attempts = count(1)
+    return lambda code: people.with_code(requests, code, next(attempts))
 
 
 def _guide(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
@@ -205,24 +237,15 @@ def _ask_about(wishes: people.Wishes, own: Sequence[JoinRequest], roles: Sequenc
     as_custodian = " as a custodian" if own[-1].custody else ""
     output.talk(f"\n{name} wants to join{as_custodian}. Call a number that you know to be theirs.")
     question = f"  The code that {name} reads to you (Enter to skip)"
-    if request := _ask(question, "", lambda code: people.with_code(own, code) if code else None):
+    read_code = _code_reader(own)
+    if request := ask(question, lambda code: read_code(code) if code else None, ""):
         wishes.admit.append(request)
-        chosen = _ask(
+        chosen = ask(
             f"  Roles of {name}",
-            ",".join(request.roles) or "none",
             lambda text: () if text.lower() == "none" else typed_roles([text], roles),
+            ",".join(request.roles) or "none",
         )
         wishes.roles.append((name, chosen))
-
-
-def _ask(question: str, default: str, read: Callable[[str], T]) -> T:
-    """Ask until the answer is valid, so that a typo doesn't lose the earlier answers."""
-    while True:
-        shown = output.shown(default)
-        try:
-            return read(click.prompt(question, shown, show_default=bool(shown), err=True).strip())
-        except DrError as error:
-            output.talk(f"  ✗ {error.message}\n    {error.hint}")
 
 
 def _confirmed(title: str, before: Content, after: Content, *, asks: bool) -> bool:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from drengine.app.home import Home
 from drengine.app.kit.identity import (
@@ -16,43 +17,67 @@ from drengine.app.kit.identity import (
 )
 from drengine.app.kit.join import set_keys_aside
 from drengine.app.secrets import SecretResolver
-from drengine.cli import output
+from drengine.cli.asking import repeat_until_valid, show_mistake
 from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
-from drengine.errors import InputFileError, UsageError, Waiting
+from drengine.errors import InputError, UsageError, Waiting
 from drengine.files import read_file
 from drengine.keyfiles.encryption import require_long
 from drengine.model.secret import Secret
-from drengine.trust.keys import load_key
+from drengine.trust.keys import WrongPassphrase, load_key
 from drengine.trust.signatures import Signer, key_signer, ssh_signer
 
-_RETRIES: Final = 2
+T = TypeVar("T")
+
+_TRIES: Final = 3
+_IF_FORGOTTEN: Final = (
+    "Type it again. If you have forgotten it, press Ctrl+C, and run: drengine join --new-key"
+)
 
 
 @dataclass(slots=True)
 class Person:
-    """Asks for the passphrase at most once; `reference` is the value of `--passphrase`."""
+    """Asks for the passphrase once, unless it is mistyped.
+
+    Attributes:
+        reference: the value of `--passphrase`.
+        keeps_asking: never give up on a wrong passphrase. A run gives up after three tries,
+            because it can continue without the key.
+    """
 
     home: Home
     reference: str | None
+    keeps_asking: bool = False
     _passphrase: Secret | None = None
 
     def passphrase(self, *, is_new: bool = False) -> Secret:
         """Return the passphrase. A new one that is typed must be repeated."""
-        if self._passphrase is None:
-            prompt = "Choose a passphrase (12 characters or more)" if is_new else "Your passphrase"
-            resolve = SecretResolver(reporter=Terminal(self.home))
-            try:
-                self._passphrase = resolve.whole(self.reference or f"prompt:{prompt}")
-            except Waiting:
-                if self.reference:
-                    raise
-                raise UsageError(
-                    "your key needs a passphrase, and there is no terminal to ask for it",
-                    hint="Add --passphrase env:NAME, file:PATH or fd:N.",
-                ) from None
-            if is_new and not self.reference:
-                confirm_passphrase(self._passphrase.reveal(), "your key")
+        if self._passphrase is not None:
+            return self._passphrase
+        if self.reference:
+            self._passphrase = SecretResolver(reporter=Terminal(self.home)).whole(self.reference)
+        elif is_new:
+            self._passphrase = repeat_until_valid(self._choose_passphrase, InputError)
+        else:
+            self._passphrase = self._prompt("Your passphrase")
         return self._passphrase
+
+    def forget_passphrase(self) -> None:
+        """Have the passphrase asked again, because it was wrong."""
+        self._passphrase = None
+
+    def _choose_passphrase(self) -> Secret:
+        chosen = self._prompt("Choose a passphrase (12 characters or more)")
+        confirm_passphrase(chosen.reveal(), "your key")
+        return chosen
+
+    def _prompt(self, question: str) -> Secret:
+        try:
+            return SecretResolver(reporter=Terminal(self.home)).whole(f"prompt:{question}")
+        except Waiting:
+            raise UsageError(
+                "your key needs a passphrase, and there is no terminal to ask for it",
+                hint="Add --passphrase env:NAME, file:PATH or fd:N.",
+            ) from None
 
     def joined(self) -> Identity:
         """Return who has joined in this home.
@@ -70,7 +95,8 @@ class Person:
     def with_key(self, name: str, key_file: Path | None = None) -> Identity:
         """Return an unsaved identity with a given key file, or with this home's own or new one."""
         name, is_new = valid_name(name), not (key_file or default_key_file(self.home).exists())
-        return identity_with_key(self.home, name, key_file, self.passphrase(is_new=is_new))
+        self.passphrase(is_new=is_new)
+        return self._unlock(lambda secret: identity_with_key(self.home, name, key_file, secret))
 
     def with_new_key(self, name: str) -> Identity:
         """Return an unsaved identity with a new key. This home's earlier keys are renamed."""
@@ -86,16 +112,20 @@ class Person:
         moved = "If it has moved, for example to another drive letter: drengine join --key FILE"
         lost = "If it is lost, an owner must admit a new one: drengine join --new-key"
         read_file(path, "your key", if_missing=f"{moved}\n{lost}")
-        # A typo must not lose the answers that came before it.
-        for _ in range(0 if self.reference else _RETRIES):
-            try:
-                return self._open(path)
-            except InputFileError as error:
-                output.talk(f"✗ {error.message}")
-                self._passphrase = None
-        return self._open(path)
-
-    def _open(self, path: Path) -> Signer:
-        key = load_key(path, self.passphrase().reveal().encode())
+        key = self._unlock(lambda secret: load_key(path, secret.reveal().encode()))
         note_key_storage(path)
         return key_signer(key)
+
+    def _unlock(self, open_key: Callable[[Secret], T]) -> T:
+        """Open a key with the passphrase, and ask again for one that was mistyped."""
+        tries = 0
+        while True:
+            try:
+                return open_key(self.passphrase())
+            except WrongPassphrase as error:
+                tries += 1
+                if self.reference or (tries == _TRIES and not self.keeps_asking):
+                    raise
+                error.hint = _IF_FORGOTTEN if self.keeps_asking else ""
+                show_mistake(error)
+                self.forget_passphrase()

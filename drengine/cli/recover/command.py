@@ -120,7 +120,8 @@ def recover_command(
     from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
     from drengine.cli.runs.write_plan import given_inputs  # noqa: PLC0415
 
-    operator, given = _operator(**options), given_inputs(inputs_file, inputs)
+    operator = _operator(**options)
+    given = given_inputs(inputs_file, inputs, warn=Terminal(operator.home))
     if what_if and (way or operator.starts or operator.has_out):
         raise click.UsageError("--what-if can't be combined with --way, --start or --out.")
     home, kit = operator.home, None if no_kit else operator.access.options

@@ -14,6 +14,7 @@ from drengine.ceremony.documents.spoken import blob_words, exchange_digest
 from drengine.ceremony.session.session import SWAP_TEXT, Session
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.cli import output
+from drengine.cli.asking import show_mistake
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.ceremony.open import catch_ends
 from drengine.errors import CeremonyError, DrError
@@ -59,7 +60,7 @@ def _ask_witness(box: Mailbox, name: str, need: Need) -> str:
             if witness or is_needed:
                 check_witness(box, name, witness)
         except DrError as error:
-            questions.show_refusal(error)
+            show_mistake(error)
         else:
             return witness
 

@@ -14,6 +14,7 @@ from drengine.app.ceremony.mailbox import Mailbox
 from drengine.app.ceremony.own_files import checked_domain, own_files, remember
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.cli import output
+from drengine.cli.asking import show_mistake
 from drengine.errors import DrError
 from drengine.system import has_input
 from drengine.text import unquoted
@@ -21,11 +22,6 @@ from drengine.text import unquoted
 T = TypeVar("T")
 
 _POLL_SECONDS: Final = 1.0
-
-
-def show_refusal(error: DrError) -> None:
-    """Show why a question is asked again."""
-    output.talk(f"✗ {error.message}\n  {error.hint}".rstrip())
 
 
 def ask_path(question: str) -> Path:
@@ -44,7 +40,7 @@ def find_domain(box: Mailbox) -> bytes:
             data = checked_domain(path, box.domain)
             remember(kit.home, sd_file=path)
         except DrError as error:
-            show_refusal(error)
+            show_mistake(error)
             known = ""
     output.talk("✓ The security domain file is the expected one.")
     return data

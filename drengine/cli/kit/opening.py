@@ -1,0 +1,38 @@
+"""Open the kit for `join` and `people`, which ask again for a mistyped address."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from typing import Final
+
+from drengine.app.home import Home
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.options import KitOptions
+from drengine.app.kit.storage import kit_address
+from drengine.app.sign_in import SignIn
+from drengine.cli.asking import read_or_ask
+from drengine.cli.terminal import Terminal
+from drengine.errors import KitUnavailable
+
+_QUESTION: Final = "The kit's address"
+
+
+@contextmanager
+def open_typed_kit(
+    home: Home, options: KitOptions, sign_in: SignIn, use: Use, *, asks: bool
+) -> Iterator[Kit]:
+    """Do what `open_kit` does. If no kit is at the address that was given, ask for it again."""
+    with ExitStack() as stack:
+
+        def open_at(typed: str) -> Kit:
+            address = typed and read_or_ask(typed, _QUESTION, kit_address, can_ask=asks)
+            named = replace(options, address=address)
+            return stack.enter_context(open_kit(home, named, sign_in, use, Terminal(home)))
+
+        can_ask = asks and bool(options.address)
+        yield read_or_ask(
+            options.address, _QUESTION, open_at, can_ask=can_ask, mistake=KitUnavailable
+        )
