@@ -693,6 +693,8 @@ class Chain:
         elif kind in ("run.finished", "run.cancelled"):
             self.times.setdefault(at, seq)
             self.ended = True
+        if isinstance(body.get("evidence"), dict) and "databases" in body["evidence"]:
+            self.times.setdefault(at, seq)  # a database can be online before its step succeeds
         self.kin(seq, kind, body)
         self.kept(seq, kind, body)
 
