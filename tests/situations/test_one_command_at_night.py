@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 
 import pytest
 from support.night import ROLES, TOKEN, Night
 
-from drengine.app.library import Library, catalogue
 from drengine.lab import commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -88,15 +86,7 @@ def test_a_company_s_steps_run_once_and_in_place_in_a_drill_and_a_killed_recover
 
 @pytest.mark.situations
 def test_a_runbook_with_the_recovery_as_its_child_ends_protected(night):
-    specs = Library(catalogue()).shipped("mhsm-full-recovery").inputs
-    names = ["source_hsm", "target_hsm", "resource_group", "location", "sd_file", "inventory"]
-    names += ["container_url", "storage_identity", "incident_at"]
-    step = {"id": "main", "title": "Rebuild", "runbook": "mhsm-full-recovery"}
-    runbook = {"apiVersion": "drengine/v1", "kind": "Runbook", "name": "ours", "title": "Ours"}
-    runbook["inputs"] = {name: {"type": specs[name].type} for name in names}
-    runbook["steps"] = [{**step, "with": {name: f"${{inputs.{name}}}" for name in names}}]
-    (file := night.folder / "ours.yaml").write_text(json.dumps(runbook))
-    night.protect("connected", "--runbook", f"mhsm-full-recovery={file}")
+    night.protect("connected", *night.with_recovery_as_child())
     night.recover(kills=True)
     assert night.counts() == (7, 0)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
+from drengine.app.library import Library, catalogue
 from drengine.app.status.view import read_run
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
@@ -77,6 +78,18 @@ class Night:
 
     def join(self, name, *words):
         return self.do(name, "join", *words, "--name", name, "--passphrase", "env:PASS")["code"]
+
+    def with_recovery_as_child(self):
+        """Return the options of `init` for a company's runbook that runs the rebuild as a child."""
+        specs = Library(catalogue()).shipped("mhsm-full-recovery").inputs
+        names = ["source_hsm", "target_hsm", "resource_group", "location", "sd_file", "inventory"]
+        names += ["container_url", "storage_identity", "incident_at"]
+        step = {"id": "main", "title": "Rebuild", "runbook": "mhsm-full-recovery"}
+        runbook = {"apiVersion": "drengine/v1", "kind": "Runbook", "name": "ours", "title": "Ours"}
+        runbook["inputs"] = {name: {"type": specs[name].type} for name in names}
+        runbook["steps"] = [{**step, "with": {name: f"${{inputs.{name}}}" for name in names}}]
+        (file := self.folder / "ours.yaml").write_text(json.dumps(runbook))
+        return "--runbook", f"mhsm-full-recovery={file}"
 
     def protect(self, ceremony, *options, roles=ROLES):
         self.is_connected, domain = (
