@@ -94,6 +94,8 @@ def answer_waiting(
                 _say("The run may ask you soon. Run this command again then.")
             if not choices.file:  # the operator may be unable to write to the kit
                 _say("If the operator has sent you a file, run: drengine approve FILE")
+            if not (choices.file or calls):  # the owners may have started a new kit
+                _say("If the operator's first line names another kit, run: drengine join ADDRESS")
         elif len(mine) > 1:
             _say(f"{len(mine)} requests wait for {session.me.name}.")
         codes = [session.decide(gate) for gate in mine if not gate.needs_code]
