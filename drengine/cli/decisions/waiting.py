@@ -40,8 +40,7 @@ _OLD_MINUTES: Final = 60
 _TRIES: Final = 3
 _NOUNS: Final = {"approve": "approval", "reject": "rejection"}
 _OUTCOMES: Final = {
-    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. The operator saves it next to"
-    " request.json. Give them this file: {file}",
+    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
     Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
     " the operator whether drengine is still running, or has refused it.",
     Outcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
@@ -221,7 +220,10 @@ class _Session:
         doc = {"request": gate.id, "run": asked.run, "step": asked.step, "by": name, "file": file}
         doc |= {"decision": answer.kind, "outcome": str(outcome)}
         text = _OUTCOMES[outcome].format(noun=_NOUNS[answer.kind], file=file)
-        output.result(choices.output_format, "drengine/answer/v1", doc, *wrapped(text))
+        lines = list(wrapped(text))
+        if file and gate.call:
+            lines.append("  They save it next to request.json, where the run reads it.")
+        output.result(choices.output_format, "drengine/answer/v1", doc, *lines)
         return NOT_ACCEPTED if outcome is Outcome.CHANGED else 0
 
 
