@@ -50,6 +50,9 @@ class SplitCeremony(Site):
             role = ("--role", step["request"]["roles"][0], "--valid", "1000h")
             key = ("--as", "ines", "--key", "ines.key", "--passphrase", "env:PASS")
             self.do("approve", run, step["step"], *role, *key, "--yes")
+            if step["request"].get("second_person"):  # nobody has joined on this machine
+                key = ("--as", "olga", "--key", "olga.key", "--passphrase", "env:PASS")
+                self.do("approve", run, step["step"], "--valid", "1000h", *key, "--yes")
             return
         asked = self.do("request", run, "restore-blob", "--out", self.folder / "request")
         assert "description.json" not in asked
