@@ -66,7 +66,9 @@ def test_the_text_of_the_pdf_typed_into_a_shell_starts_the_recovery(night, has_k
     answers |= {"passphrase": PASS}
     typed = commands_on(card, has_key=has_key)
     with Shell(environment, typed, answers=answers, cwd=empty) as shell:
-        shell.expect("drengine approve")
-        (gate,) = night.do("ines", "approve")["waiting"]
-    assert (gate["step"], gate["class"]) == ("declare", "incident")
+        shell.expect(r"(?s)approval requested.*drengine approve")
+        waiting = []
+        while not waiting and shell.keep_reading():  # the request may still be on its way
+            waiting = night.do("ines", "approve")["waiting"]
+    assert [(gate["step"], gate["class"]) for gate in waiting] == [("declare", "incident")]
     assert "The kit's words" not in shell.said  # they are typed only once
