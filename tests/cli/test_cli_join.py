@@ -16,12 +16,14 @@ from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
 
 from drengine.app.kit.config_file import load_config
-from drengine.app.kit.lock import read_lock
+from drengine.app.kit.identity import read_identity
+from drengine.app.kit.lock import read_lock, write_lock
 from drengine.app.kit.people import waiting
 from drengine.app.kit.roles import gates_of, unfilled_roles
+from drengine.app.kit.storage import Folder
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
-from drengine.errors import KitRefused
+from drengine.errors import KitRefused, KitUnavailable
 from drengine.keyfiles import encryption
 from drengine.trust.keys import save_key
 from drengine.trust.register import read_trust
@@ -280,3 +282,27 @@ def test_in_a_lab_the_owner_is_not_told_to_work_as_the_person_who_joined(site, b
     (line,) = (line for line in joined.out.splitlines() if line.startswith("They run"))
     assert line.startswith("They run: drengine lab exec -- ")
     assert "ines" not in line
+
+
+@pytest.mark.parametrize("outage", ["down", "read-only"])
+@pytest.mark.parametrize(("name", "is_admitted"), [("olga", True), ("dora", False)])
+def test_only_an_admitted_key_joins_while_the_kit_cannot_be_written(
+    site, by, monkeypatch, outage, name, is_admitted
+):
+    save_key(private_key(name), site.folder / "person.key", PASSPHRASE.encode())
+    create = Folder.create
+
+    def refuse_in_kit(folder, file, data):
+        if folder.root == site.root:
+            raise KitUnavailable("it is read-only")
+        return create(folder, file, data)
+
+    if outage == "down":
+        write_lock(site.write_config().with_suffix(".lock"), site.chain)
+        site.root.rename(site.folder / "away")
+    else:
+        monkeypatch.setattr(Folder, "create", refuse_in_kit)
+    words = ("--key", "person.key", site.address, "--words", site.words, "--name", name)
+    joined = by("empty", "join", *words)
+    assert joined.code == (0 if is_admitted else KitUnavailable.exit_code)
+    assert read_identity(site.home("empty")).name == name

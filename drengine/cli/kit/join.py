@@ -34,7 +34,7 @@ from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
-from drengine.errors import ShareError, UsageError
+from drengine.errors import KitRefused, KitUnavailable, ShareError, UsageError
 from drengine.files import require_file, require_new, typed_path, write_new
 from drengine.kit.join_request import JoinRequest, read_request
 from drengine.kit.people import is_admitted
@@ -126,8 +126,12 @@ def join_command(
     _check_options(given)
     _check_files(given, asks=asks)
     where = replace(kit, address=address or kit.address)
-    opening = open_typed_kit(home, where, SignIn(auth), Use.CHANGE, asks=asks)
+    # An operator who follows the emergency card must get through while the kit is down.
+    use = Use.READ if given["key"] and kit.config_path else Use.CHANGE
+    opening = open_typed_kit(home, where, SignIn(auth), use, asks=asks)
     with nullcontext() if out else opening as opened:
+        if opened and opened.problem and opened.file and opened.address != opened.file.address:
+            raise opened.problem  # the address may be mistyped, so it must not be remembered
         roles = _read_roles(opened, given["roles"], asks=asks)
         domain = _read_domain(opened, given, asks=asks)
         if opened and given["key"] and not given["name"]:  # a key that is brought to a new machine
@@ -149,10 +153,22 @@ def join_command(
             remember(home, sd_file=given["sd_file"])
         data = request.signed(signer)
         if opened:
-            join.submit(opened, data)
+            _submit(opened, request, data)
         else:
             write_new(out, data, "the request", mode=0o644)
         return _show(home, opened, me, read_request(data), given, output_format)
+
+
+def _submit(kit: Kit, request: JoinRequest, data: bytes) -> None:
+    """Put the request into the kit. A key that is already admitted doesn't depend on that."""
+    try:
+        if kit.problem:
+            raise kit.problem
+        join.submit(kit, data)
+    except (KitRefused, KitUnavailable) as error:
+        if request.custody or not is_admitted(kit.content.people, request):
+            raise
+        output.talk(f"⚠ Nothing was written to the kit: {error.message.rstrip('.')}.")
 
 
 def _check_options(given: dict[str, Any]) -> None:
