@@ -29,11 +29,19 @@ _UNSIGNED_MS: Final = 30 * DAY_MS
 def unverified_calls(kit: Kit, run: str = "") -> list[Call]:
     """Return each key's current call for a root run, or for all runs; the newest first."""
     folder = f"{UNVERIFIED_CALLS}/{run}" if run else UNVERIFIED_CALLS
-    names = islice(kit.names(folder), _MAX_NAMES)
-    callers = [list(files) for _, files in groupby(names, lambda name: name.rpartition("/")[0])]
-    callers.sort(key=lambda files: files[0].rpartition("/")[2])
-    calls = (_first_valid(kit, files) for files in callers[:_MAX_CALLERS])
+    listed = _by_caller(islice(kit.names(folder), _MAX_NAMES))
+    # A file's name counts down, so this order has the callers with the newest calls first.
+    newest = sorted(listed, key=lambda caller: listed[caller][0].rpartition("/")[2])
+    # This machine keeps only confirmed and carried calls, and no flood may hide those.
+    kept = _by_caller(kit.local.files.names(folder))
+    callers = dict.fromkeys((*kept, *newest[:_MAX_CALLERS]))
+    calls = (_first_valid(kit, listed.get(caller) or kept[caller]) for caller in callers)
     return sorted(filter(None, calls), key=lambda call: -call.at_ms)
+
+
+def _by_caller(names: Iterable[str]) -> dict[str, list[str]]:
+    groups = groupby(names, lambda name: name.rpartition("/")[0])
+    return {caller: list(files) for caller, files in groups}
 
 
 def newest_call_by(kit: Kit, run: str, keyid: str) -> Call | None:

@@ -178,12 +178,15 @@ def _waiting_steps(
             in_plan = planned(state, step.id)
             roles = step.gate.roles if step.gate else ()
             names = dict.fromkeys(name for role in roles for name in people.get(role, ()))
+            who = " or ".join(roles) or in_plan.who or "operator"
+            if step.gate and step.gate.needs_second_person:
+                who = f"a second person in any role, and {who}"
             yield Point(
                 f"{run}/{step.id}/{_request(step)}",
                 "needed",
                 step_name(run, step.id),
                 f"{'Decision' if step.gate else 'Delivery'} needed: {in_plan.title}",
-                " or ".join(roles) or in_plan.who or "operator",
+                who,
                 tuple(names),
                 command,
             )

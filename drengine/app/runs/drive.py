@@ -225,7 +225,7 @@ def _check_and_drive(job: _Job, view: RunView | None, outputs: Outputs) -> drive
     if kit:
         job = replace(job, start=kit.unlock(job.start, no_copy=outputs.no_copy))
     reporter.never_block()
-    notify, has_kit = outputs.notify, bool(kit and link and link.address)
+    notify, has_kit = outputs.notify, bool(kit and kit.can_call and link and link.address)
     with (
         kit.copying(job.is_stopping, no_copy=outputs.no_copy) if kit else nullcontext(),
         _stamping(store, plan, outputs.tsa, reporter, job.is_stopping) as stamper,

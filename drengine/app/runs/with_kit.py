@@ -166,6 +166,11 @@ class RunKit:
         return start
 
     @property
+    def can_call(self) -> bool:
+        """Whether a key was opened that signs the run's calls to people."""
+        return bool(self._signer or self._unverified)
+
+    @property
     def unverified_keyid(self) -> str:
         """The key that signs the calls, if it isn't an operator's."""
         return self._unverified.signer.keyid if self._unverified else ""
@@ -180,12 +185,12 @@ class RunKit:
             return start
         is_new, asks_people = not self.store.exists(self.plan.run_id), self._asks_people(kit, start)
         is_operator = False
-        if not no_copy:
+        if not (no_copy or asks_people):
+            with self._tolerating("The journal isn't copied to the kit"):
+                self._signer = operator_signer(kit, self.access)
+        elif not no_copy:
             with self._tolerating(_NO_KEY):
-                if asks_people:
-                    self._open_personal_key(kit, start)
-                else:
-                    self._signer = operator_signer(kit, self.access)
+                self._open_personal_key(kit, start)
                 is_operator = self._signer is not None
         elif is_new and asks_people:
             with self._tolerating("You can't show that you are an operator"):
@@ -236,7 +241,8 @@ class RunKit:
         if self.plan.run_class is not RunClass.TABLETOP and start.standing is None:
             self._warn(
                 "⚠ No operator's key starts this run, so its first gate also needs a second"
-                " admitted person, in any role."
+                " admitted person, in any role.",
+                "If there is none, cancel the run, and start again with an operator's passphrase.",
             )
         return replace(start, unverified=operator)
 
@@ -253,7 +259,7 @@ class RunKit:
                     lambda _: self._update(copy), "the kit", self._warn, meanwhile
                 )
         relay = Relay(kit, self.store, self.plan, signer, self._unverified) if kit else None
-        note_sender(self.home.folder, run, has_key=bool(signer or self._unverified))
+        note_sender(self.home.folder, run, has_key=self.can_call)
         try:
             with relay.running() if relay else nullcontext():
                 yield

@@ -215,7 +215,7 @@ def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
     task = MissingFacts(_UNSIGNED, what, how_to_sign(now.recovery, starter.name))
     if now.found is None:
         return replace(now, unsigned=task)
-    found = replace(now.found, missing=(task, *now.found.missing))
+    found = replace(now.found, is_protected=False, missing=(task, *now.found.missing))
     follow = task.command if now.is_protected else now.command
     return Protection(now.recovery, Stage.INCOMPLETE, follow, now.run, found, unsigned=task)
 

@@ -215,6 +215,8 @@ def _with_protection(
     is_out_of_date = now.run != view.root_run or bool(now.superseded_by)
     if is_out_of_date:
         results += now.lines()
+    elif now.unsigned:  # the run's own evidence doesn't know of this
+        results += [f"Still missing: {now.unsigned.what}.", now.unsigned.command]
     elif now.first and now.first[0] != now.run:  # the outcome has the other lines
         results += now.lines()[:1]
     # The tasks of related runs count, too: they are one checklist.

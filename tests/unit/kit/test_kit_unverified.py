@@ -183,6 +183,15 @@ def test_a_stranger_neither_replaces_an_operator_s_call_nor_makes_the_kit_unusab
     assert (it.adas.problem, it.adas.skipped) == (None, {})
 
 
+def test_a_flood_hides_no_call_that_this_machine_has_seen_confirmed(it):
+    pass_gate(it)
+    send(it, sender(it))
+    assert ceremonies(it.adas) == ["hsm"]
+    for number in range(60):
+        it.kit.storage.create(f"unverified/{it.run}/{number}/0.json", b"{}")
+    assert ceremonies(it.adas) == ["hsm"]
+
+
 def test_a_request_that_names_another_key_is_asked_again(it):
     it.place.chain.release()
     sender(it).ask_gates_again(it.kit, it.store, it.run)
