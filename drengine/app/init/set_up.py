@@ -185,7 +185,7 @@ def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
     if is_container(kit.address):
         backups, is_moved = after.config.container_url, "container_url" in settings
         place.check_survival(setup, kit.address, draft.hsm, backups, refuses=is_moved)
-    names = ("domain", "has_domain_file", "runbooks")
+    names = ("domain", "has_domain_file", "runbooks", "known")
     parts = {
         one: getattr(after, one) for one in names if getattr(after, one) != getattr(before, one)
     }
@@ -195,9 +195,8 @@ def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
         people = after.people  # as they were shown
         if content.people != before.people:
             people = drafts.with_folders(setup, content.people, kit)
-        known = tuple(dict.fromkeys((*content.known, *after.known)))
         config = replace(content.config, **settings)
-        return replace(content, config=config, people=people, known=known, **parts)
+        return replace(content, config=config, people=people, **parts)
 
     if after == before:
         return

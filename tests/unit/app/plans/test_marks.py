@@ -11,6 +11,7 @@ from support.kits import CONFIG, GROUP, Site, first_content, signer
 
 from drengine.actions.common.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.decisions.prose import describe_request
+from drengine.app.init.draft import Draft, with_inventory
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.people import advice
 from drengine.app.plans.from_kit import with_kit
@@ -174,3 +175,10 @@ def test_each_gate_warns_of_the_marks_that_concern_it(gate, facts, expected):
     context = gate_context(SimpleNamespace(summary=summary), gate, {}, facts=facts)
     prose = describe_request({"context": context}, SimpleNamespace(facts={}))
     assert ([text.split()[-1] for text in prose.warnings], prose.lines) == (expected, ())
+
+
+@pytest.mark.parametrize(("taken", "is_known"), [(inventory(network={}), False), (None, True)])
+def test_init_forgets_a_removed_rule_unless_it_can_take_no_inventory(monkeypatch, taken, is_known):
+    monkeypatch.setattr("drengine.app.init.find.take_inventory", lambda *_: taken)
+    draft = with_inventory(None, Draft(first_content(known=KNOWN), None), None)
+    assert ("firewall rule 192.0.2.0/24" in draft.content.known) == is_known
