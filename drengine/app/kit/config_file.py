@@ -42,8 +42,8 @@ def load_config(path: Path) -> ConfigFile:
     data = read_file(path, "the configuration", if_missing="'drengine init' writes one.")
     tree, in_addresses = _expand_notify(parse_yaml(data, str(path)), path.parent)
     config = read_config(tree)
-    for index, address in enumerate(config.notify):
-        if why := address_problem(address):
+    for index, recipient in enumerate(config.notify):
+        if why := address_problem(recipient):
             hint = "drengine explain notifications   # has examples"
             refuse(tree, ("notify", index), f"notify: this address {why}", hint)
     try:

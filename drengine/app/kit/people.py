@@ -101,8 +101,9 @@ def require_known_name(people: People, requests: Iterable[JoinRequest], name: st
     Raises:
         InputError: it isn't.
     """
-    others = (*changes.custodians(people).values(), *requests)
-    if people.named(name) or any(comparable(other.name) == comparable(name) for other in others):
+    others = [custodian.name for custodian in changes.custodians(people).values()]
+    others += [request.name for request in requests]
+    if people.named(name) or comparable(name) in map(comparable, others):
         return name
     raise changes.unknown_person(people, name)
 

@@ -28,7 +28,6 @@ from drengine.ceremony.documents.register import ACKNOWLEDGEMENT
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask, show_mistake
-from drengine.cli.ceremony.prompts import ask_secret
 from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import Person
@@ -186,6 +185,20 @@ def _check_files(given: dict[str, Any], *, asks: bool) -> None:
         if given[option]:
             read = partial(_existing_file, what=what)
             given[option] = read_or_ask(str(given[option]), f"Path of {what}", read, can_ask=asks)
+    if given["ssh_key"]:
+        typed, question = str(given["ssh_key"]), "Path of your SSH key"
+        given["ssh_key"] = read_or_ask(typed, question, _existing_ssh_key, can_ask=asks)
+
+
+def _existing_ssh_key(text: str) -> Path:
+    """Return the path if the public half is there; the private half may be in an agent."""
+    path = typed_path(text)
+    public_key_of(_public_half(path))
+    return path
+
+
+def _public_half(ssh_key: Path) -> Path:
+    return ssh_key if ssh_key.suffix == ".pub" else Path(f"{ssh_key}.pub")
 
 
 def _existing_file(text: str, what: str) -> Path:
@@ -246,7 +259,7 @@ def _about(home: Home, kit: Kit | None, given: dict[str, Any], *, asks: bool) ->
 
 def _identity(person: Person, name: str, given: dict[str, Any]) -> Identity:
     if path := given["ssh_key"]:
-        public = public_key_of(path if path.suffix == ".pub" else Path(f"{path}.pub"))
+        public = public_key_of(_public_half(path))
         return Identity(name, public.kind, str(path.absolute()), public.text)
     if given["new_key"]:
         return person.with_new_key(name)
@@ -285,7 +298,7 @@ def _with_custody(
                 raise
             show_mistake(error)
         if isinstance(holder, KeySource) and is_holder:
-            secret = ask_secret(f"Passphrase of {holder.path.name}")
+            secret = person.ask_secret(f"Passphrase of {holder.path.name}").reveal().encode()
             custodian = replace(custodian, holder=replace(holder, passphrase=secret))
         else:
             person.forget_passphrase()

@@ -58,7 +58,7 @@ class Person:
         elif is_new:
             self._passphrase = repeat_until_valid(self._choose_passphrase, InputError)
         else:
-            self._passphrase = self._prompt("Your passphrase")
+            self._passphrase = self.ask_secret("Your passphrase")
         return self._passphrase
 
     def forget_passphrase(self) -> None:
@@ -66,11 +66,12 @@ class Person:
         self._passphrase = None
 
     def _choose_passphrase(self) -> Secret:
-        chosen = self._prompt("Choose a passphrase (12 characters or more)")
+        chosen = self.ask_secret("Choose a passphrase (12 characters or more)")
         confirm_passphrase(chosen.reveal(), "your key")
         return chosen
 
-    def _prompt(self, question: str) -> Secret:
+    def ask_secret(self, question: str) -> Secret:
+        """Ask for a passphrase at the terminal."""
         try:
             return SecretResolver(reporter=Terminal(self.home)).whole(f"prompt:{question}")
         except Waiting:
