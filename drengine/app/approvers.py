@@ -12,9 +12,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.reporter import Reporter
 from drengine.app.run_versions import first_record_of, versions_of
-from drengine.app.status.unfilled import how_to_add_approvers
 from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import Checked
 from drengine.engine.environment import Judge, RunSetup

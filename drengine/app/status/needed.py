@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.status.brief import some_of
 from drengine.app.status.ceremonies import RESTORE_BLOB, ceremonies_of
 from drengine.app.status.next_commands import answering, bare_resume, next_commands
-from drengine.app.status.unfilled import how_to_add_approvers
 from drengine.app.status.view import RunView
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.model.kit_version import KIT_VERSION
