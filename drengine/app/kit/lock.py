@@ -26,7 +26,7 @@ REWRITE_LOCK: Final = (
 
 _FORMAT: Final = "drengine/lock/v1"
 _HEADER: Final = (
-    "# The signed versions of a drengine kit. Commit this file, and don't edit it.\n"
+    "# The signed versions of the kit. Commit this file, and don't edit it.\n"
     f"# 'drengine init' and 'drengine people' write it. Format: {_FORMAT}\n"
 )
 _KIT_LINE: Final = re.compile(rb"kit ([0-9a-f]{64})")

@@ -60,7 +60,7 @@ def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> Result:
     if kit.unconfirmed:  # the newer version may have removed the approver or the standby
         raise KitRefused(
             "the standby wasn't refreshed, because drengine.yaml names an outdated kit version",
-            hint="An owner runs 'drengine init', and commits drengine.yaml.",
+            hint="An owner runs 'drengine init', and commits drengine.yaml and drengine.lock.",
         )
     home, standby, name = kit.home, signed_standby(kit, hsm), "standing.json"
     approval = kit.local.unpacked("standing", {name: current_standing(kit, hsm).data}) / name

@@ -148,7 +148,8 @@ def test_edits_are_signed_on_request_and_an_empty_machine_gets_them_without_azur
     with pytest.raises(InputError, match="not other"):
         run("init", "--hsm", "other")
     signed, config = run("init", "--yes", *SIGN), load_config(FILE).config
-    assert (signed["version"], len(signed["changes"])) == (2, 3)
+    assert (signed["version"], signed["changes"][-1]) == (2, "  +# ours")
+    assert sum(line[0] in "+-" for line in signed["changes"]) == 3
     own.unlink()
     FILE.unlink()
     with pytest.raises(KitRefused):

@@ -82,11 +82,19 @@ def test_a_voided_approval_is_reported_and_starts_no_refresh(site, change):
         refresh_standby(kit, SignIn(), Stop(), if_due=False)
 
 
-def test_an_empty_runner_with_an_outdated_file_refuses_to_refresh(site):
+@pytest.mark.parametrize(
+    ("change", "error", "why"),
+    [
+        (without_ada, GuardError, "signed by ada, who was removed"),
+        (lambda content: with_person(content, "ben", "owner"), KitRefused, "outdated"),
+    ],
+)
+def test_an_empty_runner_with_an_outdated_file_refuses_to_refresh(site, change, error, why):
     approve(site)
     config = site.write_config()
-    site.change(without_ada)
-    with site.open("runner", Use.UNATTENDED, config=config) as kit, pytest.raises(KitRefused):
+    site.change(change)
+    runner = site.open("runner", Use.UNATTENDED, config=config)
+    with runner as kit, pytest.raises(error, match=why):
         refresh_standby(kit, SignIn(), Stop(), if_due=False)
 
 
