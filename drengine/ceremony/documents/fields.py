@@ -1,7 +1,7 @@
 """Read the members of a ceremony's messages, each with its type and limits.
 
-A message must be exactly the canonical JSON of its value, so that a digest of the bytes is a
-digest of the meaning.
+Digests and signatures cover a message's canonical JSON. A file may have any layout, but a line of a
+transcript must be canonical, because the next line has the digest of its bytes.
 """
 
 from __future__ import annotations
@@ -36,12 +36,21 @@ CLASSES: Final = ("drill", "incident")
 
 
 def read_canonical(
-    data: bytes, kind: str, read: Callable[[Fields], _T], *, max_bytes: int, max_brackets: int = 128
+    data: bytes,
+    kind: str,
+    read: Callable[[Fields], _T],
+    *,
+    max_bytes: int,
+    max_brackets: int = 128,
+    any_layout: bool = False,
 ) -> _T:
     """Read a message of one type; `read` must read each of its members.
 
     What editors, terminals and mail programs add is passed over: a byte-order mark, UTF-16, and
     blank lines. Digests are made of what is returned, never of `data`.
+
+    Parameters:
+        any_layout: also accept other indentation, escapes and order of members.
 
     Raises:
         CeremonyError: too large, not canonical, another type, or a member too many.
@@ -55,7 +64,7 @@ def read_canonical(
         written = canonical(found)
     except ValueError:
         raise CeremonyError("it holds something that has no canonical form") from None
-    if written != content:
+    if written != content and not any_layout:
         raise CeremonyError("it is not in canonical form: it was written or changed manually")
     return read_object({name: found[name] for name in found if name != "type"}, "it", read)
 
@@ -69,12 +78,12 @@ def read_document(
     max_bytes: int,
     hint: str = "",
 ) -> _T:
-    """Read a message from a file, as `read_canonical` does.
+    """Read a message from a file, which an editor may have saved in another layout.
 
     A refusal names `what` it is, and its `hint` says what to do then.
     """
     try:
-        return read_canonical(data, kind, read, max_bytes=max_bytes)
+        return read_canonical(data, kind, read, max_bytes=max_bytes, any_layout=True)
     except CeremonyError as error:
         raise InputFileError(f"reading {what}: {error.message}", hint=hint) from None
 

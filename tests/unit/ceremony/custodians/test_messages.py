@@ -77,6 +77,12 @@ def test_a_message_is_canonical_or_refused(data, words):
         read_canonical(data, "k", read_a, max_bytes=64)
 
 
+def test_a_request_that_an_editor_has_indented_and_reordered_keeps_its_words():
+    request = request_of()
+    members = dict(reversed(json.loads(request.to_bytes()).items()))
+    assert parse_request(json.dumps(members, indent=4).encode("utf-16")).words == request.words
+
+
 def test_a_request_comes_back_as_it_was_written():
     made = request_of(witnesses=("Wanda",), run="r-1", step="s")
     assert parse_request(made.to_bytes()) == made
