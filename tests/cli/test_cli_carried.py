@@ -17,7 +17,7 @@ from drengine.errors import KitRefused, UsageError
 from drengine.kit.call import Call, CeremonyCall, GateCall
 from drengine.kit.people import remove
 from tests.cli.test_cli_waiting import RUN, Keyboard, request
-from tests.support.kits import Site, first_content, public_key, signer, with_person
+from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
 CALL = Call(
     RUN,
@@ -50,7 +50,7 @@ def site(tmp_path, monkeypatch, command):
     site.change(admit_ines_and_sam)
     save_identity(site.home("ines"), Identity("ines", "p256", __file__, public_key("ines").public))
     monkeypatch.setenv("DRENGINE_HOME", str(site.home("ines").folder))
-    monkeypatch.setattr(Person, "_open", lambda *_: signer("ines"))
+    monkeypatch.setattr(Person, "_unlock", lambda *_: private_key("ines"))
     monkeypatch.chdir(tmp_path)
     write_request(site)
     return site

@@ -27,7 +27,7 @@ from drengine.model.canonical import digest
 from drengine.trust.approval import REQUEST_SCHEMA, Asked
 from drengine.trust.check_approval import signer_in
 from drengine.trust.keys import public_text
-from tests.support.kits import Site, first_content, public_key, signer, with_person
+from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
 
 RUN, SHA = "r-000000000001", "0123456789abcdef" * 4
 FAILED = [{"rule": "H06", "severity": "block", "message": "no such region"}]
@@ -54,7 +54,9 @@ class Night:
         self.sit_down(Identity("ines", "p256", __file__, public_key("ines").public))
         monkeypatch.chdir(folder)
         monkeypatch.setattr(waiting, "_POLL_SECONDS", 0)
-        monkeypatch.setattr(Person, "_open", lambda *_: self.opened.append(1) or signer("ines"))
+        monkeypatch.setattr(
+            Person, "_unlock", lambda *_: self.opened.append(1) or private_key("ines")
+        )
 
     def sit_down(self, me):
         with self.site.open(me.name, words=self.site.words) as kit:
