@@ -27,7 +27,8 @@ class MarkKind(StrEnum):
     ROLES_NOT_COMPARED = "roles-not-compared"
 
 
-_NEW: Final = "NEW in the inventory, not signed by an owner: {name} {value}"
+_NEW_PREFIX: Final = "NEW in the inventory, not signed by an owner:"
+_NEW: Final = _NEW_PREFIX + " {name} {value}"
 _SENTENCES: Final = {
     MarkKind.EDIT: "UNSIGNED edit of drengine.yaml: {name}: {value}",
     MarkKind.FILE: "UNSIGNED {name}: the kit has no signature for {value}",
@@ -36,7 +37,7 @@ _SENTENCES: Final = {
     MarkKind.NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
     MarkKind.ROLES_NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
 }
-MARK_PREFIXES: Final = ("UNSIGNED ", "NEW in the inventory", "NOT COMPARED")
+MARK_PREFIXES: Final = ("UNSIGNED ", _NEW_PREFIX, "NOT COMPARED")
 """How the sentence of a mark starts."""
 
 
@@ -66,6 +67,16 @@ class Mark:
 def marks_in(document: Mapping[str, Any]) -> list[Mark]:
     """Return the marks of a plan's summary or a gate's context."""
     return [Mark.from_json(doc) for doc in document.get(UNSIGNED, ())]
+
+
+def summarize_marks(marks: Collection[Mark]) -> Iterator[str]:
+    """Yield the marks for the operator's one screen. Only gates name each role assignment."""
+    yield from (mark.sentence for mark in marks if mark.kind in (MarkKind.EDIT, MarkKind.FILE))
+    new = [f"{mark.name} {mark.value}" for mark in marks if mark.kind is MarkKind.NEW]
+    if any(mark.kind is MarkKind.NEW_ROLE for mark in marks):
+        new.append("role assignments")
+    if new:
+        yield f"{_NEW_PREFIX} {', '.join(new)}"
 
 
 def marks_at_gate(

@@ -19,7 +19,7 @@ from drengine.model.canonical import canonical
 from drengine.model.findings import Findings, named
 from drengine.model.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.model.known import KIT
-from drengine.model.marks import marks_in
+from drengine.model.marks import marks_in, summarize_marks
 from drengine.model.plan import Plan
 from drengine.model.runbook import MOST, InputType, Runbook, RunClass
 from drengine.runbook.durations import format_duration
@@ -113,7 +113,7 @@ def plan_warnings(planned: Planned, now_ms: int) -> Iterator[str]:
     yield from _time_warnings(planned, now_ms)
     # `recover` itself gives the times of people, the deadline, and what not to do.
     yield from (f"⚠ {one}" for one in summary["warnings"] if not one.endswith(FOR_PEOPLE))
-    yield from (f"⚠ {mark.sentence}" for mark in marks_in(summary))
+    yield from (f"⚠ {line}" for line in summarize_marks(marks_in(summary)))
     reminders = {"": tuple(one for one in planned.reminders if one.rule != "pipelines")}
     for mark, findings in (("○", reminders), ("⚠", planned.warnings), ("✗", planned.blocking)):
         for found in findings.values():

@@ -25,7 +25,7 @@ from drengine.cli.recover.questions import TerminalQuestions
 from drengine.errors import InputError
 from drengine.model.cloud import DeletedHsm
 from drengine.model.known import known_in, parties_among
-from drengine.model.marks import UNSIGNED, Mark, MarkKind
+from drengine.model.marks import UNSIGNED, Mark, MarkKind, summarize_marks
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.runbook.gate_context import EFFECTS, gate_context
@@ -182,3 +182,11 @@ def test_init_forgets_a_removed_rule_unless_it_can_take_no_inventory(monkeypatch
     monkeypatch.setattr("drengine.app.init.find.take_inventory", lambda *_: taken)
     draft = with_inventory(None, Draft(first_content(known=KNOWN), None), None)
     assert ("firewall rule 192.0.2.0/24" in draft.content.known) == is_known
+
+
+def test_the_operators_screen_has_one_line_for_everything_that_is_new():
+    assert [*summarize_marks([Mark(kind, "name", "value") for kind in MarkKind])] == [
+        "UNSIGNED edit of drengine.yaml: name: value",
+        "UNSIGNED name: the kit has no signature for value",
+        f"{NEW}name value, role assignments",
+    ]
