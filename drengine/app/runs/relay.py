@@ -183,8 +183,8 @@ class Relay:
             self._reporter.warning(
                 f"⚠ Requests can't pass through the kit. Send {self._folder / CALL_FILE} to the"
                 " people who are needed, and save their answers in the same folder."
-                f" Approvers run 'drengine approve {CALL_FILE}'; custodians and the combiner run"
-                f" 'drengine ceremony --file {CALL_FILE}'."
+                " Approvers run 'drengine approve FILE'; custodians and the combiner run"
+                " 'drengine ceremony --file FILE'."
             )
         elif was_down and not self._is_down:
             self._reporter.warning("✓ Requests pass through the kit again.")

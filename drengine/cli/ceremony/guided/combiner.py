@@ -101,7 +101,7 @@ def _collect(box: Mailbox, session: Session) -> bool:
         output.talk(f"✓ The words match. The ceremony for {request.target} is open.")
         who = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
         output.talk(f"  {who} need this file:\n  {file}")
-        output.talk(f"  They run: drengine ceremony --file {file.name}")
+        output.talk(command("  They run: drengine ceremony --file {}", file.name))
         output.talk("  A machine that has never read the kit also needs: --file request.json")
         output.talk(f"\nRead these words aloud to the custodians:\n  {request.words}\n")
         names = ", ".join(one.name for one in request.custodians if one.name) or "the custodians"
