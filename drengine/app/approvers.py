@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from drengine.app.add_approvers import how_to_add_approvers
-from drengine.app.reporter import Reporter
 from drengine.app.run_versions import first_record_of, versions_of
 from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import Checked
@@ -100,7 +99,7 @@ def with_approvers(
 
 
 def with_kit_approvers(
-    env: Setup, version: Version, starters: Sequence[str], reporter: Reporter
+    env: Setup, version: Version, starters: Sequence[str], warn: Callable[[str], None]
 ) -> Setup:
     """Return `env` for a new run that follows its kit from a version on.
 
@@ -111,9 +110,9 @@ def with_kit_approvers(
     if lacking:
         owners = [person.name for person in people.with_role(OWNER)]
         remedy = how_to_add_approvers(roles, owners, SignedEstate.of_plan(env.plan.summary).address)
-        reporter.warning(f"⚠ The run starts, but will wait for more approvers: {lacking}.")
+        warn(f"⚠ The run starts, but will wait for more approvers: {lacking}.")
         for line in remedy:
-            reporter.warning(f"  {line}")
+            warn(f"  {line}")
     env.store.put_document(run, DOCUMENT, people.register.to_json())
     add_version(env.store, run, version.number, version.envelope.to_json())
     return replace(_with_register(env, people.register), kit_version=version_label(version))

@@ -122,7 +122,7 @@ class Place:
             approvers=self.register.digest,
         )
         if kit_version:
-            self.world = with_kit_approvers(self.world, kit_version, (), SILENT)
+            self.world = with_kit_approvers(self.world, kit_version, (), SILENT.warning)
         create_run(
             self.world,
             plan.run_id,

@@ -137,7 +137,7 @@ def create_or_reserve(
         note_store(home, store, run)
     if start.kit_version and not store.exists(run):
         starters = (initiator or "", *start.begun_by)
-        env = with_kit_approvers(env, start.kit_version, starters, reporter)
+        env = with_kit_approvers(env, start.kit_version, starters, reporter.warning)
     else:
         env = with_approvers(env, run, start.approvers, initiator, start.begun_by)
     env = with_standing(env, run, start.standing)
