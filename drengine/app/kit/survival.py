@@ -89,7 +89,7 @@ def _describe_rule(rule: LifecycleRule, account: str, container: str) -> Finding
         f" kit's container {container} after {rule.days:g} days"
     )
     if rule.needs_tags:
-        advice = "drengine sets no index tags. Make sure that nothing else tags the kit's blobs."
+        advice = "The kit's blobs are written without tags. Make sure that nothing adds any."
         return _note(f"{text}, if they have certain index tags", advice, LIFECYCLE)
     advice = (
         "Disable the rule, or limit it to other containers with prefix filters such as 'logs/'"
