@@ -70,7 +70,8 @@ def test_the_last_real_run_of_the_same_hsm_gives_each_duration(kit):
     ],
 )
 def test_only_an_owner_s_own_key_approves_the_plan(kit, name, key, counts):
-    approval = Approval(name, kit.home.clock().now_ms(), "2099-01-01", {})
+    substance = {"card": {"words": kit.version.words}}
+    approval = Approval(name, kit.home.clock().now_ms(), "2099-01-01", substance)
     put_approval(kit, approval, b"page", kits.signer(key))
     assert (last_approval(kit) is not None) is counts
 
