@@ -17,6 +17,7 @@ from support.notices import NoticesTo
 from drengine.app.check.daily import check_estate
 from drengine.app.check.run import Job
 from drengine.app.init.roles import job_role
+from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.options import KitOptions
 from drengine.app.reporter import SILENT
 from drengine.app.runs.stop import Stop
@@ -232,13 +233,21 @@ def test_a_refused_refresh_sends_a_message(site, server):
     assert [one["data"]["findings"][0]["rule"] for one in server.events] == ["refresh"]
 
 
+def test_an_empty_runner_with_the_lock_notifies_although_the_kit_is_down(site, server, monkeypatch):
+    monkeypatch.setattr(Job, "check", lambda job, *_: job.not_run("hsm", "no Azure", ""))
+    config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
+    write_lock(lock_path(config), site.chain)
+    site.root.rename(site.folder / "away")
+    check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
+    assert [event["type"] for event in server.events] == ["drengine.check.findings"]
+
+
 def test_a_runner_that_can_verify_no_version_sends_no_secret_and_says_why(
     site, server, monkeypatch
 ):
     monkeypatch.setattr(Job, "back_up", lambda job, _, why: job.not_run("hsm", why.message, ""))
     config = site.sign_config(notify=[{"webhook": f"{server.url}/ok", "secret": "env:HOOK"}])
     site.root.rename(site.folder / "away")
-    config.with_suffix(".lock").unlink(missing_ok=True)
     result = check_estate(Job(site.home("empty"), SignIn(), SILENT), KitOptions(config))
     (finding,) = (todo for todo in result.todo if todo.rule == "unsigned")
     assert server.events == []
