@@ -338,6 +338,7 @@ def _show(
             )
             admit = command("They run: drengine people --request {}", given["out"].name)
             lines.append(for_another_person(admit))
+            lines.append("Then ask them for the kit's twelve words. You need those in a recovery.")
         else:
             lines.append(f"Next: call an owner ({owners}), and read them the code.")
             lines.append(for_another_person("They run: drengine people"))
