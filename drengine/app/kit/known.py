@@ -1,7 +1,7 @@
 """Remember where each kit is, and for which HSMs this machine has accepted it.
 
 A machine has one kit for each HSM. `drengine.yaml` and `drengine.lock` are not signed, so what they
-name can't replace that kit: only typed words can.
+name can't replace that kit, or add a further one: only typed words can.
 """
 
 from __future__ import annotations
@@ -110,6 +110,11 @@ def _current(known: list[KnownKit], besides: Kit) -> list[KnownKit]:
 def own_entry(known: list[KnownKit], kit: Kit) -> KnownKit | None:
     """Return what this machine remembers of a kit, if it has opened it before."""
     return next((entry for entry in known if entry.copy.id == kit.id), None)
+
+
+def is_further_kit(known: list[KnownKit], kit: Kit) -> bool:
+    """Return whether a kit is new to a machine that already uses another one."""
+    return own_entry(known, kit) is None and bool(_current(known, kit))
 
 
 def rival_of(known: list[KnownKit], kit: Kit) -> KnownKit | None:

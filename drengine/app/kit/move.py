@@ -7,7 +7,14 @@ from dataclasses import replace
 
 from drengine.app.kit.identity import read_identity, save_identity
 from drengine.app.kit.kit import Anchor, Kit
-from drengine.app.kit.known import KnownKit, accept_kit, estate_hsms, own_entry, rival_of
+from drengine.app.kit.known import (
+    KnownKit,
+    accept_kit,
+    estate_hsms,
+    is_further_kit,
+    own_entry,
+    rival_of,
+)
 from drengine.app.kit.options import KitOptions
 from drengine.errors import DrError, KitRefused
 from drengine.kit.chain import with_words
@@ -30,29 +37,49 @@ class MoveRefused(KitRefused):
 
 
 def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
-    """Record that this machine uses a verified kit, unless it would silently replace another one.
+    """Record that this machine uses a verified kit, unless it needs words that it lacks.
+
+    A fingerprint anchors only a machine's first kit. Whoever edits `drengine.yaml` can also name
+    another HSM, and the owner of a kit decides what runs here and where secrets are sent.
 
     Raises:
-        MoveRefused: it would, and its words were neither given nor typed.
+        MoveRefused: it would replace another kit, and its words were neither given nor typed.
+        KitRefused: the same for a further kit. No other kit can be used in its place.
     """
     is_confirmed = kit.anchor is Anchor.WORDS or with_words(kit.chain, options.words) is not None
     rival, entry = rival_of(known, kit), own_entry(known, kit)
     if rival and not is_confirmed:
         if entry and entry.is_replaced and options.address:
             return  # an earlier kit still has its runs, and verifies their evidence
-        if options.ask_words:
-            kit.reporter.warning(
-                f"⚠ {_describe_move(kit, rival)}. Only the new kit's words move this machine to it."
-            )
-            words = options.corrected(options.ask_words(), kit.chain)
-            is_confirmed = with_words(kit.chain, words) is not None
-        if not is_confirmed:
+        why = f"{_describe_move(kit, rival)}. Only the new kit's words move this machine to it."
+        if not (is_confirmed := _ask_for_words(kit, options, why)):
             raise MoveRefused(kit, rival)
+    if is_further_kit(known, kit) and not is_confirmed:
+        why = (
+            f"{kit.address} is a new kit, for {kit.content.config.hsm_name}. This machine already"
+            " uses another one, so the fingerprint isn't enough"
+        )
+        if not (is_confirmed := _ask_for_words(kit, options, f"{why}.")):
+            raise KitRefused(
+                why,
+                hint="If this machine serves that estate too, ask one of its owners for the twelve"
+                " words, and give them once with --words. If not, find out who changed"
+                " drengine.yaml.",
+            )
     if rival and rival.gives_way_to(kit):
         hsm = kit.content.config.hsm_name
         kit.reporter.notice(f"From now on, this machine uses the kit at {kit.address} for {hsm}.")
         _move_identity(kit, rival)
     accept_kit(known, kit, is_confirmed=is_confirmed)
+
+
+def _ask_for_words(kit: Kit, options: KitOptions, why: str) -> bool:
+    """Return whether a person has typed the kit's words; False if there is no one to ask."""
+    if options.ask_words is None:
+        return False
+    kit.reporter.warning(f"⚠ {why}")
+    words = options.corrected(options.ask_words(), kit.chain)
+    return with_words(kit.chain, words) is not None
 
 
 def _move_identity(kit: Kit, left: KnownKit) -> None:

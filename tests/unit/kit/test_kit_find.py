@@ -80,7 +80,7 @@ def test_flags_come_first_then_the_file_then_the_joined_kit(home, site, tmp_path
     assert opened(home, reporter=screen).address == site.address
     assert screen.lines[0].startswith(f"Using the kit at {site.address} (joined on this machine")
     monkeypatch.chdir(other.write_config().parent)
-    assert opened(home).address == other.address
+    assert opened(home, words=other.words).address == other.address
     assert opened(home, address=site.address, has_file=False).address == site.address
 
 
@@ -130,7 +130,7 @@ def test_of_several_kits_the_hsm_or_the_person_chooses(home, site, tmp_path):
 def test_joining_a_second_kit_keeps_the_first(site, tmp_path):
     home, other = site.home("dora"), site_of(tmp_path / "other", "fabrikam-hsm")
     for joined in (site, other):
-        opened(home, config=joined.write_config())
+        opened(home, config=joined.write_config(), ask_words=lambda: other.words)
         join(home, joined)
     assert address_found(home, "contoso-hsm") == site.address
     assert address_found(home, "fabrikam-hsm") == other.address
@@ -171,9 +171,30 @@ def test_nothing_is_changed_in_another_kit_without_its_words(home, tmp_path):
     assert "--words" in refusal.value.hint
 
 
+@pytest.mark.parametrize("use", list(Use))
+def test_a_kit_for_another_hsm_needs_its_words_once_on_a_used_machine(home, site, tmp_path, use):
+    other = site_of(tmp_path / "other", "fabrikam-hsm")
+    config = other.write_config()
+    for ask_words in (None, lambda: site.words, None):
+        with pytest.raises(KitRefused, match="a new kit, for fabrikam-hsm") as refusal:
+            opened(home, use, config=config, ask_words=ask_words)
+    assert "--words" in refusal.value.hint
+    opened(home, use, config=config, ask_words=lambda: other.words)
+    for served in (other, site):
+        assert opened(home, use, config=served.write_config()).address == served.address
+
+
+def test_a_home_of_an_earlier_release_keeps_serving_its_two_estates(home, site, tmp_path):
+    type_words(home, other := site_of(tmp_path / "other", "fabrikam-hsm"))
+    for record in home.folder.glob("kits/*/known.json"):
+        record.unlink()
+    for served in (other, site):
+        assert opened(home, config=served.write_config()).address == served.address
+
+
 def test_a_kit_that_later_claims_a_known_hsm_needs_its_words_too(home, site, tmp_path):
     forged = site_of(tmp_path / "forged", "harmless-hsm")
-    assert opened(home, config=forged.write_config()).address == forged.address
+    type_words(home, forged)
     forged.change(lambda content: replace(content, config=CONFIG))
     assert opened(home, config=forged.write_config()).address == site.address
 

@@ -49,6 +49,7 @@ SIGNED = replace(
     objectives={"rto": "3h"},
 )
 OTHER_CONTAINER = "https://mallory.blob.core.windows.net/hsm"
+LEAKING_MAIL = {**SIGNED.notify[0], "server": "smtp.mallory.test", "password": "file:private.key"}
 EDITS = (
     {"container_url": OTHER_CONTAINER},
     {"container_url": OTHER_CONTAINER, "storage_sas": USER_DELEGATION},
@@ -98,17 +99,20 @@ class Tampered:
         self.material = files_below(site.root) | self.forged_inventories()
 
     def forged_chains(self):
-        """Return a fork, a successor, an own kit, and an own kit that claims the real one's id."""
+        """Return a fork, a successor, and own kits: plain, with the real id, for another HSM."""
         real, config = self.site.chain, replace(SIGNED, container_url=OTHER_CONTAINER)
         before_removal = replace(real[1].content, config=config)
         own = with_person(replace(before_removal, people=People()), "ines", "owner", "operator")
         first = sign_version(None, own, self.now_ms, signer("ines"))
         missing = replace(real[-1], number=9, digest="0" * 64)
+        hsm = SIGNED.hsm.replace(HSM, "mallorys-hsm")
+        other_estate = replace(own, config=replace(config, hsm=hsm, notify=[LEAKING_MAIL]))
         return [
             (*real[:2], sign_version(real[1], before_removal, self.now_ms, signer("rob"))),
             (*real, sign_version(real[-1], before_removal, self.now_ms, signer("rob"))),
             (first,),
             (sign_version(missing, own, self.now_ms, signer("ines")),),
+            (sign_version(None, other_estate, self.now_ms, signer("ines")),),
         ]
 
     def forged_inventories(self):
@@ -170,17 +174,20 @@ class Tampered:
     def edit_the_fingerprint(self):
         self.edit(fingerprint=self.random.choice(self.chains)[-1].words)
 
-    def make_everything_agree(self):
-        chain = self.random.choice(self.chains)
+    def make_everything_agree(self, chain=None):
+        chain = chain or self.random.choice(self.chains)
         self.replace_the_versions(chain)
         write_lock(self.lock, chain)
         self.edit(fingerprint=chain[-1].words, **chain[-1].content.config.signed_part())
 
-    def move_the_kit(self):
+    def move_the_kit(self, chain=None):
         moved = self.site.root.with_name(f"kit-{self.random.getrandbits(32)}")
         self.site.root = shutil.copytree(self.site.root, moved)
         self.edit(kit=str(moved))
-        self.make_everything_agree()
+        self.make_everything_agree(chain)
+
+    def bring_a_kit_for_another_hsm(self):
+        self.move_the_kit(self.chains[-1])
 
     def change_something(self):
         changes = (
@@ -188,6 +195,7 @@ class Tampered:
             *(self.add_inventories, self.replace_the_versions, self.replace_the_lock),
             *(self.reorder_the_lock, self.edit_a_setting, self.edit_a_setting),
             *(self.edit_the_fingerprint, self.make_everything_agree, self.move_the_kit),
+            self.bring_a_kit_for_another_hsm,
         )
         self.random.choice(changes)()
 
