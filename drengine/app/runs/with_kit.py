@@ -183,22 +183,29 @@ class RunKit:
         """
         if (kit := self.kit) is None:
             return start
-        is_new, asks_people = not self.store.exists(self.plan.run_id), self._asks_people(kit, start)
-        is_operator = False
-        if not (no_copy or asks_people):
-            with self._tolerating("The journal isn't copied to the kit"):
-                self._signer = operator_signer(kit, self.access)
-        elif not no_copy:
+        asks_people = self._asks_people(kit, start)
+        needs_operator = asks_people and not self.store.exists(self.plan.run_id)
+        if no_copy:
+            is_operator = needs_operator and self._has_operator_key(kit)
+        else:
+            self._open_signing_key(kit, start, asks_people=asks_people)
+            is_operator = self._signer is not None
+        return self._as_unverified(kit, start) if needs_operator and not is_operator else start
+
+    def _has_operator_key(self, kit: Kit) -> bool:
+        with self._tolerating("You can't show that you are an operator"):
+            operator_signer(kit, self.access)
+            return True
+        return False
+
+    def _open_signing_key(self, kit: Kit, start: Start, *, asks_people: bool) -> None:
+        """Open any personal key if there are calls to sign, and otherwise only an operator's."""
+        if asks_people:
             with self._tolerating(_NO_KEY):
                 self._open_personal_key(kit, start)
-                is_operator = self._signer is not None
-        elif is_new and asks_people:
-            with self._tolerating("You can't show that you are an operator"):
-                operator_signer(kit, self.access)
-                is_operator = True
-        if is_operator or not (is_new and asks_people):
-            return start
-        return self._as_unverified(kit, start)
+        else:
+            with self._tolerating("The journal isn't copied to the kit"):
+                self._signer = operator_signer(kit, self.access)
 
     def _asks_people(self, kit: Kit, start: Start) -> bool:
         """Return whether the run has gates, and the kit's people approve them."""

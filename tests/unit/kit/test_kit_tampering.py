@@ -39,7 +39,7 @@ from drengine.model.times import HOUR_MS
 from drengine.trust.register import read_trust
 
 HSM, ROUNDS = "contoso-hsm", 8
-SEEDS = range(int(os.environ.get("DRENGINE_SEEDS", "12")))
+SEEDS = range(int(os.environ.get("DRENGINE_KIT_SEEDS", "12")))
 MAIL = {"mail": ["dr@contoso.test"], "server": "smtp.contoso.test:587", "from": "hsm@contoso.test"}
 SIGNED = replace(
     CONFIG,
