@@ -105,7 +105,7 @@ def with_kit_approvers(
 
     A role that nobody can fill is only a warning, because owners can fill it during the run.
     """
-    run, people = env.plan.run_id, version.content.people
+    people = version.content.people
     lacking, roles = _unfilled_gates(people.register, env, starters)
     if lacking:
         owners = [person.name for person in people.with_role(OWNER)]
@@ -113,9 +113,13 @@ def with_kit_approvers(
         warn(f"⚠ The run starts, but will wait for more approvers: {lacking}.")
         for line in remedy:
             warn(f"  {line}")
-    env.store.put_document(run, DOCUMENT, people.register.to_json())
-    add_version(env.store, run, version.number, version.envelope.to_json())
     return replace(_with_register(env, people.register), kit_version=version_label(version))
+
+
+def store_kit_approvers(store: JournalStore, run: RunId, version: Version) -> None:
+    """Store the version with which a run begins. That can be done only once."""
+    store.put_document(run, DOCUMENT, version.content.people.register.to_json())
+    add_version(store, run, version.number, version.envelope.to_json())
 
 
 def _check_later_submit(register: Register, env: RunSetup, names: Sequence[str]) -> None:

@@ -28,6 +28,15 @@ def why_outdated(versions: Sequence[Version]) -> str:
     return ""
 
 
+def first_loss_after(versions: Sequence[Version], number: int) -> str:
+    """Return the first key or role that someone lost after a version; empty if there is none."""
+    for before, after in pairwise(versions):
+        loss = next(losses(before.content.people, after.content.people), "")
+        if loss and after.number > number:
+            return f"{loss} in version {after.number}"
+    return ""
+
+
 def changes_owners(before: Version, after: Version) -> bool:
     """Return whether other keys can sign versions afterwards."""
     return _owner_keys(before.content.people) != _owner_keys(after.content.people)

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.app.approvers import with_kit_approvers
+from drengine.app.approvers import store_kit_approvers, with_kit_approvers
 from drengine.app.reporter import SILENT
 from drengine.engine.chain import Chain
 from drengine.engine.create_run import create_run
@@ -123,6 +123,7 @@ class Place:
         )
         if kit_version:
             self.world = with_kit_approvers(self.world, kit_version, (), SILENT.warning)
+            store_kit_approvers(self.world.store, self.world.plan.run_id, kit_version)
         create_run(
             self.world,
             plan.run_id,

@@ -220,6 +220,14 @@ class Kit:
         self.put_file(name, data)
         return data
 
+    def follow(self, versions: Mapping[str, Version]) -> Verified:
+        """Add and remember the unverified versions that fit the chain, wherever they are from."""
+        verified = verify_chain(versions, seen=self.chain)
+        if len(verified.chain) > len(self.chain) and not self.unconfirmed:
+            self.local.remember(verified.chain, "")
+        self.chain = verified.chain
+        return verified
+
     def refresh(self) -> None:
         """Follow the versions that owners have signed since the kit was opened."""
         known_names = {version_name(version) for version in self.chain}
@@ -232,10 +240,7 @@ class Kit:
     def follow_versions(self) -> None:
         """Read the kit's versions again, and remember the new ones. Raises as `check_stored`."""
         stored = stored_versions(self.storage, VERSIONS, self.skip)
-        verified = verify_chain(stored, seen=self.chain)
-        self.chain = verified.chain
-        self.local.remember(self.chain, "")
-        self.check_stored(stored, verified)
+        self.check_stored(stored, self.follow(stored))
 
     def check_stored(self, stored: Mapping[str, Version], verified: Verified) -> None:
         """Compare the versions in the kit itself with the verified chain, and report differences.

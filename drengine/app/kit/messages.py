@@ -17,7 +17,6 @@ from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import MAX_CALL_FILE_BYTES, Call
 from drengine.kit.call_file import CallFile, pack_call, unpack_call
-from drengine.kit.chain import verify_chain
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
 from drengine.kit.unverified_call import is_unverified_call
@@ -130,12 +129,9 @@ def new_replies(kit: Kit, run: str, kind: Reply, seen: set[str]) -> Iterator[tup
 
 def _follow_carried_versions(kit: Kit, carried: CallFile) -> None:
     """Continue the chain even if the kit can be read: a read-only replica may lag behind."""
-    verified = verify_chain(carried.versions, seen=kit.chain)
-    if verified.forks:
+    if kit.follow(carried.versions).forks:
         text = "the kit is forked: the request's versions aren't those that this machine has seen"
         raise KitRefused(text, hint="Tell the owners.")
-    kit.chain = verified.chain
-    kit.local.remember(kit.chain, "")
 
 
 def _call_of(record: KitRecord) -> Call | None:

@@ -14,7 +14,7 @@ from drengine.app.kit.lock import read_lock, write_lock
 from drengine.app.kit.messages import unpack_call_file
 from drengine.errors import InputFileError, KitRefused
 from drengine.kit.call_file import CallFile
-from drengine.kit.chain import Chain, verify_chain
+from drengine.kit.chain import Chain
 from drengine.kit.outdated import losses
 
 
@@ -59,11 +59,9 @@ def follow_carried_versions(kit: Kit, path: Path) -> None:
     Raises:
         KitRefused: it has versions that don't continue this machine's.
     """
-    verified = verify_chain(read_lock(path).versions, seen=kit.chain)
+    newest_before = kit.version.number
+    verified = kit.follow(read_lock(path).versions)
     if verified.forks:
         raise KitRefused("its versions are a fork of those that this machine has seen")
-    if verified.chain[-1].number > kit.version.number:
-        kit.local.remember(verified.chain, "")
-        kit.chain = verified.chain
-    elif verified.unused:
+    if verified.unused and kit.version.number == newest_before:
         raise KitRefused("its versions don't continue those that this machine has seen")

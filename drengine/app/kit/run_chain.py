@@ -8,7 +8,6 @@ from drengine.app.kit.kit import Kit
 from drengine.app.run_versions import add_newer_versions, versions_of
 from drengine.errors import KitRefused
 from drengine.journal.store import JournalStore
-from drengine.kit.chain import verify_chain
 from drengine.kit.version import Version
 from drengine.model.ids import RunId
 
@@ -17,12 +16,9 @@ _REPAIR = "Update drengine.lock from git, or have an owner run 'drengine people'
 
 def extend_chain(kit: Kit, versions: Iterable[Version]) -> bool:
     """Add the unverified versions that fit the kit's chain; return whether it has a newer one."""
-    before = kit.chain
-    candidates = {version.digest: version for version in versions}
-    kit.chain = verify_chain(candidates, seen=before).chain
-    if len(kit.chain) > len(before) and not kit.unconfirmed:
-        kit.local.remember(kit.chain, "")
-    return kit.version.number > before[-1].number
+    newest_before = kit.version.number
+    kit.follow({version.digest: version for version in versions})
+    return kit.version.number > newest_before
 
 
 def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:

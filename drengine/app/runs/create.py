@@ -7,7 +7,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.actions.registry import OTHERS, REGISTRY
-from drengine.app.approvers import Setup, with_approvers, with_kit_approvers, with_standing
+from drengine.app.approvers import (
+    Setup,
+    store_kit_approvers,
+    with_approvers,
+    with_kit_approvers,
+    with_standing,
+)
 from drengine.app.connect import check_files, check_lab
 from drengine.app.copy_folder import check_copy_folder
 from drengine.app.home import Home
@@ -135,14 +141,19 @@ def create_or_reserve(
     if not store.exists(run):
         step_back(env)
         note_store(home, store, run)
-    if start.kit_version and not store.exists(run):
+    first_version = None if store.exists(run) else start.kit_version
+    if first_version:
         starters = (initiator or "", *start.begun_by)
-        env = with_kit_approvers(env, start.kit_version, starters, reporter.warning)
+        env = with_kit_approvers(env, first_version, starters, reporter.warning)
     else:
         env = with_approvers(env, run, start.approvers, initiator, start.begun_by)
     env = with_standing(env, run, start.standing)
     store.put_document(run, "plan", plan.to_json())
     targets = make_way(env, targets_of(plan, env.load, env.registry.actions), reporter)
+    if first_version:
+        # A plan that is refused here may be started again after the kit's people have changed.
+        store.claim(run, targets)
+        store_kit_approvers(store, run, first_version)
     if initiator is not None:
         create_run(
             env,

@@ -36,6 +36,7 @@ from drengine.errors import DrError, KitRefused, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
 from drengine.kit.join_request import read_request
+from drengine.kit.outdated import first_loss_after
 from drengine.kit.version import OPERATOR
 from drengine.model.ids import RunId
 from drengine.model.known import SignedEstate
@@ -154,6 +155,12 @@ class RunKit:
         return KitLink(planned.address, planned.id)
 
     def _for_new_run(self, kit: Kit, start: Start, outputs: Outputs) -> Start:
+        planned = SignedEstate.of_plan(self.plan.summary).version
+        if loss := first_loss_after(kit.chain, planned) if planned else "":
+            self._warn(
+                f"⚠ This plan was made with version {planned} of the kit, and {loss}.",
+                "If that key signed the plan's inventory, cancel the run and plan again.",
+            )
         with self._tolerating("Some notifications can't be sent"):
             if outputs.notify is None and (file := notify_file(kit)):
                 store_addresses(self.store, self.plan.run_id, addresses := read_addresses(file))

@@ -414,6 +414,11 @@ def _people(gates: Sequence[GateFacts], deliveries: Sequence[DeliveryFacts]) -> 
             "Not every approval is signed: that a named person gave such a one rests on the"
             " account under which the command ran."
         )
+    if any(decision.signer and not decision.is_simulated for decision in decisions):
+        out.append(
+            "A signature shows whose key approved. That different names are different people rests"
+            " on those who admitted the keys."
+        )
     return tuple(out)
 
 

@@ -19,7 +19,9 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.notify.addresses import stored_addresses
 from drengine.app.reporter import SILENT
+from drengine.app.run_versions import versions_of
 from drengine.app.runs import with_kit
+from drengine.app.runs.create import create_or_reserve
 from drengine.app.runs.kit_transfer import copy_to_kit, import_from_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.taken_over import notice_take_overs, refuse_if_taken_over
@@ -27,7 +29,8 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.home_runs import is_open_here
 from drengine.app.status.needed import needs
 from drengine.app.status.view import read_run
-from drengine.errors import DrError, HandedOver, JournalError, KitRefused, StoreFailed
+from drengine.engine.create_run import targets_of
+from drengine.errors import DrError, HandedOver, JournalError, KitRefused, Locked, StoreFailed
 from drengine.kit.people import remove
 from drengine.model.records import RecordType as R
 
@@ -212,3 +215,29 @@ def test_whoever_signs_the_copy_of_an_open_run_has_started_it(it):
     it.store.put_document(it.run, "plan", it.place.world.plan.to_json())
     copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
     assert read_run(it.store, it.run).submitted_by == {"driver:olga"}
+
+
+def test_a_plan_from_before_a_revocation_starts_with_a_note(it):
+    planned = replace(it.place.world.plan, summary={"kit": {"id": it.kit.id, "version": 1}})
+    it.site.change(lambda old: replace(old, people=remove(old.people, "otto", 1)))
+    access = replace(ACCESS, options=KitOptions(address=it.site.address))
+    run_kit = with_kit.RunKit(it.kit.home, it.store, planned, access, SILENT)
+    run_kit.open(it.stack, SignIn(), Start(), Outputs())
+    assert ["otto lost a key in version 2" in note for note in run_kit.notes()] == [True]
+
+
+def test_a_refused_plan_starts_after_the_people_have_changed(it):
+    world = it.place.world
+    env = replace(world, plan=replace(world.plan, created_at="2026-11-22T09:59:00.000Z"))
+
+    def start():
+        given = Start(kit_version=it.site.chain[-1])
+        create_or_reserve(it.kit.home, env, SignIn(), given, SILENT, may_create=True)
+
+    it.store.claim(it.run, targets_of(world.plan, world.load, world.registry.actions))
+    with pytest.raises(Locked):
+        start()
+    it.site.change(lambda old: kits.with_person(old, "ines", "commander"))
+    it.store.release_claims(it.run)
+    start()
+    assert [version.number for version in versions_of(it.store, env.plan.run_id)] == [2]
