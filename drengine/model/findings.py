@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
+from drengine.model.marks import marks_in
 
 
 class Severity(StrEnum):
@@ -126,9 +127,11 @@ def all_hold(findings: Findings) -> bool:
 
 
 def warnings_of(request: JsonObject) -> tuple[str, ...]:
-    """Return the warnings and the blocking findings of a recorded gate request."""
+    """Return what a person must read in a gate's request: warnings, failed checks and marks."""
     found: Any = request.get("findings") or ()
-    return tuple(str(one["message"]) for one in found if one["severity"] not in _QUIET)
+    context: Any = request.get("context") or {}
+    warnings = (str(one["message"]) for one in found if one["severity"] not in _QUIET)
+    return (*warnings, *(mark.sentence for mark in marks_in(context)))
 
 
 _QUIET: Final = (Severity.OK, Severity.INFO)

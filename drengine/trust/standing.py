@@ -1,7 +1,7 @@
 """Write and read a standing approval: one signature for all runs of a runbook, until it ends.
 
 It names the runbook by the digest of its text, its gate, and the inputs that a run must have, so it
-counts for nothing else. A gate that shows a warning asks a person all the same.
+counts for nothing else. A gate that shows a warning or a mark asks a person all the same.
 """
 
 from __future__ import annotations

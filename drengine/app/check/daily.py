@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
+from drengine.actions.common.inventory import parse_inventory
 from drengine.app.check import findings
 from drengine.app.check.ahead import Ahead
 from drengine.app.check.fleet_database import with_fleet_database
@@ -32,6 +33,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
 from drengine.evidence.report.readiness import Check, Drill, HsmReadiness, Todo, compared, undrilled
 from drengine.evidence.text import utc
+from drengine.journal.store import JournalStore
 from drengine.kit.edits import without_secrets
 from drengine.kit.succession import Serving
 from drengine.model.canonical import parse_strict
@@ -123,6 +125,7 @@ def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmR
             history.followed.at_ms = check.at_ms
             more += findings.standby_findings(kit, history)
             check = with_fleet_database(job, kit.config.fleet_database, check, seen)
+        check = _with_administrator_remark(store, check)
         if signer and check.inventory:
             put_inventory(kit, now.hsm, store.get_object(check.inventory), signer)
     ahead = Ahead(kit)
@@ -139,6 +142,15 @@ def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmR
     if signer:
         history.put_result(kit, replace(found.last, todo=found.todo), journal, signer)
     return found if kit.flush() else result()
+
+
+def _with_administrator_remark(store: JournalStore, check: Check) -> Check:
+    if not check.inventory:
+        return check
+    first_record: Any = next(store.read(RunId(check.run))).body
+    inventory = parse_inventory(store.get_object(check.inventory), check.inventory)
+    remarks = findings.administrator_remarks(inventory, first_record["cloud"]["principal"])
+    return replace(check, known=(*check.known, *remarks))
 
 
 def _ignored_file(kit: Kit, options: KitOptions) -> list[Todo]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from drengine.app.connect import signed_in
 from drengine.app.kit.history import History
@@ -22,6 +22,9 @@ from drengine.kit.chain import why_words_outdated
 from drengine.kit.succession import Serving
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn
+from drengine.model.hsm_roles import ADMINISTRATOR
+from drengine.model.ids import is_same_id
+from drengine.model.known import role_assignments_in
 from drengine.model.protected import STANDBY
 from drengine.model.times import DAY_MS
 from drengine.shell import command
@@ -44,6 +47,21 @@ def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
     if todo.stops:
         advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"
     return replace(todo, advice=advice)
+
+
+def administrator_remarks(inventory: Mapping[str, Any], principal: str) -> Iterator[str]:
+    """Yield a remark if the check ran as an administrator of the HSM.
+
+    It is no finding, because people run the check too, and the kit doesn't name the job's identity.
+    """
+    if any(
+        is_same_id(assignment.principal, principal) and is_same_id(assignment.role, ADMINISTRATOR)
+        for assignment in role_assignments_in(inventory)
+    ):
+        yield (
+            f"this check ran as {principal}, an administrator of the HSM. If that is the daily"
+            " job's identity, remove that role: drengine explain schedule"
+        )
 
 
 def people_findings(kit: Kit) -> Iterator[Todo]:
@@ -85,6 +103,9 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
     if kit.edits:
         text = f"{name} has changes that no owner has signed: {', '.join(kit.edits)}"
+        if container := kit.effective_edits.get("container_url"):
+            signed = kit.content.config.container_url
+            text += f"; the backups go to {container}, not to the signed {signed}"
         yield Todo("unsigned", text, "Undo them, or have an owner sign them: drengine init")
 
 

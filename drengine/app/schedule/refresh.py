@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -37,6 +38,7 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> R
         if_due: return None if the standby has every key in use. Such a call repeats every few
             minutes, so it leaves the notifications to the nightly one.
     """
+    kit = _without_edits(kit)
     hsm = serving_hsm(kit)
     if if_due:
         is_due = check_standby(kit.home, hsm, sign_in, kit.reporter).lacks
@@ -54,6 +56,18 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> R
         text = f"run {root.run}: {'; '.join(why) or root.status}"
         notify([Todo("refresh", text, "See the job's log, and: drengine explain schedule")])
     return result
+
+
+def _without_edits(kit: Kit) -> Kit:
+    """Return the kit with its signed settings: the approval's signer has seen no unsigned edit."""
+    if kit.file is None or not kit.effective_edits:
+        return kit
+    kit.reporter.warning(
+        f"⚠ The refresh ignores the unsigned edits of {', '.join(sorted(kit.effective_edits))} in"
+        f" {kit.file.path}. An owner signs them with: drengine init"
+    )
+    signed = replace(kit.content.config, kit=kit.file.config.kit, fingerprint=kit.version.words)
+    return replace(kit, file=replace(kit.file, config=signed))
 
 
 def _refresh(kit: Kit, hsm: str, sign_in: SignIn, stop: Stop) -> Result:

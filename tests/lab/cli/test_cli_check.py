@@ -49,7 +49,8 @@ def statuses(estate):
 
 
 def test_a_new_estate_is_ready_and_its_inventory_outlives_the_runner(estate):
-    estate.machine.do("check")
+    code, said = estate.machine.run("check")
+    assert (code, "an administrator of the HSM. If that is the daily job's" in said) == (0, True)
     with estate.kit.open() as kit:
         assert next(inventory_files(kit, HSM)).is_file()
         record = next(kit.records("checks", by_job=True))

@@ -80,10 +80,17 @@ def test_the_printed_roles_are_enough_and_fewer_lose_nothing_that_was_recorded(
             f"/subscriptions/{subscriptions[name]}"
             for name in ("main", "workloads", "connectivity", "dns")
         }
+        # So it can't create an HSM, whose creator is always an initial administrator.
+        assert {name for name, _ in roles} == {
+            "Reader",
+            "Storage Blob Data Reader",
+            "Storage Blob Data Contributor",
+        }
         with as_job(lab, estate, roles, data_actions) as job:
             with expiring_blobs(lab, lab.status["storage"]["second_account"]):
                 assert [finding["rule"] for finding in job.check()["findings"]] == ["kit-lifecycle"]
-            assert check_tomorrow(lab, job)["findings"] == []
+            result = check_tomorrow(lab, job)
+            assert (result["findings"], "an administrator" in str(result)) == ([], False)
         complete = read_inventory(estate)
         assert [len(endpoint["records"]) for endpoint in complete["endpoints"]] == [1, 0]
 

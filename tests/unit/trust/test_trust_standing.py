@@ -98,6 +98,15 @@ def test_where_the_gate_warns_a_person_must_look(place, standing):
     assert_ended(place, give(place, standing), "the gate finds something: 2 keys vanished")
 
 
+def test_where_the_gate_has_a_mark_a_person_must_look(place, standing):
+    mark = {"kind": "edit", "name": "container_url", "value": "elsewhere"}
+    shown = {"step": "agree", "ask": "", "facts": {}, "findings": []}
+    shown |= {"generation": 0, "approvals": 2, "roles": [], "context": {"unsigned": [mark]}}
+    place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
+    place.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
+    assert_ended(place, give(place, standing), "UNSIGNED edit of drengine.yaml: container_url")
+
+
 def test_one_that_was_changed_cannot_be_read(place, standing):
     envelope = signed(replace(standing, nonce="x").to_bytes(), place.people[0].signer).to_json()
     with pytest.raises(ValueError, match="nonce"):

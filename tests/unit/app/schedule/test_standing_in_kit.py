@@ -2,13 +2,16 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from support.kits import CONFIG, Site, first_content, signer, with_person
 
+from drengine.app.check.findings import kit_findings
 from drengine.app.decisions.standing import REFRESH_RUNBOOK, StandingRequest
 from drengine.app.kit.open import Use
 from drengine.app.runs.stop import Stop
+from drengine.app.schedule import refresh
 from drengine.app.schedule.refresh import refresh_standby
 from drengine.app.schedule.standing import approve_refreshes, standing_findings
 from drengine.app.sign_in import SignIn
@@ -56,6 +59,23 @@ def test_an_old_approval_is_reported_until_it_is_renewed(site, monkeypatch, days
     assert rules(site) == [rule]
     approve(site)
     assert rules(site) == []
+
+
+def test_an_unsigned_container_is_reported_and_does_not_reach_the_refresh(site, monkeypatch):
+    approve(site)
+    other = "https://other.blob.core.windows.net/hsm"
+    config = site.write_config(container_url=other, objectives={"rpo": "90h"})
+    monkeypatch.setattr(refresh, "standby_group", lambda *_: "standby-group")
+    monkeypatch.setattr(refresh, "make_plan", make_plan := Mock(side_effect=GuardError("enough")))
+    with site.open(config=config, use=Use.UNATTENDED) as kit:
+        with pytest.raises(GuardError, match="enough"):
+            refresh_standby(kit, SignIn(), Stop(), if_due=False)
+        (finding,) = kit_findings(kit)
+    request = make_plan.call_args.args[1]
+    assert (request.inputs["container_url"], request.kit.marks) == (CONFIG.container_url, ())
+    assert finding.message.endswith(
+        f"the backups go to {other}, not to the signed {CONFIG.container_url}"
+    )
 
 
 def without_ada(content):
