@@ -635,6 +635,7 @@ class Chain:
         self.begun_by = set()
         self.cancelled, self.shown, self.lists, self.items = False, [], {}, None
         self.deliveries, self.outputs = {}, {}
+        self.passed_by_revoked = {}  # gate -> its record; wrong only if the run acts on it
         self.openings, self.probes, self.attached, self.corrected = 0, {}, set(), 0
 
     def say(self, seq, why):
@@ -668,6 +669,7 @@ class Chain:
         seq, kind, body = record["seq"], record["type"], record["body"]
         at = millis(record["at"])
         self.clock(record, at)
+        self.check_use(kind, body)
         if seq == 0:
             self.genesis = body
             self.check_genesis(body)
@@ -677,7 +679,7 @@ class Chain:
             if body["digest"] != sha(canonical(rest)):
                 self.say(seq, "the digest of what the gate shows is not its own")
             self.requests[seq] = {**body, "sha256": self.heads[seq], "by": set(), "urgent": False}
-            self.requests[seq]["signers"] = set()
+            self.requests[seq].update(signers=set(), revoked=set())
             self.newest[body["step"]] = seq
         elif kind == "delivery.requested":
             self.deliveries[seq] = body
@@ -697,6 +699,15 @@ class Chain:
             self.times.setdefault(at, seq)  # a database can be online before its step succeeds
         self.kin(seq, kind, body)
         self.kept(seq, kind, body)
+
+    def check_use(self, kind, body):
+        """Refuse a run that acts before a gate that a revoked key has passed asks again."""
+        if kind in ("gate.voided", "gate.requested"):
+            self.passed_by_revoked.pop(body["step"], None)
+        elif kind in ("intent", "child.started", "step.marked", "run.finished"):
+            for step, seq in self.passed_by_revoked.items():
+                self.say(seq, f"gate {step} passed without valid approvals")
+            self.passed_by_revoked.clear()
 
     def clock(self, record, at):
         shown = millis(record["wall"]) if "wall" in record else at
@@ -891,6 +902,7 @@ class Chain:
         for request in self.requests.values():
             if request["signers"] & revoked:  # the gate must ask again
                 request["by"].clear()
+                request["revoked"].clear()
         return ""
 
     def signed(self, record, at, asked, asked_seq, nonces):
@@ -949,15 +961,30 @@ class Chain:
             return "the person is played by drills"
         if nonces.setdefault(said["nonce"], (self.run, record["seq"])) != (self.run, record["seq"]):
             return "its nonce was used before"
-        why = self.allowed(said, person, asked) or in_time(said, key, at)
-        if not why:
-            self.anchored = max(self.anchored, asked_seq)
-            if record["type"] == "gate.approved":
-                asked["by"].add(person["name"])
-                asked["urgent"] |= said["break_glass"]
-                if asked.get("roles") and said["role"] not in asked["roles"]:
-                    asked["second_person"] = False  # only one approval can be without the role
-        return why
+        return self.count(said, person, key, record, at, asked)
+
+    def count(self, said, person, key, record, at, asked):
+        """Count a decision whose signature is genuine, or return why it is wrong."""
+        is_approval = record["type"] == "gate.approved"
+        # A run that follows a kit can't know of a revocation until it gets that version.
+        follows_kit = "kit_version" in self.genesis
+        is_revoked = is_approval and follows_kit and at >= key.get("revoked", at + 1)
+        if why := self.allowed(said, person, asked) or in_time(said, {} if is_revoked else key, at):
+            return why
+        if is_approval and asked.get("roles") and said["role"] not in asked["roles"]:
+            asked["second_person"] = False  # only one approval can be without the role
+        if is_revoked:
+            asked["revoked"].add(person["name"])
+            notes.append(
+                f"{self.run} record {record['seq']}: the approval of {person['name']} isn't"
+                " counted. Its key had been revoked, which the run didn't know yet."
+            )
+            return ""
+        self.anchored = max(self.anchored, said["asked"]["request"]["seq"])
+        if is_approval:
+            asked["by"].add(person["name"])
+            asked["urgent"] |= said["break_glass"]
+        return ""
 
     def differs(self, record, at):
         """Say how a record, from which reports are made, contradicts the envelope in it."""
@@ -993,6 +1020,8 @@ class Chain:
             return f"it stands for another {' and '.join(others) or 'run'}"
         if any(row["severity"] not in ("ok", "info") for row in asked["findings"]):
             return "the gate warned, and then a standing approval is not enough"
+        if asked.get("context", {}).get("unsigned"):
+            return "the gate marked unsigned values, and then a standing approval is not enough"
         if record["actor"] != f"approver:{person['name']}" or said["by"] != person["name"]:
             return "it is another person's"
         if record["type"] != "gate.approved" or person.get("simulated"):
@@ -1047,8 +1076,10 @@ class Chain:
         asked = self.requests.get(self.newest.get(body["step"], -1))
         if asked is not None:
             need = 1 if asked["urgent"] else asked["approvals"]
-            if len(asked["by"]) < need:
+            if len(asked["by"] | asked["revoked"]) < need:
                 self.say(record["seq"], f"gate {body['step']} passed without valid approvals")
+            elif len(asked["by"]) < need:
+                self.passed_by_revoked[body["step"]] = record["seq"]
         elif "approvers" in body.get("outputs", {}):
             self.say(record["seq"], "a gate passed without a request")
         elif not body.get("findings") and body["step"] not in self.part()["children"]:

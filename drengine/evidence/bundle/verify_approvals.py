@@ -49,6 +49,7 @@ _WATCHED: Final = frozenset(
         *(R.NOTE, R.STEP_MARKED),
     }
 )
+_USES_AN_APPROVAL: Final = (R.INTENT, R.CHILD_STARTED, R.STEP_MARKED, R.RUN_FINISHED)
 _NEW_PROCESS: Final = (
     R.RUN_OPENED,
     R.RUN_HANDED_OVER,
@@ -67,6 +68,7 @@ class _Request:
     urgent: bool = False
     signers: set[str] = field(default_factory=set)
     has_second_person: bool = False
+    revoked_approvers: set[str] = field(default_factory=set)
 
     @property
     def takes_any_role(self) -> bool:
@@ -75,6 +77,10 @@ class _Request:
     def suffices(self) -> bool:
         required = self.body.get("approvals", 1)
         return len(self.approvers) >= (1 if self.urgent else int(required))
+
+    def seemed_to_suffice(self) -> bool:
+        """Whether it sufficed for a run that couldn't know that keys were revoked."""
+        return replace(self, approvers=self.approvers | self.revoked_approvers).suffices()
 
 
 @dataclass(slots=True)
@@ -92,6 +98,8 @@ class _Chain:
     begun_by: frozenset[str] = frozenset()
     children: dict[str, tuple[int, int]] = field(default_factory=dict)
     versions: tuple[Version, ...] = ()
+    problems_if_used: dict[str, str] = field(default_factory=dict)
+    """Gate -> its problem, if it passed only with a revoked key and hasn't asked again."""
 
     @property
     def version(self) -> Version | None:
@@ -154,7 +162,7 @@ class BundleWatch:
         shown = _shown(record)
         if record.seq in chain.records_to_check:
             chain.heads[record.seq] = (record.sha256, shown)
-        if shown < chain.shown or record.type in _WATCHED:
+        if shown < chain.shown or record.type in _WATCHED or chain.problems_if_used:
             return self._looked_at(chain, record, shown)
         chain.last, chain.shown = record, shown  # nearly all of them
         return ()
@@ -162,6 +170,11 @@ class BundleWatch:
     def _looked_at(self, chain: _Chain, record: Record, shown: int) -> Iterator[str]:
         if chain.last is not None:
             yield from self._clock(chain.last, record)
+        if record.type in (R.GATE_VOIDED, R.GATE_REQUESTED):
+            chain.problems_if_used.pop(text(record.body.get("step")), "")
+        if record.type in _USES_AN_APPROVAL:
+            yield from chain.problems_if_used.values()
+            chain.problems_if_used.clear()
         if record.type in _WATCHED:
             yield from self._heed(chain, record)
         chain.last, chain.shown = record, shown
@@ -230,6 +243,7 @@ class BundleWatch:
         for request in chain.requests.values():
             if request.signers & revoked:  # the gate must ask again
                 request.approvers.clear()
+                request.revoked_approvers.clear()
         return ""
 
     def _runbook(self, record: Record) -> Runbook | None:
@@ -294,12 +308,24 @@ class BundleWatch:
         terms = replace(terms, begun_by=chain.begun_by, takes_any_role=request.takes_any_role)
         judged = self._judge(chain, record.body["envelope"], terms)
         approval, person = judged.approval, judged.person
-        if judged.why or approval is None or person is None:
+        is_revoked = self._is_revoked_unseen(chain, judged, record)
+        if (judged.why and not is_revoked) or approval is None or person is None:
             return judged.why + self._gone(chain, record)
         if why := self._mismatch(judged, approval, record, person.actor):
             return why
         if why := _differs(record, judged, approval):
             return why
+        if record.type is R.GATE_APPROVED:
+            request.signers.add(judged.keyid)
+            if terms.roles and approval.role not in terms.roles:
+                request.has_second_person = True
+        if is_revoked:
+            request.revoked_approvers.add(person.name)
+            self.notes.append(
+                f"{record.run} record {record.seq}: the approval of {person.name} isn't counted."
+                " Its key had been revoked, which the run didn't know yet."
+            )
+            return ""
         if not judged.stands:
             chain.anchored = max(chain.anchored, seq)
         until = f", for every run until {utc_seconds(approval.expires_ms)}" if judged.stands else ""
@@ -307,11 +333,25 @@ class BundleWatch:
         self.signers.append((person.name, str(record.run), asked.step, said))
         if record.type is R.GATE_APPROVED:
             request.approvers.add(person.name)
-            request.signers.add(judged.keyid)
             request.urgent = request.urgent or approval.break_glass
-            if terms.roles and approval.role not in terms.roles:
-                request.has_second_person = True
         return ""
+
+    def _is_revoked_unseen(self, chain: _Chain, judged: Judged, record: Record) -> bool:
+        """Return whether an approval's only fault is a revocation that the run's version lacks."""
+        if record.type is not R.GATE_APPROVED or KIT_VERSION not in chain.first_record:
+            return False
+        owner = self.register.owner_of(judged.keyid)
+        if owner is None or judged.approval is None or judged.stands:
+            return False
+        _, key = owner
+        if key.revoked_ms is None or record.at_ms < key.revoked_ms:
+            return False
+        if version := chain.version:
+            at_ms = max(record.at_ms, version.at_ms + 1)
+            if version.content.people.refuses(judged.keyid, at_ms):
+                return False
+        # The key is checked last, so every other condition holds.
+        return judged.why == (key.refuses(judged.approval.issued_ms) or key.refuses(record.at_ms))
 
     def _judge(self, chain: _Chain, envelope: object, terms: Terms) -> Judged:
         if chain.version is None:
@@ -455,10 +495,14 @@ def _success_problems(chain: _Chain, record: Record) -> Iterator[str]:
         if request is None or not request.suffices():
             have = len(request.approvers) if request else 0
             needed = request.body.get("approvals", 1) if request else step.gate.approvals
-            yield (
+            problem = (
                 f"record {record.seq}: gate {step_id} passed with {have} valid approvals of"
                 f" {needed} that it needs"
             )
+            if request and request.seemed_to_suffice():
+                chain.problems_if_used[step_id] = problem
+            else:
+                yield problem
         return
     found = record.body.get("findings")
     rules = {str(each.get("rule")) for each in found} if isinstance(found, list) else set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from support import kits
@@ -30,9 +31,14 @@ from drengine.evidence.bundle.verify_bundle import contradictions, verify_bundle
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles, remove
 from drengine.kit.version import sign_version
+from drengine.model.canonical import digest
+from drengine.model.marks import UNSIGNED, Mark, MarkKind
 from drengine.model.records import RecordType as R
+from drengine.model.unverified import UnverifiedOperator
 from drengine.trust.approval import Judged, read_approval
 from drengine.trust.register import read_trust
+from drengine.trust.signatures import signed
+from drengine.trust.standing import Standing
 
 ROLE = "security-officer"
 ADA, BEN, CYD, STARTER = (Person(name) for name in ("ada", "ben", "cyd", "ines"))
@@ -48,7 +54,7 @@ def with_officer(people, person, now_ms=0):
 class OpenRun:
     """A run that ines started with a kit, at a gate for two security officers."""
 
-    def __init__(self, folder, store, *owners):
+    def __init__(self, folder, store, *owners, unverified=None):
         content = kits.first_content()
         for name in owners:
             content = kits.with_person(content, name, "owner")
@@ -56,7 +62,9 @@ class OpenRun:
             content = replace(content, people=with_officer(content.people, person))
         self.folder, self.site, self.store = folder, kits.Site(folder, content), store
         (version,) = self.site.chain
-        self.place = Place(store=store, now=version.at_ms, kit_version=version)
+        self.place = Place(
+            store=store, now=version.at_ms, kit_version=version, unverified=unverified
+        )
         self.run = self.place.chain.run
 
     def change(self, change_people, second=""):
@@ -80,8 +88,20 @@ class OpenRun:
     def revoke(self, name):
         self.change(lambda people, now_ms: remove(people, name, now_ms, is_compromised=True))
 
-    def refusal(self, person):
-        record = self.place.decide(person)
+    def revoke_unseen(self, name):
+        """Let owners revoke a key while the run can't read the kit; return that version."""
+        newest, now_ms = self.site.chain[-1], self.place.clock.now + 1000
+        people = remove(newest.content.people, name, now_ms, is_compromised=True)
+        self.place.clock.now += 2000
+        content = replace(newest.content, people=people)
+        return sign_version(newest, content, now_ms, kits.signer("olga"))
+
+    def ask_again(self):
+        self.place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "a key was revoked"})
+        self.place.ask()
+
+    def refusal(self, person, **statement):
+        record = self.place.decide(person, **statement)
         return "" if record.type is R.GATE_APPROVED else record.body["why"]
 
     def next_records(self):
@@ -129,7 +149,7 @@ class OpenRun:
 def start(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with kits.Home(tmp_path / "homes/olga", None).open() as store:
-        yield lambda *owners: OpenRun(tmp_path, store, *owners)
+        yield partial(OpenRun, tmp_path, store)
 
 
 @pytest.fixture
@@ -307,3 +327,97 @@ class TestBothVerifiers:
         run.refusal(BEN)
         for refused in run.verify(run.seal()):
             assert "gate agree passed with" in refused
+
+    @pytest.mark.parametrize("has_passed", [False, True])
+    def test_they_accept_a_gate_that_asked_again_after_a_revocation_that_came_late(
+        self, run, has_passed
+    ):
+        run.admit(CYD)
+        revocation = run.revoke_unseen("ada")
+        assert run.refusal(ADA) == ""
+        if has_passed:
+            run.refusal(BEN)
+            run.pass_gate()
+        run.publish(revocation)
+        run.ask_again()
+        assert (run.refusal(BEN), run.refusal(CYD)) == ("", "")
+        bundle = run.seal()
+        assert run.verify(bundle) == ("", "")
+        with run.site.open() as kit:
+            trust = read_trust(trust_folder(replace(kit, chain=run.site.chain)))
+        verified = verify_bundle(bundle, trust)
+        assert "ada" not in [name for name, *_ in verified.signers]
+        assert "the approval of ada isn't counted" in " ".join(verified.notes)
+
+    def test_they_refuse_a_run_that_acted_on_the_approval_of_a_revoked_key(self, run):
+        run.admit(CYD)
+        revocation = run.revoke_unseen("ada")
+        run.refusal(ADA)
+        run.refusal(BEN)
+        run.pass_gate()
+        marked = {"step": "look", "evidence": run.store.put_object(b"done"), "reason": "by hand"}
+        run.place.chain.append(R.STEP_MARKED, marked)
+        run.publish(revocation)
+        run.ask_again()
+        run.refusal(BEN)
+        run.refusal(CYD)
+        for refused in run.verify(run.seal()):
+            assert "gate agree passed with" in refused
+
+    def test_they_refuse_a_gate_that_did_not_ask_again_after_a_late_revocation(self, run):
+        revocation = run.revoke_unseen("ada")
+        run.refusal(ADA)
+        run.publish(revocation)
+        run.refusal(BEN)
+        for refused in run.verify(run.seal()):
+            assert "gate agree passed with" in refused
+
+    def test_they_accept_a_second_person_without_the_role(self, start):
+        run = start(unverified=UnverifiedOperator("dora"))
+        run.refusal(ADA)
+        run.refusal(BEN, role="")
+        assert run.verify(run.seal()) == ("", "")
+
+    @pytest.mark.parametrize(
+        ("first_role", "second"),
+        [(ROLE, Person("ben")), (ROLE, STARTER), ("", BEN)],
+        ids=["a key that is not admitted", "the starter", "neither in the role"],
+    )
+    def test_they_refuse_a_forged_second_approval(self, start, first_role, second):
+        run = start(unverified=UnverifiedOperator("dora"))
+        run.refusal(ADA, role=first_role)
+        approval, envelope = run.place.say(second, role="")
+        gate = run.place.gate
+        body = {"step": "agree", "request_seq": gate.seq, "digest": gate.digest, "role": ""}
+        body |= {"reason": approval.reason, "envelope": envelope}
+        run.place.chain.append(R.GATE_APPROVED, body, second.entry.actor)
+        for refused in run.verify(run.seal()):
+            assert f"the decision of approver:{second.name} does not count" in refused
+            assert "gate agree passed with" in refused
+
+    @pytest.mark.parametrize("marks", [[], [Mark(MarkKind.EDIT, "container_url", "elsewhere")]])
+    def test_they_refuse_a_standing_approval_only_at_a_gate_with_marks(self, run, marks):
+        place = run.place
+        shown = {"step": "agree", "ask": "", "facts": {}, "findings": [], "generation": 0}
+        shown |= {"approvals": 1, "roles": [ROLE]}
+        shown |= {"context": {UNSIGNED: [mark.to_json() for mark in marks]}}
+        place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
+        place.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
+        standing = Standing(
+            runbook=place.chain.state.first_record["runbook"],
+            step="agree",
+            inputs={"target_hsm": "contoso"},
+            lab=False,
+            by="ada",
+            role=ROLE,
+            reason="each night",
+            issued_ms=place.clock.now,
+            expires_ms=place.clock.now + LATER_MS,
+            nonce="a" * 32,
+        )
+        body = {"step": "agree", "request_seq": place.gate.seq, "digest": place.gate.digest}
+        body |= {"role": ROLE, "reason": standing.reason}
+        body |= {"envelope": signed(standing.to_bytes(), ADA.signer).to_json()}
+        place.chain.append(R.GATE_APPROVED, body, ADA.entry.actor)
+        for refused in run.verify(run.seal()):
+            assert ("standing approval" in refused, bool(refused)) == (bool(marks), bool(marks))
