@@ -109,6 +109,7 @@ class Desk:
             file_kind=shown.get("kind", ""),
             people=able,
             roles=shown.get("roles", ()),
+            takes_any_role=passkeys.takes_any_role(question),
             break_glass=shown.get("break_glass") is True,
             ends=question.rejection_ends_run,
             why_not=why_not if able else "",

@@ -23,6 +23,7 @@ from drengine.app.status.board import (
 from drengine.app.status.command_prefix import prefixed
 from drengine.app.status.copy_left import copy_lines
 from drengine.app.status.events import Event
+from drengine.app.status.needed import eligible_approvers
 from drengine.app.status.next_commands import answering, next_commands
 from drengine.app.status.notes import closed_tasks
 from drengine.app.status.notices import findings_against, notices, stuck
@@ -374,6 +375,13 @@ def _need(
     role = ""
     if known.parts is not None and step.gate:
         role = role_of(step.gate.roles)
+    who = " or ".join(roles or [planned.who or "operator"])
+    people = tuple(dict.fromkeys(name for role in roles for name in known.people.get(role, ())))
+    if step.gate and step.gate.takes_any_role:
+        who = f"{who} and a second person, in any role"
+        if step.gate.approvers:
+            who = "a second person, in any role"
+            people = tuple(eligible_approvers(view, state, (), step.gate.approvers))
     kind, so_far = _KINDS.get(step.status, "repair"), step.progress
     if step.status is S.AWAITING_APPROVAL and step.gate:
         so_far = f"{len(step.gate.approvers)} of {request.get('approvals', 1)} approvals"
@@ -384,10 +392,8 @@ def _need(
         title=planned.title,
         kind=kind,
         ask=str(request.get("ask") or request.get("kind") or ""),
-        who=" or ".join(roles or [planned.who or "operator"])
-        .replace("-", " ")
-        .replace("hsm", "HSM"),
-        people=tuple(dict.fromkeys(name for role in roles for name in known.people.get(role, ()))),
+        who=who.replace("-", " ").replace("hsm", "HSM"),
+        people=people,
         so_far=so_far,
         since_ms=step.entered_ms,
         against=tuple(findings_against(request)),

@@ -15,6 +15,7 @@ from support.gated_run import Place
 from support.soft_passkey import SoftPasskey
 from web.approver import Approver
 from web.conftest import faults_of
+from web.test_shown import ask, words
 
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.ceremony.documents.spoken import blob_words
@@ -22,6 +23,7 @@ from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import digest
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import UnverifiedOperator
 from drengine.trust.approval import read_approval
 from drengine.trust.enroll import Entry, enrol, list_address
 from drengine.trust.passkeys import fingerprint, read_passkey
@@ -71,9 +73,9 @@ def new_place(home, tmp_path, served):
     trust = tmp_path / "trust"
     list_address(trust, served.address)
 
-    def begin(*passkeys, **more):
+    def begin(*passkeys, without_role=(), **more):
         for name, text in passkeys:
-            enrol(trust, Entry(name, "passkey", text, (OFFICER,)))
+            enrol(trust, Entry(name, "passkey", text, () if name in without_role else (OFFICER,)))
         register = read_trust(trust).register
         more = {"run_class": RunClass.DRILL, "store": SqliteStore(home), **more}
         more["now"] = time.time_ns() // 1_000_000
@@ -82,6 +84,38 @@ def new_place(home, tmp_path, served):
         return place
 
     return begin
+
+
+def test_the_first_gate_of_an_unverified_operator_takes_a_second_passkey_in_any_role(
+    served, new_place, home
+):
+    ada, ben = Client("ada", served), Client("ben", served)
+    passkeys = [(person.name, person.passkey.text) for person in (ada, ben)]
+    place = new_place(*passkeys, without_role=["ben"], unverified=UnverifiedOperator("dora"))
+    run = place.chain.run
+
+    def page(path):
+        with ada.opener.open(f"{served.address}{path}", timeout=30) as answer:
+            return unescape(answer.read().decode())
+
+    def approve(person):
+        path, signature = person.prepare(place)
+        person.post(path, **signature)
+        place.record_signals()
+
+    assert "Security officer and a second person, in any role: agree" in words(
+        ask(home, f"/runs/{run}")
+    )
+    approve(ada)
+    gate = {"run": run, "step": "agree", "reason": "seen"}
+    assert ada.post("/decide", **gate, by="ada", decision="approve")[0] != 200
+    assert (place.gate.approvers, place.gate.suffices(1)) == (("approver:ada",), False)
+    assert "A second person, in any role: agree" in words(ask(home, f"/runs/{run}"))
+    assert "ben · 1 of 2 approvals" in words(ask(home, f"/runs/{run}"))
+    assert "<option>ben</option>" in page(f"/decide?run={run}&step=agree")
+    assert "does not hold the role" in ben.post("/decide", **gate, by="ben", decision="reject")[1]
+    approve(ben)
+    assert place.gate.suffices(1)
 
 
 def test_an_approver_makes_a_passkey_checks_the_code_and_approves(

@@ -80,6 +80,16 @@ def test_work_is_ticked_off_until_the_run_is_sealed(story, home):
     assert ("<form" in page, "/work/" in page) == (False, False)
 
 
+def test_with_a_kit_work_is_not_ticked_off_without_a_signature(story, home):
+    begun = leaves(story().plans(summary={"kit": {"id": "a" * 64}}), "owner: look")
+    (work,) = re.findall(r"/work/(\w+)", ask(home, PAGE).text)
+    before = begun.store.head(RUN)
+    refusal = ask(home, f"{PAGE}/notes", form={"work": work, "text": "looked"})
+    assert (refusal.status, "operator" in words(refusal)) == (403, True)
+    assert (begun.store.head(RUN), begun.signals()) == (before, [])
+    assert re.findall(r"/work/(\w+)", ask(home, PAGE).text) == [work]
+
+
 def test_a_run_that_did_not_recover_does_not_look_finished(story, home, monkeypatch):
     ended = Ended(10, "not recovered", reasons=("files-1 has no key",))
     monkeypatch.setattr("drengine.app.status.result.exit_of_evidence", lambda *_: ended)

@@ -104,9 +104,15 @@ def passkey_holders(store: JournalStore, root: RunId) -> list[Approver]:
 def who_can_answer(store: JournalStore, question: Question) -> list[Approver]:
     """Return the people who have a passkey, and a role in which they may answer."""
     request = question.request
-    roles = set() if request.get("break_glass") is True else set(request.get("roles", ()))
+    is_open_to_all = request.get("break_glass") is True or takes_any_role(question)
+    roles = set() if is_open_to_all else set(request.get("roles", ()))
     holders = passkey_holders(store, question.view.root_run)
     return [person for person in holders if not roles or roles & set(person.roles)]
+
+
+def takes_any_role(question: Question) -> bool:
+    """Return whether the next approval can be that of a second person, who needs no role."""
+    return question.gate is not None and question.gate.takes_any_role
 
 
 def subject_of(store: JournalStore, question: Question, file: bytes = b"") -> Asked:
@@ -141,7 +147,8 @@ def prepare_decision(
     """
     register = current_approvers(store, question.view.root_run)
     roles = () if answer.break_glass else question.request.get("roles", ())
-    person = _person(register, answer.person.name, roles)
+    is_role_optional = answer.kind == "approve" and takes_any_role(question)
+    person = _person(register, answer.person.name, roles, is_role_optional=is_role_optional)
     if answer.kind not in ("approve", "reject"):
         raise InputError("choose to approve or to reject; nothing was sent")
     if answer.kind == "reject" and not answer.reason:
@@ -264,7 +271,9 @@ def _passkeys_of(register: Register, name: str) -> dict[str, str]:
     }
 
 
-def _person(register: Register, name: str, roles: Sequence[str]) -> Person:
+def _person(
+    register: Register, name: str, roles: Sequence[str], *, is_role_optional: bool = False
+) -> Person:
     """Return who decides, in the role that the gate asks for.
 
     Raises:
@@ -278,6 +287,6 @@ def _person(register: Register, name: str, roles: Sequence[str]) -> Person:
             " run with a kit, as soon as owners have admitted it.",
         )
     held = [role for role in roles if role in found.roles]
-    if roles and not held:
+    if roles and not held and not is_role_optional:
         raise InputError(f"{name} does not hold the role {' or '.join(roles)}; nothing was sent")
     return Person(name, held[0] if held else "", found.simulated)

@@ -13,8 +13,9 @@ from drengine.app.recover.find_ways import Situation
 from drengine.app.recover.ways import CATCH_UP, SWITCH_CONSUMERS, TAKE_OVER, Way
 from drengine.errors import DrError
 from drengine.kit.people import custodians
+from drengine.kit.version import OPERATOR
 from drengine.model.consumers import SWITCHED
-from drengine.model.runbook import Gate, Step
+from drengine.model.runbook import Gate, RunClass, Step
 
 _SWITCH_GATE: Final = "approve-switch"
 _ONLY_IF_LATE: Final = "${inputs.found_late}"
@@ -38,6 +39,19 @@ def people_for(situation: Situation, way: Way) -> list[str]:
         f"{who} if more instances are found" for who in for_late_instances if who not in needed
     ]
     return [*dict.fromkeys((*needed, *on_call))]
+
+
+def needs_second_person(situation: Situation, way: Way) -> bool:
+    """Return whether a way's first gate would need one more person: no operator is here."""
+    kit = situation.kit
+    first_gate = next((step.gate for step in steps_of(situation, way) if step.gate), None)
+    if kit is None or first_gate is None or situation.run_class is RunClass.TABLETOP:
+        return False
+    with suppress(DrError):
+        me = read_identity(kit.home)
+        if me and kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
+            return False
+    return first_gate.approvals == 1
 
 
 def steps_of(situation: Situation, way: Way) -> Iterator[Step]:

@@ -11,7 +11,7 @@ from drengine.app.incident.session import Session
 from drengine.app.incident.wrap_up import bundle_folder
 from drengine.app.plans.make_plan import Planned
 from drengine.app.recover.find_ways import Situation
-from drengine.app.recover.people import people_for
+from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.runs.drive import Result
 from drengine.app.status.auto_heal import deadline_line
 from drengine.cli import output
@@ -23,6 +23,7 @@ from drengine.model.people_times import ASSUMPTION
 from drengine.shell import command
 from drengine.text import one_line, shorten
 
+_SECOND_PERSON: Final = "a second admitted person (no operator's key is here)"
 _IN_TIME: Final = {"yes": "in time", "perhaps": "may be too late", "no": "too late"}
 
 
@@ -46,8 +47,12 @@ def same_command() -> str:
     return command("drengine {}", [word for word in typed_words() if word != "--new"])
 
 
-def show_loss(situation: Situation) -> None:
-    """Print what happened, what not to do, and the numbered ways."""
+def show_loss(situation: Situation, *, has_own_approvers: bool = False) -> None:
+    """Print what happened, what not to do, and the numbered ways.
+
+    Parameters:
+        has_own_approvers: --approvers replaces the kit's people.
+    """
     proposal, lost = situation.proposal, situation.proposal.lost
     banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
     output.say(f"{banner}  {output.styled(lost.name, bold=True)} {one_line(lost.state)}.")
@@ -61,6 +66,8 @@ def show_loss(situation: Situation) -> None:
         say([f"{number}. {one.way.title[:1].upper()}{one.way.title[1:]}"], " ")
         people = ""
         if names := people_for(situation, one.way):
+            if not has_own_approvers and needs_second_person(situation, one.way):
+                names.append(_SECOND_PERSON)
             people = f" Needs {', '.join(names)}."
         verdict = (
             f", {_IN_TIME[one.heals]} for auto-heal" if proposal.began or one.heals == "no" else ""

@@ -109,11 +109,14 @@ class TerminalOperator:
             self.home, recovery.request, self.sign_in, self.out, self.output_format, proposal
         )
 
+    def _show_loss(self, situation: Situation) -> None:
+        brief.show_loss(situation, has_own_approvers=self.start.approvers is not None)
+
     def _find(self, request: RecoverRequest, *, in_full: bool) -> tuple[Situation, Recovery]:
         questions, terminal = self.questions, Terminal(self.home)
         situation = find_ways(self.home, request, self.sign_in, questions, terminal)
         if self._is_text:
-            (show.show_situation if in_full else brief.show_loss)(situation)
+            (show.show_situation if in_full else self._show_loss)(situation)
         with show.naming_other_ways(situation, is_needed=not in_full):
             recovery = plan_request(self.home, situation, self.sign_in, questions, terminal)
         if self._is_text and in_full:
@@ -130,7 +133,7 @@ class TerminalOperator:
             save_plan(planned.plan, self.out)
         if self._is_text and self.verbose:
             show_plan(planned, self.out, self.sign_in.kind or USUAL_AUTH, now_ms)
-            brief.show_loss(situation)
+            self._show_loss(situation)
         elif self._is_text:
             brief.show_checks(planned, f"Option {situation.number}", recovery.warnings, now_ms)
             brief.show_deadline(situation, planned, now_ms)

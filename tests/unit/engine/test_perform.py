@@ -12,7 +12,7 @@ from support import memory_store
 from support.memory_store import MemoryStore
 from support.two_step_run import FAN, ONE, RUN, SPEC, TEXT, Change, Small, told
 
-from drengine.actions.action import StepContext, Undecidable
+from drengine.actions.action import Present, StepContext, Undecidable
 from drengine.engine.cancel import cancel
 from drengine.engine.chain import Chain, hand_over
 from drengine.engine.core.commands import StopReason
@@ -25,10 +25,12 @@ from drengine.errors import (
     Locked,
     StoreFailed,
     UnknownOutcome,
+    Waiting,
 )
 from drengine.model.cloud import Operation, OperationKind
 from drengine.model.findings import block
 from drengine.model.ids import RunId
+from drengine.model.incident import done_text
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
@@ -260,6 +262,24 @@ def test_what_cannot_be_read_back_takes_a_second_person_with_the_same_evidence(s
     assert outcome.stop_reason is StopReason.DONE
     assert R.STEP_ATTESTED in small.kinds()
     assert small.change.sent == []
+
+
+def test_closing_a_task_does_not_release_the_step_that_waits_for_it(small, monkeypatch):
+    task = "network team: create an endpoint"
+
+    async def wait_for_people(*_):
+        raise Waiting(f"the run waits for people: {task}")
+
+    small.approve()
+    with monkeypatch.context() as undone:
+        undone.setattr(Change, "verify", wait_for_people)
+        before = small.drive()
+        small.change.found.extend([Present()] * 2)
+        after = told(small, "note", text=done_text(task))
+    assert done_text(task) in [record.body.get("why") for record in small.store.read(RUN)]
+    assert before.stop_reason is after.stop_reason is StopReason.NEEDS
+    assert after.state.steps["change"].status is not S.SUCCEEDED
+    assert small.drive().stop_reason is StopReason.DONE
 
 
 def test_a_failed_step_is_left_out_with_a_reason_and_the_run_ends(small):

@@ -16,7 +16,10 @@ from drengine.app.kit.messages import open_calls, queue_call
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.people import waiting
 from drengine.app.kit.run_link import CALL_FILE, KitLink, exchange_folder, link_to_kit
+from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unverified_calls import unsigned_incidents, unverified_calls
+from drengine.app.recover.people import needs_second_person
+from drengine.app.recover.ways import REBUILD, Way
 from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import call_of
 from drengine.app.runs.kit_transfer import copy_to_kit
@@ -109,6 +112,29 @@ def test_the_holder_of_the_role_does_not_pass_the_first_gate_alone(it):
     it.place.decide(ADA)
     assert (it.place.gate.approvers, it.place.gate.suffices(1)) == (("approver:ada",), False)
     assert [gate.people for gate in current_call(it).gates] == [("olga", "ben", "cyd")]
+
+
+@pytest.mark.parametrize(
+    ("who", "run_class", "is_needed"),
+    [
+        ("", RunClass.INCIDENT, True),
+        ("dora", RunClass.INCIDENT, True),
+        ("olga", RunClass.INCIDENT, False),
+        ("dora", RunClass.TABLETOP, False),
+    ],
+)
+def test_recover_names_a_second_person_unless_an_operator_is_here(it, who, run_class, is_needed):
+    if who:
+        save_identity(it.kit.home, identity(who))
+    situation = SimpleNamespace(
+        kit=it.kit,
+        run_class=run_class,
+        runbooks=Runbooks(),
+        consumers=(),
+        proposal=SimpleNamespace(given={}),
+        switches_consumers=False,
+    )
+    assert needs_second_person(situation, Way(REBUILD, "")) is is_needed
 
 
 def test_the_second_person_cannot_reject(it):
