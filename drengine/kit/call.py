@@ -7,11 +7,22 @@ checks every signature, and the spoken words protect the ceremony.
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
+from enum import StrEnum
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject, plain
 
 MAX_CALL_FILE_BYTES: Final = 64 << 20
+
+
+class Stage(StrEnum):
+    """How far an unverified person's run is. The kit has no journal that would show it."""
+
+    RECOVERING = "recovering"
+    RECOVERED = "recovered"
+    FOLLOWING_UP = "following-up"  # also after its end
+    WORKING = "working"  # any other run that is open
+    ENDED = "ended"  # without having put an HSM into service
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +66,17 @@ class UnverifiedCaller:
         name: the name that they gave themselves.
         code_digest: that of their request to join; its words are their code.
         confirmed_by: the admitted people who have passed a gate of the run for this key.
+        confirmed_ms: when the last of them approved.
+        source, target: the HSMs that this gate showed them, in lower case; empty if it showed none.
     """
 
     name: str
     keyid: str
     code_digest: str
     confirmed_by: tuple[str, ...] = ()
+    confirmed_ms: int = 0
+    source: str = ""
+    target: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +86,7 @@ class Call:
     Attributes:
         operator, at_ms: who signed it, and when. They are set when a call is read.
         unverified: None if an operator has signed it.
+        stage: a `Stage`, once two people have confirmed an unverified person; otherwise empty.
     """
 
     run: str
@@ -80,6 +97,7 @@ class Call:
     operator: str = field(default="", compare=False)
     at_ms: int = field(default=0, compare=False)
     unverified: UnverifiedCaller | None = field(default=None, compare=False)
+    stage: str = ""
 
     @property
     def needs_code(self) -> bool:
@@ -101,6 +119,7 @@ class Call:
                 {"request": plain(one.request), "people": list(one.people)} for one in self.gates
             ],
             "ceremonies": [asdict(one) for one in self.ceremonies],
+            **({"stage": str(self.stage)} if self.stage else {}),
         }
 
     @classmethod
@@ -111,4 +130,5 @@ class Call:
         listed = ({"rejected": "", **one} for one in doc["ceremonies"])
         ceremonies = (CeremonyCall(*(str(one[key]) for key in keys)) for one in listed)
         run, run_class, title = (str(doc[key]) for key in ("run", "class", "title"))
-        return cls(run, run_class, title, tuple(gates), tuple(ceremonies), operator, at_ms)
+        needs, stage = (tuple(gates), tuple(ceremonies)), str(doc.get("stage", ""))
+        return cls(run, run_class, title, *needs, operator, at_ms, stage=stage)

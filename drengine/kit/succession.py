@@ -23,7 +23,7 @@ from drengine.trust.register import Register
 
 @dataclass(frozen=True, slots=True)
 class Succession:
-    """A verified recovery. The names of its HSMs are in lower case.
+    """A finished recovery. The names of its HSMs are in lower case.
 
     Attributes:
         at_ms: when it was approved. Unlike the time of its end, an approver has signed this.
@@ -67,13 +67,18 @@ def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> S
     times = [at_ms for name, at_ms in approvals if not {name, operator} <= stolen]
     if not times:
         raise ValueError("its run has no valid signed approval")
-    inputs, storage = first["inputs"], {}
+    return stated_succession(first["inputs"], max(times))
+
+
+def stated_succession(inputs: Mapping[str, Any], at_ms: int) -> Succession:
+    """Return what the inputs of a recovery say. Nothing is verified."""
+    storage = {}
     if container := inputs.get("target_container_url"):
         storage["container_url"] = str(container)
     if identity := inputs.get("storage_identity"):  # the one that the recovery gave the HSM
         storage["storage_identity"] = str(identity)
     target = inputs["target_hsm"].lower()
-    return Succession((inputs.get("source_hsm") or target).lower(), target, max(times), storage)
+    return Succession((inputs.get("source_hsm") or target).lower(), target, at_ms, storage)
 
 
 def _approvals(

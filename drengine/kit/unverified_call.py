@@ -95,10 +95,16 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
         if any(_root_of_gate(gate.request) != call.run for gate in call.gates):
             raise ValueError("it asks about another run")
         approvals = _confirming_approvals(doc["confirmation"], call, keyid, people, now_ms)
+        context = doc["confirmation"]["shown"].get("context", {}) if approvals else {}
+        target = str(context.get("target", "")).lower()
+        source = str(context.get("source", target)).lower()
     if not any(now_ms - approval.issued_ms <= _CEREMONY_MS for approval in approvals):
         call = replace(call, ceremonies=())
     confirmed_by = tuple(sorted(approval.by for approval in approvals))
-    caller = UnverifiedCaller(request.name, keyid, request.digest, confirmed_by)
+    confirmed_ms = max((approval.issued_ms for approval in approvals), default=0)
+    caller = UnverifiedCaller(
+        request.name, keyid, request.digest, confirmed_by, confirmed_ms, source, target
+    )
     return _file_name(call.run, keyid, at_ms, envelope.payload), replace(call, unverified=caller)
 
 

@@ -16,7 +16,6 @@ from drengine.app.incident.wrap_up import sealed_bundle, update_kit
 from drengine.app.kit.journals import CopyHead, kit_runs, newest_head
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.runbooks import Runbooks
-from drengine.app.kit.unverified_calls import unsigned_incidents
 from drengine.app.plans.from_kit import is_of_estate, with_kit
 from drengine.app.plans.make_plan import Planned, PlanRequest, load_runbook, make_plan
 from drengine.app.recover.find_ways import RecoverRequest, read_hsm
@@ -111,7 +110,6 @@ class Session:
     def carry_out(self, *, is_new: bool = False) -> None:
         """Continue until the estate is protected, a run stops, or only manual tasks are left."""
         self._read()
-        self._warn_of_unsigned_incidents()
         goes_on = self._start_way() if is_new else True
         while goes_on:
             goes_on = self._act()
@@ -124,13 +122,6 @@ class Session:
         with self.home.open(only_reads=True) as store:
             found = {one.run: verdict_of(store, read_run(store, RunId(one.run))) for one in late}
         return {run: ended.verdict for run, ended in found.items() if ended}
-
-    def _warn_of_unsigned_incidents(self) -> None:
-        """Their journals aren't in the kit, so a second recovery could begin unnoticed."""
-        known, kit = {known.run for known in self._known}, self.request.kit
-        for run, text, _ in unsigned_incidents(kit) if kit else ():
-            if run not in known:
-                self.reporter.warning(f"⚠ {text}. Talk to them before you start another recovery.")
 
     def _read(self) -> None:
         self._known = known_runs(self.home, self.request.kit, self.request.run_class)

@@ -21,6 +21,7 @@ from drengine.app.kit.open_work import (
     missing_since,
     protection_key,
 )
+from drengine.app.kit.unverified_calls import acceptance_key, describe_unsigned, reported_calls
 from drengine.app.status.for_readiness import copy_finding
 from drengine.errors import InputError
 from drengine.evidence.report.readiness import Check, Todo, accepted_gaps
@@ -224,6 +225,9 @@ def accept(kit: Kit, hsm: str, names: Sequence[str], note: str, signer: Signer) 
     history = History.read(kit, hsm)
     acceptable = [*history.lasting(kit.home.clock().now_ms()), *history.blocked_ways()]
     acceptable += unreadable_in_kit(kit, history)
+    for call in reported_calls(kit):
+        todo = Todo("unsigned-journal", describe_unsigned(call), "")
+        acceptable.append(Lasting(acceptance_key(call), call.run, todo))
     already = accepted_gaps(history.last, history.work.accepted) if history.last else set()
     chosen = choose_findings(names, acceptable, already)
     for one in chosen:

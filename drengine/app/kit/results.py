@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any, Final
@@ -60,7 +61,7 @@ def _approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: str) 
     for one in store.runs(run):
         journal = b"".join(store.lines(one.run))
         try:
-            _verified(kit, journal, operator)
+            verified_succession(kit, journal, operator)
         except ValueError as error:
             errors.append(error)
         else:
@@ -77,21 +78,31 @@ def serving_hsm(kit: Kit) -> str:
     return serving(kit).hsm
 
 
-def serving(kit: Kit) -> Serving:
-    """Return the HSM that serves now, and the inputs for its backups that recoveries changed."""
+def successions(kit: Kit) -> list[Succession]:
+    """Return the approved recoveries that operators have signed."""
     # An approver has signed these too, so one stolen key doesn't void them.
     found = kit.parsed(_SUCCESSIONS, partial(_succession, kit), with_revoked=True)
-    now = serving_after(kit.chain, filter(None, found))
+    return [succession for succession in found if succession]
+
+
+def serving(kit: Kit, unsigned: Iterable[Succession] = ()) -> Serving:
+    """Return the HSM that serves now, and the inputs for its backups that recoveries changed."""
+    now = serving_after(kit.chain, (*successions(kit), *unsigned))
     kept = {*kit.effective_edits, *(["storage_identity"] if kit.config.storage_sas else [])}
     return replace(now, storage={k: v for k, v in now.storage.items() if k not in kept})
 
 
 def _succession(kit: Kit, record: KitRecord) -> Succession | None:
     journal = kit.get_object(record.body["journal"])
-    return _verified(kit, journal, record.by) if journal else None
+    return verified_succession(kit, journal, record.by) if journal else None
 
 
-def _verified(kit: Kit, journal: bytes, operator: str) -> Succession:
+def verified_succession(kit: Kit, journal: bytes, operator: str) -> Succession:
+    """Return what the approvals in a journal prove.
+
+    Raises:
+        ValueError: says why they prove no succession.
+    """
     with untrusted():
         records = list(records_of(journal.splitlines(keepends=True)))
         first: Any = records[0].body

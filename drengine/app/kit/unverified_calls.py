@@ -13,11 +13,13 @@ from typing import Final
 
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
-from drengine.kit.call import Call
+from drengine.app.kit.open_work import ACCEPT, OpenWork
+from drengine.kit.call import Call, Stage
 from drengine.kit.unverified_call import UNVERIFIED_CALLS, caller_folder, read_unverified_call
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS
 from drengine.model.unverified import how_to_sign
+from drengine.shell import command
 
 _MAX_NAMES: Final = 5_000
 _MAX_CALLERS: Final = 50
@@ -65,20 +67,71 @@ def keep_carried_call(kit: Kit, data: bytes) -> Call:
     return call
 
 
+def unsigned_calls(kit: Kit) -> list[Call]:
+    """Return the newest confirmed call of each incident whose journal no operator has signed."""
+    newest: dict[str, Call] = {}
+    for call in confirmed_calls(kit):
+        if call.run_class == RunClass.INCIDENT:
+            newest.setdefault(call.run, call)
+    return [call for run, call in newest.items() if not kit_runs(kit, run)]
+
+
+def reported_calls(kit: Kit) -> list[Call]:
+    """Return those of `unsigned_calls` that are recent, and that no operator has accepted."""
+    since_ms = kit.home.clock().now_ms() - _UNSIGNED_MS
+    recent = [call for call in unsigned_calls(kit) if call.at_ms >= since_ms]
+    accepted = OpenWork.read(kit).accepted if recent else {}
+    return [call for call in recent if acceptance_key(call) not in accepted]
+
+
+def acceptance_key(call: Call) -> str:
+    """Return what an acceptance is bound to. That of an open run doesn't cover its success."""
+    return f"{Stage.RECOVERED} {call.run}" if call.stage == Stage.RECOVERED else call.run
+
+
+def describe_unsigned(call: Call) -> str:
+    """Return who has started the run of a confirmed call, and what has become of it."""
+    caller = call.unverified
+    name, approvers = (caller.name, caller.confirmed_by) if caller else (call.operator, ())
+    text = (
+        f"{name} has started the incident {call.run} without an operator's key,"
+        f" approved by {' and '.join(approvers)}"
+    )
+    if call.stage == Stage.RECOVERED and caller and caller.target:
+        return f"{text}. It has put {caller.target} into service"
+    return f"{text}. It has ended without a recovery" if call.stage == Stage.ENDED else text
+
+
 def unsigned_incidents(kit: Kit) -> Iterator[tuple[str, str, str]]:
     """Yield the id, a description and the remedy of each incident that no operator has signed."""
-    since_ms = kit.home.clock().now_ms() - _UNSIGNED_MS
-    for call in confirmed_calls(kit):
+    for call in reported_calls(kit):
+        text = f"{describe_unsigned(call)}. No operator has signed its journal"
+        if call.stage != Stage.ENDED:
+            text += ", so the daily check can't follow it to a new HSM"
+        sign = how_to_sign(call.run, call.unverified.name if call.unverified else call.operator)
+        accept = command(ACCEPT, call.run)
+        yield call.run, text, f"{sign}   # if it is abandoned, or its machine is lost: {accept}"
+
+
+def open_recovery_times(kit: Kit, hsm: str) -> list[int]:
+    """Return when each open recovery of an HSM began, with or without an operator's key.
+
+    For an unverified person that is when two people confirmed them, which they can't move.
+    """
+    work, name = OpenWork.read(kit), hsm.lower()
+    recovered = [outcome for outcome in work.outcomes if outcome.is_recovery]
+    times_ms = [incident.open_ms for incident in work.incidents(hsm)]
+    for call in unsigned_calls(kit):
         caller = call.unverified
-        if caller is None or call.run_class != RunClass.INCIDENT or call.at_ms < since_ms:
+        if caller is None or call.stage != Stage.RECOVERING or call.run in work.accepted:
             continue
-        if not kit_runs(kit, call.run):
-            text = (
-                f"{caller.name} has started the incident {call.run} without an operator's key,"
-                f" approved by {' and '.join(caller.confirmed_by)}. No operator has signed its"
-                " journal, so the daily check can't follow it to a new HSM"
-            )
-            yield call.run, text, how_to_sign(call.run, caller.name)
+        hsms = (caller.source, caller.target)
+        is_replaced = any(
+            later.began_ms > caller.confirmed_ms and later.hsms[0] in hsms for later in recovered
+        )
+        if name in hsms and not is_replaced:
+            times_ms.append(caller.confirmed_ms)
+    return times_ms
 
 
 def _first_valid(kit: Kit, names: Iterable[str]) -> Call | None:

@@ -19,6 +19,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import absolute_reference, domain_file, register_folder
+from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import shipped
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory, read_back_to
 from drengine.app.plans.follow_up import (
@@ -27,7 +28,8 @@ from drengine.app.plans.follow_up import (
     with_inputs_of_recovery,
 )
 from drengine.app.plans.make_plan import FromKit, PlanRequest, load_runbook
-from drengine.app.plans.marks import edit_marks, inventory_marks
+from drengine.app.plans.marks import edit_marks, inventory_marks, recovery_marks
+from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
@@ -81,11 +83,13 @@ def _find_for_hsm(
     if named := find_kit(home, options, reporter, hsm):
         return named
     # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet.
+    of_unsigned_recovery = None
     for joined in candidate_kits(home, options).values():
         unasked = replace(joined, words="", ask_words=None)
         with suppress(DrError), open_kit(home, unasked, sign_in, Use.READ, SILENT) as kit:
-            serving(kit)
-    return find_kit(home, options, reporter, hsm)
+            if hsm.lower() in unsigned_successors(kit):  # it reads the signed ones, too
+                of_unsigned_recovery = joined
+    return find_kit(home, options, reporter, hsm) or of_unsigned_recovery
 
 
 def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> PlanRequest:
@@ -109,6 +113,9 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
         return replace(request, runbook=source)
     if kit_for_hsm(kit, hsm) is None:
         return request
+    if runbook.name_of("incident_at") and not follows_recovery(runbook):
+        for warning in unsigned_recovery_warnings(kit, hsm):
+            kit.reporter.warning(f"⚠ {warning}")
     given = with_own_names(runbook, request.inputs)
     found = {} if follows_recovery(runbook) else kit_inputs(kit, runbook, hsm, given)
     for warning in replaced_defaults(defaults, found):
@@ -149,11 +156,11 @@ def kit_for_hsm(kit: Kit | None, hsm: str) -> Kit | None:
 
 
 def is_of_estate(kit: Kit, hsm: str) -> bool:
-    """Return whether an HSM is the protected one, its standby or the successor that serves."""
+    """Return whether an HSM is the protected one, its standby or a successor, signed or not."""
     name = hsm.lower()
     if name in (kit.config.hsm_name.lower(), kit.config.standby.lower()):
         return True
-    return name == serving_hsm(kit).lower()
+    return name == serving_hsm(kit).lower() or name in unsigned_successors(kit)
 
 
 def replaced_defaults(defaults: JsonObject, found: JsonObject) -> Iterator[str]:
@@ -185,7 +192,10 @@ def from_kit(
     path = file.get("path") if isinstance(file, Mapping) else file
     used = [str(path), *inherited] if path else inherited
     identity = str(values.get(runbook.name_of("storage_identity")) or "")
-    marks = (*edit_marks(kit), *inventory_marks(kit, used, consulted, identity))
+    marks = [*edit_marks(kit), *inventory_marks(kit, used, consulted, identity)]
+    if not follows_recovery(runbook):
+        hsm = unquoted(str(values.get(_hsm_input(runbook)) or ""))
+        marks += recovery_marks(kit, hsm, str(values.get(runbook.name_of("container_url")) or ""))
     known = (*parties_among(kit.content.known), kit.config.hsm)
     signed = SignedEstate(kit.id, kit.version.number, known, kit.config.consumers, kit.address)
     return FromKit(signed, objectives_for(kit, runbook), tuple(dict.fromkeys(marks)))
@@ -232,7 +242,9 @@ def _hsm_of(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
         target = str(taken.get(runbook.name_of("target_hsm")))
         return target if is_of_estate(kit, target) else str(taken[name])
     typed = given.get(name) or runbook.inputs[name].default
-    return hsm_name(unquoted(str(typed))) if typed else serving_hsm(kit)
+    if typed:
+        return hsm_name(unquoted(str(typed)))
+    return serving_here(kit).hsm if runbook.name_of("incident_at") else serving_hsm(kit)
 
 
 def _of_recovery(kit: Kit, runbook: Runbook, request: PlanRequest) -> Mapping[str, Json]:
@@ -268,7 +280,7 @@ def _of_recovery(kit: Kit, runbook: Runbook, request: PlanRequest) -> Mapping[st
 
 def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[str, Json]:
     """Return the kit's values for the inputs that a runbook declares and that are not given."""
-    config = config_for(kit, hsm)
+    config = config_for(kit, hsm, is_lost=bool(runbook.name_of("incident_at")))
 
     def lacks(known: str) -> bool:
         return bool(name := runbook.name_of(known)) and name not in given
@@ -300,9 +312,16 @@ def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[
     return {runbook.name_of(name): value for name, value in found if lacks(name)}
 
 
-def config_for(kit: Kit, hsm: str) -> Config:
-    """Return the configuration, with the container and identity that a recovery gave an HSM."""
+def config_for(kit: Kit, hsm: str, *, is_lost: bool = False) -> Config:
+    """Return the configuration, with the container and identity that a recovery gave an HSM.
+
+    Parameters:
+        is_lost: its newest backups are needed, even if an unsigned recovery has moved them.
+    """
     now = serving(kit)
+    if is_lost or now.hsm.lower() != hsm.lower():
+        here = serving_here(kit)
+        now = here if here.hsm.lower() == hsm.lower() else now
     moved: Mapping[str, Any] = now.storage if now.hsm.lower() == hsm.lower() else {}
     return replace(kit.config, **moved)
 

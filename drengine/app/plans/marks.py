@@ -11,9 +11,12 @@ from drengine.actions.common.inventory import parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.kit.inventories import is_signed_inventory
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.results import serving
+from drengine.app.kit.unsigned_recoveries import own_successions, unsigned_successors
 from drengine.app.notify.addresses import name_of
 from drengine.errors import DrError
 from drengine.files import read_file
+from drengine.model.addresses import hsm_name
 from drengine.model.canonical import sha256_hex
 from drengine.model.hsm_roles import BUILT_IN
 from drengine.model.ids import part_of_id
@@ -42,6 +45,19 @@ def edit_marks(kit: Kit) -> Iterator[Mark]:
         else:
             text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
         yield Mark(MarkKind.EDIT, key, text)
+
+
+def recovery_marks(kit: Kit, hsm: str, container_url: str) -> Iterator[Mark]:
+    """Yield a mark if only an unsigned recovery names a plan's HSM or its backup container."""
+    name = hsm_name(hsm).lower() if hsm else ""
+    if run := unsigned_successors(kit).get(name):
+        yield Mark(MarkKind.FILE, "recovery", f"the run {run}, which leads to {name}")
+    for run, own in own_successions(kit).items():
+        if own.target != name or own.storage.get("container_url") != container_url:
+            continue
+        if container_url != serving(kit).storage.get("container_url", kit.config.container_url):
+            text = f"the run {run}, which moved the backups to {container_url}"
+            yield Mark(MarkKind.FILE, "recovery", text)
 
 
 def inventory_marks(

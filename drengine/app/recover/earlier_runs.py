@@ -68,17 +68,24 @@ def runs_elsewhere(kit: Kit, hsm: str) -> Iterator[str]:
 
 
 def earlier_recoveries(
-    proposal: Proposal, documents: Documents, run_class: RunClass
+    azure: AzureState, proposal: Proposal, documents: Documents, run_class: RunClass
 ) -> Iterator[str]:
     """Yield a warning for each rebuild or takeover since the loss."""
     if proposal.lost.is_taken_over and proposal.lost.standby:  # perhaps on another host
         name = proposal.lost.standby.name
         yield f"Its standby {name} has taken over, or has begun to: what is switched has its key"
     for run, successor in _successors(proposal, documents, run_class):
-        yield (
-            f"The run {run} has recovered it already, as {successor}. For what still"
-            f" lacks its key, no other HSM is needed: {command('drengine status {}', run)}"
-        )
+        if find_named(azure.live, successor):
+            yield (
+                f"The run {run} has recovered it already, as {successor}. For what still"
+                f" lacks its key, no other HSM is needed: {command('drengine status {}', run)}"
+            )
+        elif successor.lower() != proposal.lost.name.lower():
+            yield (
+                f"The run {run} has recovered it as {successor}, which wasn't found either. Its"
+                " backups may have newer keys. To recover that HSM instead: "
+                + command("drengine recover --hsm {}", successor)
+            )
 
 
 def refuse_second_rebuild(

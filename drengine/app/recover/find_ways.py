@@ -11,12 +11,13 @@ from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.switch_task import failback_command
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.runbooks import Runbooks
+from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import Document
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory
 from drengine.app.plans.from_kit import kit_for_hsm
 from drengine.app.plans.incident import typed_incident
+from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
 from drengine.app.recover.check_inputs import check_backup, check_region, check_values
 from drengine.app.recover.choice import named_option, propose_option, rank_options
 from drengine.app.recover.compare import (
@@ -224,13 +225,13 @@ def find_ways(
     proposal.warnings += left_over_databases(azure, name, request.run_class)
     if way.runbook == REBUILD and not request.way:
         refuse_second_rebuild(azure, proposal, documents, request.run_class, way)
-    elsewhere = runs_elsewhere(kit, name) if kit else ()
+    elsewhere = [*runs_elsewhere(kit, name), *unsigned_recovery_warnings(kit, name)] if kit else []
     return Situation(
         proposal=proposal,
         outcomes=expected,
         chosen=way,
         users=compared.user_search,
-        earlier=[*elsewhere, *earlier_recoveries(proposal, documents, request.run_class)],
+        earlier=[*elsewhere, *earlier_recoveries(azure, proposal, documents, request.run_class)],
         run_class=request.run_class,
         is_region_lost=is_region_lost,
         azure=azure,
@@ -260,7 +261,7 @@ def named_hsm(request: RecoverRequest) -> tuple[str, str]:
     if typed := unquoted(request.hsm or str(given.get("source_hsm") or given.get("hsm") or "")):
         name = hsm_name(typed)
         return name, typed.rstrip("/") if typed.startswith("/") and name != typed else ""
-    return serving_hsm(request.kit) if request.kit else "", ""
+    return serving_here(request.kit).hsm if request.kit else "", ""
 
 
 def read_hsm(
@@ -350,8 +351,10 @@ def _why_no_candidate(azure: AzureState) -> InputError:
 def _find_documents(home: Home, request: RecoverRequest, name: str, kit: Kit | None) -> Documents:
     documents = Documents(name)
     documents.add_named(request.inputs)
+    # The kit has no inventory of an HSM that an unsigned recovery created. Gates mark the run's.
+    uses_runs = kit is None or name.lower() in unsigned_successors(kit)
     with home.open() as store:
-        documents.add_runs(store, with_inventories=kit is None)
+        documents.add_runs(store, with_inventories=uses_runs)
     if kit is None:
         documents.add_folders(request.files or request.nearby)
         return documents

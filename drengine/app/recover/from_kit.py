@@ -23,7 +23,7 @@ _EDIT: Final = "an UNSIGNED edit of drengine.yaml"
 
 def add_documents(kit: Kit, documents: Documents) -> None:
     """Add the newest inventory, the security domain, the container and the identity."""
-    config, name = config_for(kit, documents.name), documents.name.lower()
+    config, name = config_for(kit, documents.name, is_lost=True), documents.name.lower()
     documents.in_kit = partial(inventory_files, kit, name)
     documents.add_from_kit()
     if kit.content.domain and documents.add_file(domain_file(kit), "sd_file"):

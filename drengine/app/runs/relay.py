@@ -102,6 +102,8 @@ class Relay:
     def use_folder(self) -> None:
         """Take carried replies, and sign a new call if the run needs something else now."""
         call = self._take_carried_replies()
+        if call and self._unverified:
+            call = self._unverified.with_stage(self._store, self._follower.view, call)
         if call is None or call == self._announced:
             return
         # People take a repeated call as the sign that their answer wasn't accepted.

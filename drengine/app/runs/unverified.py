@@ -20,12 +20,13 @@ from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
 from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import write_call_file
 from drengine.app.runs.options import KitAccess
+from drengine.app.status.protection import recovery_of
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import ENGINE, append, draft
 from drengine.engine.second_person import confirms_operator
 from drengine.errors import DrError, InputFileError, UsageError
 from drengine.journal.store import JournalStore
-from drengine.kit.call import Call
+from drengine.kit.call import Call, Stage
 from drengine.kit.join_request import JoinRequest, read_request
 from drengine.kit.unverified_call import caller_folder, sign_unverified_call
 from drengine.kit.version import OPERATOR, has_end
@@ -110,9 +111,24 @@ class UnverifiedSender:
         steps = (step for state in view.states.values() for step in state.steps.values())
         return any(confirms_operator(step, self.signer.keyid) for step in steps)
 
+    def with_stage(self, store: JournalStore, view: RunView, call: Call) -> Call:
+        """Return a call that says how far its run is, once two people have confirmed this key."""
+        if not self.can_call_custodians(view):
+            return call
+        state = view.root
+        if recovery := recovery_of(store, state):
+            stage = Stage.RECOVERED if recovery == state.run else Stage.FOLLOWING_UP
+        elif state.status.is_over:
+            stage = Stage.ENDED
+        elif "incident_at" in state.first_record["inputs"]:
+            stage = Stage.RECOVERING
+        else:
+            stage = Stage.WORKING
+        return replace(call, stage=stage)
+
     def announce(self, kit: Kit, store: JournalStore, view: RunView, call: Call) -> None:
         """Queue a call for the kit and write it as a file, unless nobody is or was needed."""
-        last = self.last_call(kit, call.run)
+        call, last = self.with_stage(store, view, call), self.last_call(kit, call.run)
         confirmation = next(self._confirmations(store, view), None)
         if not (call.is_open or confirmation or (last and last.is_open)):
             return
@@ -127,7 +143,8 @@ class UnverifiedSender:
         """Close this key's calls for runs that have ended; `cancel` has no key to do that."""
         for call in unverified_calls(kit):
             is_own = call.unverified and call.unverified.keyid == self.signer.keyid
-            if is_own and call.is_open and store.exists(RunId(call.run)):
+            seems_open = call.is_open or call.stage in (Stage.RECOVERING, Stage.WORKING)
+            if is_own and seems_open and store.exists(RunId(call.run)):
                 view = read_run(store, RunId(call.run))
                 if view.root.status.is_over:
                     self.announce(kit, store, view, Call(call.run, call.run_class, call.title))

@@ -9,8 +9,9 @@ from typing import Any, Final, cast
 from drengine.app.connect import SignedIn
 from drengine.app.home import Home
 from drengine.app.kit.durations import Measured, measured
-from drengine.app.plans.from_kit import kit_for_hsm
+from drengine.app.plans.from_kit import is_of_estate, kit_for_hsm
 from drengine.app.plans.make_plan import Planned, PlanRequest, make_plan
+from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
 from drengine.app.recover.compare import Outcome
 from drengine.app.recover.consumers_at_risk import label_of
 from drengine.app.recover.find_ways import RecoverRequest, Situation, find_ways, named_hsm
@@ -69,6 +70,11 @@ def forecast(
     Raises:
         InputError: no existing HSM is named.
     """
+    # First, because the HSM that the kit names may be the one that such a recovery has replaced.
+    name = named_hsm(request)[0]
+    if request.kit and is_of_estate(request.kit, name):
+        for warning in unsigned_recovery_warnings(request.kit, name):
+            reporter.warning(f"⚠ {warning}")
     hsm, principal = _find_hsm(AzureReader(home, sign_in, SILENT), request)
     kit, now_ms = kit_for_hsm(request.kit, hsm.name), home.clock().now_ms()
     operator = kit.config.operator_id if kit and is_job else None

@@ -38,10 +38,21 @@ def test_an_hsm_that_a_run_has_recovered_since_the_loss_is_not_recovered_unaware
     found = Documents("prod")
     created = {"class": run_class, "inputs": {new: "prod2"}}
     found.finished[RunId("r-1")] = {**created, "at_ms": BEGAN_MS + hours * HOUR}
-    told = list(earlier_recoveries(Proposal(LOST, {}, BEGAN), found, RunClass.INCIDENT))
+    azure = SimpleNamespace(live=[SimpleNamespace(name="prod2")])
+    told = list(earlier_recoveries(azure, Proposal(LOST, {}, BEGAN), found, RunClass.INCIDENT))
     assert [one.startswith("The run r-1 has recovered it already, as prod2") for one in told] == (
         [True] if is_told else []
     )
+
+
+def test_a_successor_that_is_lost_too_is_named_as_the_hsm_to_recover():
+    found = Documents("prod")
+    created = {"class": "incident", "inputs": {"target_hsm": "prod2"}, "at_ms": BEGAN_MS + HOUR}
+    found.finished[RunId("r-1")] = created
+    azure = SimpleNamespace(live=[])
+    (told,) = earlier_recoveries(azure, Proposal(LOST, {}, BEGAN), found, RunClass.INCIDENT)
+    assert "no other HSM is needed" not in told
+    assert told.endswith("drengine recover --hsm prod2")
 
 
 @pytest.mark.parametrize(

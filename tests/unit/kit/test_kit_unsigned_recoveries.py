@@ -1,0 +1,205 @@
+"""A recovery that no operator has signed still counts for the next loss and for the daily job."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from support import kits
+from support.gated_run import Person, Place, StillClock
+
+from drengine.app.home import Home
+from drengine.app.kit.history import accept
+from drengine.app.kit.identity import Identity
+from drengine.app.kit.options import KitOptions
+from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.run_link import KitLink, link_to_kit
+from drengine.app.kit.unverified_calls import open_recovery_times, unsigned_incidents
+from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planning
+from drengine.app.plans.marks import recovery_marks
+from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
+from drengine.app.recover.find_ways import RecoverRequest, named_hsm
+from drengine.app.reporter import SILENT
+from drengine.app.runs.unverified import UnverifiedSender
+from drengine.app.sign_in import SignIn
+from drengine.app.status.view import read_run
+from drengine.engine.second_person import unverified_terms
+from drengine.kit.call import Call, Stage
+from drengine.kit.join_request import JoinRequest
+from drengine.kit.people import admit, change_roles
+from drengine.kit.unverified_call import sign_unverified_call
+from drengine.model.canonical import digest
+from drengine.model.ids import RunId
+from drengine.model.records import Draft
+from drengine.model.records import RecordType as R
+from drengine.model.times import DAY_MS
+from drengine.model.unverified import UnverifiedOperator
+
+OLD, NEW, ROLE = "contoso-hsm", "contoso-new", "security-officer"
+ADA, BEN = Person("ada", ROLE), Person("ben")
+DORA = Identity("dora", "p256", "", kits.public_key("dora").public)
+USE_NEWER = f"drengine recover --hsm {NEW}"
+
+
+class Rebuild(Place):
+    """Dora's run, at a gate that shows both HSMs."""
+
+    def ask(self):
+        gate = replace(self.runbook.step("agree").gate, approvals=1)
+        shown = {"step": "agree", "ask": gate.ask, "facts": {}, "findings": [], "generation": 0}
+        shown |= {"roles": [ROLE], "context": {"source": OLD, "target": NEW}}
+        shown |= unverified_terms(self.world, self.chain.state, "agree", gate)
+        self.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    people = (content := kits.first_content()).people
+    for person in (ADA, BEN):
+        people = admit(people, JoinRequest(person.name, person.key, 0), 0)
+    return kits.Site(tmp_path, replace(content, people=change_roles(people, "ada", 0, add=[ROLE])))
+
+
+@pytest.fixture
+def tell(site):
+    """Return a function with which dora tells the kit how far her run is; it returns the run."""
+    with site.open("dora", words=site.words) as kit, kit.home.open() as store:
+        clock, operator = kit.home.clock(), UnverifiedOperator("dora", DORA.key.keyid)
+        register = kit.content.people.register
+        place = Rebuild(store=store, register=register, now=clock.now_ms(), unverified=operator)
+        place.decide(BEN, role="")
+        place.decide(ADA)
+        place.chain.append(R.STEP_SUCCEEDED, {"step": "agree", "outputs": {}})
+        sender, run = (
+            UnverifiedSender.asking_to_join(kit, DORA, kits.signer("dora")),
+            place.chain.run,
+        )
+        approvals, times = next(sender._confirmations(store, read_run(store, run))), []
+
+        def send(stage, *, is_confirmed=True):
+            times.append(clock.now_ms() + len(times))
+            call, confirmation = Call(run, "incident", "", stage=stage), None
+            if is_confirmed:
+                confirmation = approvals
+            request, signer = sender.join_request, sender.signer
+            kit.put_file(
+                *sign_unverified_call(kit.id, call, request, confirmation, times[-1], signer)
+            )
+            kit.flush()
+            return run
+
+        yield send
+
+
+def accept_run(kit, run):
+    accept(kit, OLD, [run], "its machine is lost", kits.signer("olga"))
+
+
+def test_another_machine_keeps_the_kit_for_the_target_that_two_people_confirmed(site, tell):
+    run = tell(Stage.RECOVERED)
+    with kit_for_planning(site.home(), KitOptions(), SignIn(), SILENT, NEW) as kit:
+        assert (is_of_estate(kit, NEW), is_of_estate(kit, "other")) == (True, False)
+        assert named_hsm(RecoverRequest(kit=kit))[0] == OLD
+        assert [mark.sentence for mark in recovery_marks(kit, NEW, "")] == [
+            f"UNSIGNED recovery: the kit has no signature for the run {run}, which leads to {NEW}"
+        ]
+
+
+def test_a_call_that_nobody_confirmed_adds_no_hsm_and_pauses_no_backup(site, tell):
+    tell(Stage.RECOVERING, is_confirmed=False)
+    with site.open() as kit:
+        assert (is_of_estate(kit, NEW), open_recovery_times(kit, OLD)) == (False, [])
+        assert list(unsigned_recovery_warnings(kit, OLD)) == []
+
+
+def test_the_warning_of_a_newer_hsm_outlasts_an_acceptance_and_a_month(site, tell, monkeypatch):
+    run = tell(Stage.RECOVERED)
+    with site.open() as kit:
+        accept_run(kit, run)
+    later = StillClock(site.home().clock().now_ms() + 40 * DAY_MS)
+    monkeypatch.setattr(Home, "clock", lambda _: later)
+    with site.open() as kit:
+        (warning,) = unsigned_recovery_warnings(kit, OLD)
+        assert run in warning
+        assert warning.endswith(USE_NEWER)
+        assert USE_NEWER not in "".join(unsigned_recovery_warnings(kit, NEW))
+
+
+@pytest.mark.parametrize("stage", Stage)
+def test_only_an_open_recovery_pauses_backups_even_if_it_waits_for_nobody(site, tell, stage):
+    tell(stage)
+    with site.open() as kit:
+        assert len(open_recovery_times(kit, OLD)) == (stage is Stage.RECOVERING)
+        assert open_recovery_times(kit, "other") == []
+
+
+def test_a_later_call_does_not_extend_the_pause_and_an_acceptance_ends_it(site, tell):
+    run = tell(Stage.RECOVERING)
+    with site.open() as kit:
+        (began_ms,) = open_recovery_times(kit, OLD)
+        tell(Stage.RECOVERING)
+        assert open_recovery_times(kit, OLD) == [began_ms]
+        accept_run(kit, run)
+        assert open_recovery_times(kit, OLD) == []
+
+
+@pytest.mark.parametrize("stage", [Stage.RECOVERING, Stage.ENDED])
+def test_an_abandoned_run_is_accepted_as_its_finding_says(site, tell, stage):
+    run = tell(stage)
+    with site.open() as kit:
+        ((_, _, remedy),) = unsigned_incidents(kit)
+        assert remedy.endswith(f"drengine check --accept {run} --note WHY")
+        accept_run(kit, run)
+        assert [*unsigned_incidents(kit), *unsigned_recovery_warnings(kit, OLD)] == []
+
+
+def test_a_run_that_was_accepted_as_abandoned_is_reported_again_if_it_finishes(site, tell):
+    run = tell(Stage.RECOVERING)
+    with site.open() as kit:
+        accept_run(kit, run)
+        tell(Stage.RECOVERED)
+        assert [reported for reported, _, _ in unsigned_incidents(kit)] == [run]
+
+
+def end_recovery(kit, source, target, *, kit_id="", end=R.RUN_FINISHED, **inputs):
+    """Store a recovery that has ended in the home of an open kit."""
+    inputs |= {"source_hsm": source, "target_hsm": target, "incident_at": ""}
+    first = {**Place().chain.state.first_record, "inputs": inputs}
+    first["actions"] = {"prove": "proof.keys"}
+    with kit.home.open() as store:
+        number = len(store.runs())
+        run, at_ms = RunId(f"r-{number:012}"), kit.home.clock().now_ms() + number
+        head = store.create(run, "", "incident", Draft(R.RUN_CREATED, "engine", first, at_ms, 0))
+        lease = store.acquire(run, "test")
+        store.append(lease, head, [Draft(end, "engine", {}, at_ms, 0)])
+        store.release(lease)
+        link_to_kit(store, run, KitLink(kit.address, kit_id or kit.id))
+    return run
+
+
+def test_recover_looks_first_at_the_newest_hsm_that_this_home_has_recovered(site):
+    with site.open() as kit:
+        end_recovery(kit, OLD, NEW)
+        run = end_recovery(kit, NEW, "third", target_container_url="https://moved")
+        assert (named_hsm(RecoverRequest(kit=kit))[0], serving_hsm(kit)) == ("third", OLD)
+        assert config_for(kit, "third", is_lost=True).container_url == "https://moved"
+        assert [mark.value for mark in recovery_marks(kit, "third", "https://moved")] == [
+            f"the run {run}, which leads to third",
+            f"the run {run}, which moved the backups to https://moved",
+        ]
+        assert "drengine recover --hsm third" in "".join(unsigned_recovery_warnings(kit, OLD))
+
+
+def test_a_container_that_an_unsigned_run_chose_is_used_for_a_loss_but_not_for_backups(site):
+    with site.open() as kit:
+        end_recovery(kit, OLD, OLD, target_container_url="https://moved")
+        assert config_for(kit, OLD, is_lost=True).container_url == "https://moved"
+        assert config_for(kit, OLD).container_url == kit.config.container_url
+
+
+@pytest.mark.parametrize("wrong", [{"kit_id": "another"}, {"end": R.RUN_CANCELLED}])
+def test_a_cancelled_run_or_one_of_another_kit_changes_no_hsm(site, wrong):
+    with site.open() as kit:
+        end_recovery(kit, OLD, NEW, **wrong)
+        assert (named_hsm(RecoverRequest(kit=kit))[0], is_of_estate(kit, NEW)) == (OLD, False)
