@@ -87,6 +87,7 @@ def cancelled_run(name: str, **summary: bool) -> Any:
         load=lambda part: load(part.runbook_name),
         clock=StoppedClock(),
         approvers=None,
+        kit_version=None,
     )
     run, root, ada = plan.run_id, plan.root, "operator:ada"
     env.store.put_document(run, "plan", plan.to_json())

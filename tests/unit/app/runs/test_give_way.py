@@ -49,7 +49,7 @@ def env_of(store: Any, of: Plan) -> Any:
         "clock": SystemClock(),
         "approvers": None,
     }
-    return SimpleNamespace(store=store, plan=of, **found)
+    return SimpleNamespace(store=store, plan=of, kit_version=None, **found)
 
 
 def begun(store: Any, of: Plan) -> Plan:
