@@ -71,6 +71,9 @@ verbose_option = click.option(
     help="Show every step with its id, including skipped steps, rule ids and requests.",
 )
 _COMMAND: Final = re.compile(r"\b(?:drengine|az|terraform|kubectl) [a-z]|^Next: ")
+_QUOTED_COMMAND: Final = re.compile(
+    r"(?<!\S)'(?:[^\s']*/)?(?:drengine|az|terraform|kubectl) (?:[^']|(?<=[ =])'[^']*')*'(?!\w)"
+)
 
 
 def prepare_streams() -> None:
@@ -114,7 +117,15 @@ def shown(text: str) -> str:
 
 def say(text: str = "") -> None:
     """Print a line of the result."""
-    _echo(text, err=False)
+    _print(text, err=False)
+
+
+def _print(text: str, *, err: bool) -> None:
+    """Print a warning as prose, and anything else as it is: it may be a table, or a file."""
+    if unstyled(text).lstrip().startswith("⚠"):
+        say_wrapped([text], err=err)
+    else:
+        _echo(text, err=err)
 
 
 def _echo(text: str, *, err: bool) -> None:
@@ -128,17 +139,41 @@ def _echo(text: str, *, err: bool) -> None:
 
 def wrapped(line: str, width: int) -> list[str]:
     """Break a line at words. A command stays on one line, so that it can be copied."""
-    if len(plain := unstyled(line)) <= width or _COMMAND.search(plain):
+    if len(plain := unstyled(line)) <= width:
         return [line]
     indent = " " * max(len(plain) - len(plain.lstrip()), 2)
-    first, *words = line.split(" ")
+    first, *parts = _unbreakable_parts(line)
     lines = [first]
-    for word in words:
-        if lines[-1].strip() and len(unstyled(f"{lines[-1]} {word}")) > width:
-            lines.append(indent + word)
+    for part in parts:
+        is_full = len(unstyled(f"{lines[-1]} {part}")) > width
+        # A command that fits on no line stays with a label such as "Then:".
+        is_label = " " not in lines[-1].strip() and " " in part and len(unstyled(part)) > width
+        if lines[-1].strip() and is_full and not is_label:
+            lines.append(indent + part)
         else:
-            lines[-1] += f" {word}"
+            lines[-1] += f" {part}"
     return lines
+
+
+def _unbreakable_parts(line: str) -> list[str]:
+    """Split a line at the blanks that are outside its commands."""
+    # Hiding a command's blanks keeps every position, and styles contain no blanks.
+    plain = unstyled(line)
+    masked = _QUOTED_COMMAND.sub(lambda quoted: "_" * len(quoted[0]), plain)
+    if unquoted := _COMMAND.search(masked):
+        # Its end is unknown, and it may begin earlier, as in "cd infra && terraform plan".
+        label, colon, _ = masked[: unquoted.start()].rpartition(": ")
+        start = len(label + colon)
+        masked = masked[:start] + "_" * (len(masked) - start)
+    blanks = [position for position, character in enumerate(plain) if character == " "]
+    first, *words = line.split(" ")
+    parts = [first]
+    for position, word in zip(blanks, words, strict=True):
+        if masked[position] == " ":
+            parts.append(word)
+        else:
+            parts[-1] += f" {word}"
+    return parts
 
 
 def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
@@ -147,14 +182,13 @@ def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
     is_terminal = getattr(stream, "rich_proxied_file", stream).isatty()
     width = shutil.get_terminal_size().columns if is_terminal else sys.maxsize
     for text in lines:
-        _echo(
-            "\n".join(part for line in text.split("\n") for part in wrapped(line, width)), err=err
-        )
+        whole = prefixed(text).split("\n")  # a lab's prefix counts towards the width
+        _echo("\n".join(part for line in whole for part in wrapped(line, width)), err=err)
 
 
 def talk(text: str = "") -> None:
     """Print a line that is not the result."""
-    _echo(text, err=True)
+    _print(text, err=True)
 
 
 # Every result has a `schema` field, which tells programs what they read.

@@ -418,7 +418,9 @@ def blob_made(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings = [ok(rule, f"{text}; {shown}")]
     if made["form"] != "combine" and signed < gave:
         findings.append(warn(rule, f"{gave - signed} contributions are not signed"))
-    findings += [warn(rule, f"deviation of the ceremony: {text}") for text in made["deviations"]]
+    # A deviation begins with who noted it, which only matters if that was a person.
+    deviations = (text.removeprefix("drengine: ") for text in made["deviations"])
+    findings += [warn(rule, f"deviation of the ceremony: {text}") for text in deviations]
     if (more := made["deviation_count"] - len(made["deviations"])) > 0:
         findings.append(warn(rule, f"and {more} deviations more: read the transcript"))
     return tuple(findings)

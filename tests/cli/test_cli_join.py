@@ -306,3 +306,11 @@ def test_only_an_admitted_key_joins_while_the_kit_cannot_be_written(
     joined = by("empty", "join", *words)
     assert joined.code == (0 if is_admitted else KitUnavailable.exit_code)
     assert read_identity(site.home("empty")).name == name
+
+
+def test_a_newcomer_gets_one_instruction_for_the_words_and_need_not_wait_to_recover(site, by):
+    joined = by("dora", "join", site.address, typed=(site.words, "dora", ""))
+    before_words = joined.err.partition("The kit's words (")[0]
+    assert ("not checked yet" in before_words, "checked against" in before_words) == (True, False)
+    assert "from a current emergency card, or call an owner" in before_words
+    assert joined.out.splitlines()[-1].endswith("don't wait for that. Run: drengine recover")

@@ -269,3 +269,14 @@ def test_a_notification_in_the_outbox_is_sent_under_its_id(files, monkeypatch):
         finally:
             hook.server.shutdown()
     assert [event["id"] for event in hook.events] == [queued["id"]]
+
+
+@pytest.mark.parametrize(
+    ("is_stored", "sentence"),
+    [(True, "The kit has the security domain file."), (False, "ask a custodian for a copy.")],
+)
+def test_the_card_says_where_the_security_domain_file_is(kit, is_stored, sentence):
+    page = replace(read_plan(kit, HSM), has_domain_file=is_stored).html()
+    card = page.partition("</section>")[0]
+    assert sentence in card
+    assert "can combine" not in card

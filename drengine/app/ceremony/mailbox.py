@@ -165,6 +165,12 @@ class Mailbox:
                 self._carried.setdefault(kind, []).append(Message(str(path), data, is_carried=True))
             elif (call := read_call_file(self.kit, path)).ceremonies:
                 self._carried_run = call.run
+            elif call.needs_code:
+                why = (
+                    "its sender is unverified, so two people must first approve it with"
+                    " 'drengine approve FILE'. Then ask for the new request.json"
+                )
+                self.skip(str(path), why)
             else:
                 self.skip(str(path), "it doesn't ask for a ceremony")
         except DrError as error:

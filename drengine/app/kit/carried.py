@@ -147,8 +147,6 @@ def _from_request(home: Home, options: KitOptions, reporter: Reporter, request: 
     reporter.notice("Using the copy of the kit that the request brings")
     if known:
         reporter.warning("⚠ The request belongs to another kit than this machine has used so far.")
-    if options.ask_words and not options.words:
-        reporter.notice("Take the kit's words from your card or an owner, never from the sender.")
     kit = Kit(home, "", _config_file(options), _CarriedVersions(request), reporter)
     try:
         verify_kit(kit, options, is_unattended=False)

@@ -119,7 +119,10 @@ def _expected_anchor(remembered: Chain, options: KitOptions, file: ConfigFile | 
 def _first_line(address: str, options: KitOptions, file: ConfigFile | None, anchor: Anchor) -> str:
     with_file = f"{file.path} and " if file else ""
     found_by = f"{options.found_by.value}; " if options.address else ""
-    return f"Using {with_file}the kit at {address} ({found_by}checked against {anchor.value})"
+    check = f"checked against {anchor.value}"
+    if anchor is Anchor.WORDS and not options.words:
+        check = "not checked yet: that needs its words"
+    return f"Using {with_file}the kit at {address} ({found_by}{check})"
 
 
 def _known_hsm(remembered: Chain, file: ConfigFile | None) -> str:

@@ -9,17 +9,20 @@ from pathlib import Path
 from typing import Final
 
 from drengine.app.kit.job_key import with_job_key
+from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.publish import Proposal, proposals
 from drengine.app.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
+from drengine.app.kit.unverified_calls import confirmed_calls, unsigned_incidents, unverified_calls
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import GuardError, InputFileError
 from drengine.files import require_new
 from drengine.kit import people as changes
 from drengine.kit.join_request import JoinRequest
-from drengine.kit.version import OWNER, Content, People, has_end
+from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end
 from drengine.model.known import has_signed_settings
+from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS, utc_seconds
 from drengine.trust.approvers import TrustedKey
 
@@ -75,6 +78,29 @@ def waiting(kit: Kit) -> list[JoinRequest]:
         elif request.at_ms >= since_ms and not (known and has_end(known[1])):
             found.append(request)
     return found
+
+
+def incident_started_with(kit: Kit, keyid: str) -> str:
+    """Return the newest incident that this key has started and no operator has signed, if any."""
+    for call in unverified_calls(kit):
+        is_own = call.unverified is not None and call.unverified.keyid == keyid
+        if is_own and call.run_class == RunClass.INCIDENT and not kit_runs(kit, call.run):
+            return call.run
+    return ""
+
+
+def starters_without_role(kit: Kit) -> list[str]:
+    """Return the admitted people who need the role operator to sign an incident of theirs."""
+    unsigned = {run for run, _, _ in unsigned_incidents(kit)}
+    names = []
+    for call in confirmed_calls(kit) if unsigned else ():
+        if call.unverified is None or call.run not in unsigned:
+            continue
+        if known := kit.content.people.register.owner_of(call.unverified.keyid):
+            person, key = known
+            if OPERATOR not in person.roles and not has_end(key):
+                names.append(person.name)
+    return list(dict.fromkeys(names))
 
 
 def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> JoinRequest:
@@ -156,7 +182,12 @@ def advice(content: Content) -> Iterator[str]:
     joined = len(changes.share_holders(content.people, content.domain))
     if joined < len(holders):
         needed = content.domain["required"]
-        yield f"{joined} of {len(holders)} custodians are enrolled; a rebuild needs {needed}"
+        text = f"{joined} of {len(holders)} custodians are enrolled; a rebuild needs {needed}"
+        if joined < needed:
+            text += ", so too few are enrolled"
+        elif joined == needed:
+            text += ", so there is no spare if one can't be reached"
+        yield text
     enrolled = {one.name for one in changes.custodians(content.people).values()}
     if all(one.name in enrolled for one in content.people.register.people):
         yield "everyone is a custodian, so nobody could be the combiner; one more person must join"

@@ -57,7 +57,7 @@ def roles_with_counts(gates: Sequence[Gate]) -> Iterator[str]:
     """Yield each role for a list, with the number of people if a gate needs several."""
     for role in known_roles(gates):
         most = max((gate.approvals for gate in gates if role in gate.roles), default=1)
-        yield f"{role} (give it to {most})" if most > 1 else role
+        yield f"{role} (needs {most} people)" if most > 1 else role
 
 
 class Unfilled(NamedTuple):

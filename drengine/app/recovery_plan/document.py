@@ -38,6 +38,7 @@ class RecoveryPlan:
         substance: by section, what an owner's signature covers. It has no daily figures.
         drills: when each rehearsal or recovery ended, and its run; the newest first.
         combiners: who may combine the shares in a ceremony, the most suitable first.
+        has_domain_file: the kit stores the security domain file, so nobody has to bring it.
     """
 
     hsm: str
@@ -53,6 +54,7 @@ class RecoveryPlan:
     keys: Sequence[KeyRow]
     approval: Approval | None
     combiners: Sequence[str] = ()
+    has_domain_file: bool = False
 
     def html(self) -> str:
         """Return the plan as one page that loads nothing else."""
@@ -102,6 +104,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
         keys=key_register(inventory, kit.config.consumers),
         approval=last_approval(kit),
         combiners=possible_combiners(members(kit)),
+        has_domain_file=kit.content.has_domain_file,
     )
 
 

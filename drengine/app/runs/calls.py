@@ -55,15 +55,22 @@ def close_ended_calls(kit: Kit, store: JournalStore, signer: Signer) -> None:
 
 
 def contacts_for(people: People, call: Call) -> list[str]:
-    """Return a line for each person whom a call needs, if the kit says how to reach them."""
-    holders = sorted(one.name for one in custodians(people).values()) if call.ceremonies else []
-    parts = {name: "approver" for gate in call.gates for name in gate.people}
-    parts |= dict.fromkeys(holders, "custodian")
-    return [
-        one_line(f"To reach {name} ({part}): {contact}")
-        for name, part in parts.items()
-        if (contact := people.contacts.get(name))
-    ]
+    """Return a line for each person whom a call needs.
+
+    A person's line is the same for every call, so that it is shown only once in a run.
+    """
+    holders = sorted(one.name for one in custodians(people).values())
+    names = [name for gate in call.gates for name in gate.people]
+    if call.ceremonies:
+        names += holders
+    lines = []
+    for name in dict.fromkeys(names):
+        who = f"{name} (custodian)" if name in holders else name
+        if contact := people.contacts.get(name):
+            lines.append(one_line(f"To reach {who}: {contact}"))
+        else:
+            lines.append(one_line(f"{who} gave no contact when joining."))
+    return lines
 
 
 def _gates(kit: Kit, store: JournalStore, view: RunView) -> Iterator[GateCall]:

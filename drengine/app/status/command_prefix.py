@@ -37,6 +37,16 @@ _PRINTED: Final = re.compile(
     rf"(?:(?P<ours>drengine)(?= (?:{OF_A_HOME})(?![\w-]))|az(?= (?:{_AZURE}) ))"
 )
 _PERSON: Final = re.compile(r" --person \S+")
+_SENTENCE_END: Final = re.compile(r"[.!?]\s|\n")
+_SOMEONE_ELSE: Final = re.compile(
+    r"\b(?:They(?: and the combiner)?|[Aa]pprovers|(?:[Aa]n|second) owner(?: \([^)]*\))?,?"
+    r"|(?:A|Another) person|(?:A|Each|The) custodian|[Tt]he combiner)"
+    r"(?: then| must| who| to)? (?:run|admit|sign|give|replace|set)s?\b"
+    r"|\bThen (?P<name>\S+) runs\b"
+)
+"""How a message says that the command in the same sentence is for another person."""
+
+_OF_AN_OWNER: Final = ("drengine people", "drengine init")
 _HOLD_COMMANDS: Final = (
     "next",
     "hint",
@@ -51,19 +61,27 @@ _HOLD_COMMANDS: Final = (
 
 def prefixed(text: str) -> str:
     """Return `text` with each command in it as it must be typed in the person's shell."""
-    return _with_prefix(text, os.environ.get(VARIABLE, ""))
-
-
-def for_another_person(text: str) -> str:
-    """Return `text` with commands for someone else, who doesn't share this one's `--person`."""
-    return _with_prefix(text, _PERSON.sub("", os.environ.get(VARIABLE, "")))
-
-
-def _with_prefix(text: str, prefix: str) -> str:
-    if not prefix:
+    if not (prefix := os.environ.get(VARIABLE, "")):
         return text
     ours = shlex.join(program())
-    return _PRINTED.sub(lambda found: f"{prefix} {ours if found['ours'] else 'az'}", text)
+
+    def with_prefix(match: re.Match[str]) -> str:
+        before, rest = text[: match.start()], text[match.start() :]
+        return f"{_for_its_person(prefix, before, rest)} {ours if match['ours'] else 'az'}"
+
+    return _PRINTED.sub(with_prefix, text)
+
+
+def _for_its_person(prefix: str, before: str, rest: str) -> str:
+    """Return the prefix of a command. One that is for someone else must not use this home."""
+    subject = _SOMEONE_ELSE.search(_SENTENCE_END.split(before)[-1])
+    if subject is None:
+        return prefix
+    without_person = _PERSON.sub("", prefix)
+    if rest.startswith(_OF_AN_OWNER):  # the lab's owner works without --person
+        return without_person
+    person = shlex.quote(subject["name"] or "NAME")
+    return f"{without_person.removesuffix(' --')} --person {person} --"
 
 
 def prefixed_json(document: Any) -> Any:

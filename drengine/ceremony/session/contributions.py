@@ -112,7 +112,7 @@ class Contributions:
         if not attestation.is_signed:
             drafts.append(remark(f"the contribution of {statement.custodian} is not signed"))
         if not statement.holder.encrypted:
-            drafts.append(remark(f"the key of {statement.custodian} had no passphrase"))
+            drafts.append(remark(f"the custodian key of {statement.custodian} had no passphrase"))
         if gaps := statement.gaps:
             drafts.append(remark(f"the machine of {statement.custodian} reported: {gaps}"))
         if statement.host.split()[-1:] == self._request.combiner_host.split()[-1:]:

@@ -53,12 +53,9 @@ def print_findings(one: HsmReadiness) -> None:
 
     output.say(one.headline)
     for each in one.todo:
-        output.talk(
-            f"  {'✗' if each.stops else '⚠'} {each.message} (since {utc(each.since_ms)[:10]})"
-        )
-        output.talk(f"    {one_line(each.advice)}")
-    for known in one.known:
-        output.talk(f"  · {known}")
+        finding = f"  {'✗' if each.stops else '⚠'} {each.message} (since {utc(each.since_ms)[:10]})"
+        output.say_wrapped([finding, f"    {one_line(each.advice)}"], err=True)
+    output.say_wrapped((f"  · {known}" for known in one.known), err=True)
 
 
 def accept(names: Sequence[str], hsm: str, by: str, note: str, output_format: str) -> int:

@@ -22,7 +22,6 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.roles import gates_of, known_roles, typed_roles
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
-from drengine.app.status.command_prefix import for_another_person
 from drengine.ceremony.documents.domain import SecurityDomain
 from drengine.ceremony.documents.register import ACKNOWLEDGEMENT
 from drengine.ceremony.workers.messages import KeySource, TokenSource
@@ -336,11 +335,12 @@ def _show(
             lines.append(
                 command("Next: send {} to an owner, and read them the code.", given["out"])
             )
-            admit = command("They run: drengine people --request {}", given["out"].name)
-            lines.append(for_another_person(admit))
+            lines.append(command("They run: drengine people --request {}", given["out"].name))
             lines.append("Then ask them for the kit's twelve words. You need those in a recovery.")
         else:
             lines.append(f"Next: call an owner ({owners}), and read them the code.")
-            lines.append(for_another_person("They run: drengine people"))
+            lines.append("They run: drengine people")
+            if not (request.custody or IS_WINDOWS):
+                lines.append("To start a recovery now, don't wait for that. Run: drengine recover")
     facts = {"name": me.name, "code": request.code, "key": me.key_file, "admitted": admitted}
     return output.result(output_format, "drengine/joined/v1", facts, *lines)

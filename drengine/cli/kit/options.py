@@ -75,9 +75,8 @@ def ask_which_kit(kits: Sequence[str]) -> str:
 
 def ask_words() -> str:
     """Ask for the words of a version of the kit."""
-    output.talk(
-        "This machine doesn't know the kit yet. Ask an owner for its twelve words by voice."
-    )
+    output.talk("Take the kit's twelve words from a current emergency card, or call an owner.")
+    output.talk("Never take them from a message or a file that was sent to you.")
     return str(click.prompt("The kit's words (four letters of each are enough)", err=True))
 
 

@@ -42,9 +42,10 @@ from drengine.errors import InputError, KitUnavailable, UsageError
 from drengine.files import read_file, typed_path
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import is_admitted
-from drengine.kit.version import OWNER, Content, Version
+from drengine.kit.version import OPERATOR, OWNER, Content, Version
 from drengine.model.runbook import Gate
 from drengine.shell import command
+from drengine.text import one_line
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -227,12 +228,15 @@ def _guide(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
         )
     for name in dict.fromkeys(one.name for one in requests):
-        _ask_about(wishes, [one for one in requests if one.name == name], known_roles(gates))
+        own = [one for one in requests if one.name == name]
+        _ask_about(kit, wishes, own, known_roles(gates))
     if wishes:
         _sign(kit, person, owner, wishes, asks=True)
 
 
-def _ask_about(wishes: people.Wishes, own: Sequence[JoinRequest], roles: Sequence[str]) -> None:
+def _ask_about(
+    kit: Kit, wishes: people.Wishes, own: Sequence[JoinRequest], roles: Sequence[str]
+) -> None:
     name = own[-1].name
     as_custodian = " as a custodian" if own[-1].custody else ""
     output.talk(f"\n{name} wants to join{as_custodian}. Call a number that you know to be theirs.")
@@ -240,10 +244,15 @@ def _ask_about(wishes: people.Wishes, own: Sequence[JoinRequest], roles: Sequenc
     read_code = _code_reader(own)
     if request := ask(question, lambda code: read_code(code) if code else None, ""):
         wishes.admit.append(request)
+        offered = request.roles
+        if run := people.incident_started_with(kit, request.key.keyid):
+            output.talk(f"  {name} has started the incident {one_line(run)}.")
+            output.talk(f"  To sign its journal, {name} needs the role {OPERATOR}.")
+            offered = tuple(dict.fromkeys((*offered, OPERATOR)))
         chosen = ask(
             f"  Roles of {name}",
             lambda text: () if text.lower() == "none" else typed_roles([text], roles),
-            ",".join(request.roles) or "none",
+            ",".join(offered) or "none",
         )
         wishes.roles.append((name, chosen))
 
@@ -293,6 +302,7 @@ def _listing(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
         "people": [asdict(one) for one in people.members(kit)],
         # Without their codes: an owner must hear those from the people themselves.
         "waiting": list(dict.fromkeys(waiting)),
+        "need_operator_role": people.starters_without_role(kit),
         "proposals": [described(one) for one in proposed],
         "outdated": [] if kit.problem else [described(one) for one in people.overtaken(kit)],
         "advice": [*(one.text for one in unfilled_roles(kit, gates)), *people.advice(kit.content)],
@@ -310,6 +320,9 @@ def _lines(listing: dict[str, Any]) -> Iterator[str]:
     yield f"\nThe words of version {listing['version']}:"
     yield f"  {listing['words']}\n"
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in listing["advice"])
+    for name in listing["need_operator_role"]:
+        yield f"⚠ {name} has started an incident, and needs the role operator to sign its journal."
+        yield command("  An owner runs: drengine people --role {}", f"{name}={OPERATOR}")
     for one in listing["proposals"]:
         yield "\n  ".join([f"⏸ {one['by']} proposes:", *one["changes"]])
         yield command("  A second owner signs it: drengine people --sign {}", one["id"])

@@ -464,6 +464,10 @@ def test_whoever_lets_a_blob_become_the_domain_reads_who_made_it():
             made(deviations=["Olga: late"], deviation_count=1),
             "deviation of the ceremony: Olga: late",
         ),
+        (
+            made(deviations=["drengine: ada was late"], deviation_count=1),
+            "deviation of the ceremony: ada was late",
+        ),
         (made(deviations=["a"] * 10, deviation_count=14), "and 4 deviations more"),
     ],
 )

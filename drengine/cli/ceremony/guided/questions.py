@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -12,12 +12,13 @@ import click
 
 from drengine.app.ceremony.mailbox import Mailbox
 from drengine.app.ceremony.own_files import checked_domain, own_files, remember
+from drengine.app.kit.people import members
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.errors import DrError
 from drengine.system import has_input
-from drengine.text import unquoted
+from drengine.text import one_line, unquoted
 
 T = TypeVar("T")
 
@@ -35,7 +36,7 @@ def find_domain(box: Mailbox) -> bytes:
     is_stored = kit.content.has_domain_file and kit.content.domain["sha256"] == box.domain
     data = kit.get_object(box.domain) if is_stored else None
     while data is None:
-        path = Path(known) if known else ask_path("Path of the security domain file")
+        path = Path(known) if known else _ask_for_domain(box)
         try:
             data = checked_domain(path, box.domain)
             remember(kit.home, sd_file=path)
@@ -44,6 +45,31 @@ def find_domain(box: Mailbox) -> bytes:
             known = ""
     output.talk("✓ The security domain file is the expected one.")
     return data
+
+
+def _ask_for_domain(box: Mailbox) -> Path:
+    """Ask for the file, and say each time who has a copy."""
+    while True:
+        output.say_wrapped(_where_to_get_domain(box), err=True)
+        question = "Path of the security domain file"
+        if typed := click.prompt(question, "", show_default=False, err=True).strip():
+            return _path(typed)
+
+
+def _where_to_get_domain(box: Mailbox) -> Iterator[str]:
+    yield (
+        "You need the security domain file (JSON). If you have no copy, ask a custodian to send"
+        " you that file, but never their key. Save it on this machine."
+    )
+    # What custodians have shown is the kit's file, and a run can ask for another one.
+    is_of_kit = box.kit.content.domain["sha256"] == box.domain
+    for person in members(box.kit):
+        if person.custodian:
+            contact = f" ({person.contact})" if person.contact else ""
+            state = "is a custodian"
+            if is_of_kit and person.domain_shown:
+                state = f"had the file on {person.domain_shown[:10]}"
+            yield "  " + one_line(f"{person.name}{contact} {state}.")
 
 
 def say_how_to_carry(box: Mailbox, what: str) -> None:

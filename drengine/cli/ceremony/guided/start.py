@@ -10,6 +10,7 @@ import click
 from drengine.app.ceremony.combiner import words_to_approve
 from drengine.app.ceremony.custodian import is_custodian
 from drengine.app.ceremony.mailbox import Mailbox, Need
+from drengine.app.decisions.waiting import OpenGate, open_gates
 from drengine.app.home import Home
 from drengine.app.kit.carried import open_with_files
 from drengine.app.kit.identity import read_identity
@@ -22,7 +23,7 @@ from drengine.cli.ceremony.guided.custodian import guide_custodian
 from drengine.cli.ceremony.prompts import warn_of_tracing
 from drengine.cli.kit.options import can_ask
 from drengine.cli.terminal import Terminal
-from drengine.errors import UsageError
+from drengine.errors import KitUnavailable, UsageError
 from drengine.evidence.text import utc
 
 if TYPE_CHECKING:
@@ -56,18 +57,22 @@ def guide(
         if not (can_ask(output_format) and (needs or files or box.kit.problem)):
             listed = [{key: getattr(one, key) for key in _LISTED} for one in needs]
             words = {} if needs else words_to_approve(box)
+            unconfirmed = [] if needs else _unconfirmed_gates(box)
             facts = {
                 "part": part,
                 "channel": box.channel,
                 "waiting": listed,
                 "kit_reachable": box.kit.problem is None,
                 "blob_words": words,
+                "unverified_run_waits": bool(unconfirmed),
             }
             last = (
                 "Next: run 'drengine ceremony' in a terminal."
                 if needs or box.kit.problem
                 else "No ceremony is waiting. If you have a file: drengine ceremony --file FILE"
             )
+            if unconfirmed:
+                last = _before_first_approval(unconfirmed, me.name)
             lines = [_title(box, one) for one in needs]
             for target, spoken in words.items():
                 lines += [
@@ -88,6 +93,29 @@ def guide(
                 output.talk("\nTo send your share, repeat this command.")
                 raise
         return guide_combiner(box, me.name, again=again)
+
+
+def _unconfirmed_gates(box: Mailbox) -> list[OpenGate]:
+    """Return the first gates of unverified people's runs, which can't call a ceremony yet."""
+    try:
+        gates, _ = open_gates(box.kit, None)
+    except KitUnavailable:
+        return []
+    return [gate for gate in gates if gate.needs_code]
+
+
+def _before_first_approval(gates: list[OpenGate], name: str) -> str:
+    """Return what to do meanwhile. It shows nothing of a request, which anyone could have added."""
+    lines = [
+        "⏸ Someone without an operator's key asks for the first approval of a run.",
+        "  It needs an approver and a second person. No ceremony can start before that.",
+    ]
+    if any(name in gate.people for gate in gates):
+        lines += [
+            "  You can be one of the two. If you know the caller, have them read their code aloud.",
+            "  To type the code and see the request, run: drengine approve",
+        ]
+    return "\n".join([*lines, "  After that approval, run again: drengine ceremony"])
 
 
 def _title(box: Mailbox, need: Need) -> str:

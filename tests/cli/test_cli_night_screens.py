@@ -1,0 +1,191 @@
+"""What deputies, custodians and owners read at night says what to do next, and who does it."""
+
+from __future__ import annotations
+
+import io
+import sys
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from support import kits
+from unit.kit.test_kit_unverified import (  # noqa: F401 - `it` is a fixture
+    current_call,
+    identity,
+    it,
+    send,
+    sender,
+)
+
+from drengine.app.ceremony.mailbox import Mailbox
+from drengine.app.kit import people
+from drengine.app.kit.identity import save_identity
+from drengine.app.kit.run_link import CALL_FILE, exchange_folder
+from drengine.app.runs import calls
+from drengine.app.status import command_prefix
+from drengine.cli import output
+from drengine.cli.ceremony.guided import questions
+from drengine.cli.kit import people as people_cli
+from drengine.kit.call import Call, CeremonyCall, GateCall
+from drengine.kit.people import admit, change_roles
+from drengine.model.unverified import how_to_sign
+
+# ruff: noqa: F811 - the tests take the imported fixture
+
+LAB = "drengine lab exec"
+
+
+class Screen(io.StringIO):
+    encoding = "utf-8"
+
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    ("text", "people_of_commands"),
+    [
+        ("  They run: drengine approve", ["--person NAME "]),
+        ("  They run: drengine approve FILE, or drengine ceremony", ["--person NAME "] * 2),
+        ("  They and the combiner run: drengine ceremony", ["--person NAME "]),
+        ("An owner (olga) runs: drengine people --admit CODE", [""]),
+        (
+            "A person runs 'drengine join'; then an owner runs: drengine people",
+            ["--person NAME ", ""],
+        ),
+        (how_to_sign("r-1", "eve"), ["", "--person eve "]),
+        ("An owner gives that role. Then run: drengine recover", ["--person dora "]),
+        ("Ask the operator for the file, and run: drengine approve FILE", ["--person dora "]),
+    ],
+)
+def test_a_lab_command_for_someone_else_does_not_use_the_speaker_s_home(
+    monkeypatch, text, people_of_commands
+):
+    monkeypatch.setenv(command_prefix.VARIABLE, f"{LAB} --person dora --")
+    monkeypatch.setattr(command_prefix, "program", lambda: ["drengine"])
+    _, *commands = command_prefix.prefixed(text).split(f"{LAB} ")
+    assert [command.partition("-- drengine")[0] for command in commands] == people_of_commands
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [
+            "⚠ An owner admits dora with",
+            "  'drengine people', and then",
+            "  she signs. She runs:",
+            "  drengine journal copy r-1",
+        ],
+        ["⚠ It has drifted, so apply it:", "  cd infra && terraform plan"],
+        ["⚠ Run", "  'drengine join --kit '/a b/c' --name ada'", "  again."],
+    ],
+)
+def test_a_warning_on_a_terminal_breaks_between_words_and_keeps_its_commands_whole(
+    monkeypatch, lines
+):
+    monkeypatch.setenv("COLUMNS", "30")
+    monkeypatch.setattr(sys, "stderr", screen := Screen())
+    output.talk(" ".join(line.strip() for line in lines))
+    assert screen.getvalue().splitlines() == lines
+
+
+def test_each_needed_person_has_one_line_for_the_whole_run_even_without_a_contact(monkeypatch):
+    holders = {name: SimpleNamespace(name=name) for name in ("ada", "ben")}
+    monkeypatch.setattr(calls, "custodians", lambda _: holders)
+    known = SimpleNamespace(contacts={"ines": "+41 1", "ada": "+41 2"})
+    at_gate = Call("r-1", "incident", "", gates=(GateCall({}, ("ines", "ada", "ben")),))
+    later = Call("r-1", "incident", "", ceremonies=(CeremonyCall("r-1", "blob", "hsm", ""),))
+    lines = ["To reach ada (custodian): +41 2", "ben (custodian) gave no contact when joining."]
+    assert calls.contacts_for(known, at_gate) == ["To reach ines: +41 1", *lines]
+    assert calls.contacts_for(known, later) == lines
+
+
+@pytest.mark.parametrize(
+    ("enrolled", "ending"),
+    [(1, "so too few are enrolled"), (2, "no spare if one can't be reached"), (3, "needs 2")],
+)
+def test_advice_says_whether_a_custodian_is_spare(monkeypatch, enrolled, ending):
+    monkeypatch.setattr(people.changes, "share_holders", lambda *_: [None] * enrolled)
+    content = kits.first_content(domain={"custodians": [None] * 4, "required": 2})
+    (line,) = (line for line in people.advice(content) if "custodians are" in line)
+    assert line.endswith(ending)
+
+
+def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypatch, capsys):
+    members = [
+        people.Member("ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"),
+        people.Member("ben", custodian=True),
+        people.Member("ines"),
+    ]
+    monkeypatch.setattr(questions, "members", lambda _: members)
+    monkeypatch.setattr(questions, "checked_domain", lambda path, _: path.name.encode())
+    monkeypatch.setattr(sys, "stdin", Screen("\nsd.json\n"))
+    assert questions.find_domain(Mailbox(it.adas)) == b"sd.json"
+    shown = capsys.readouterr().err
+    assert shown.count("ask a custodian to send you that file") == 2
+    assert (
+        shown.count("  ada (+41 2) had the file on 2026-01-02.\n  ben is a custodian.\nPath") == 2
+    )
+
+
+def test_before_the_first_approval_a_custodian_is_told_to_approve_and_sees_nothing_of_the_call(
+    it, command, monkeypatch
+):
+    save_identity(it.adas.home, replace(identity("ben"), kit=it.site.address))
+    monkeypatch.setenv("DRENGINE_HOME", str(it.adas.home.folder))
+    assert "No ceremony is waiting" in command("ceremony").out
+    send(it, sender(it))
+    shown = command("ceremony").out
+    assert "You can be one of the two" in shown
+    assert "run: drengine approve\n" in shown
+    assert [secret for secret in ("dora", it.run, "No ceremony is") if secret in shown] == []
+    listed = command("ceremony", "-o", "json").document
+    assert (listed["waiting"], listed["unverified_run_waits"]) == ([], True)
+    carried = command("ceremony", "--file", exchange_folder(it.kit.home.folder, it.run) / CALL_FILE)
+    assert "two people must first approve it" in carried.err
+
+
+def start_incident(it):
+    dora = sender(it)
+    call = replace(current_call(it), run_class="incident")
+    dora.announce(it.kit, it.store, calls.read_run(it.store, it.run), call)
+    it.kit.flush()
+    return dora
+
+
+def test_an_owner_is_offered_the_role_operator_only_for_whoever_has_started_an_incident(
+    it, monkeypatch, capsys
+):
+    start_incident(it)
+    (request,) = people.waiting(it.adas)
+    wishes = people.Wishes(0)
+    for name in ("dora", "eve"):
+        joined = replace(request, name=name, key=identity(name).key, roles=())  # as `join` asks
+        monkeypatch.setattr(sys, "stdin", Screen(f"{joined.code}\n\n"))
+        people_cli._ask_about(it.adas, wishes, [joined], ["operator"])
+    assert wishes.roles == [("dora", ("operator",)), ("eve", ())]
+    assert capsys.readouterr().err.count(f"has started the incident {it.run}.") == 1
+
+
+def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_without_the_role(
+    it, monkeypatch
+):
+    start_incident(it)
+    (request,) = people.waiting(it.adas)
+    monkeypatch.setattr(people, "unsigned_incidents", lambda _: [(it.run, "", "")])
+    monkeypatch.setattr(people, "confirmed_calls", people.unverified_calls)
+    admitted = admit(it.adas.content.people, request, 0)
+    with_role = change_roles(admitted, "dora", 0, add=["operator"])
+    names = [
+        people.starters_without_role(_with_people(it.adas, known, monkeypatch))
+        for known in (admitted, with_role)
+    ]
+    assert names == [["dora"], []]
+    lines = people_cli._lines(people_cli._listing(_with_people(it.adas, admitted, monkeypatch), ()))
+    assert "  An owner runs: drengine people --role dora=operator" in lines
+
+
+def _with_people(kit, known, monkeypatch):
+    content = replace(kit.content, people=known)
+    monkeypatch.setattr(type(kit), "content", property(lambda _: content))
+    return kit
