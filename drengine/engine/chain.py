@@ -33,6 +33,7 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Lease, Record, Signal
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState
+from drengine.model.unverified import UNVERIFIED
 from drengine.shell import command
 
 ENGINE = "engine"
@@ -82,7 +83,9 @@ def _new_starters(env: Environment, state: RunState) -> list[str]:
 def _opening(env: Environment, lease: Lease, state: RunState) -> JsonObject:
     starters = _new_starters(env, state)
     optional = {"copies_to": env.copies_to, "acts_as": env.acts_as, "begun_by": starters}
-    given = {name: value for name, value in optional.items() if value}
+    given: dict[str, Any] = {name: value for name, value in optional.items() if value}
+    if env.unverified:
+        given[UNVERIFIED] = env.unverified.to_json()
     return {"owner": env.owner, "token": lease.token, "tool": drengine.__version__, **given}
 
 

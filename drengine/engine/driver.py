@@ -50,7 +50,6 @@ from drengine.model.ids import RunId, child_id
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import unverified_operator
 from drengine.runbook.expressions import resolve
 from drengine.runbook.inputs import bind_child_inputs
 
@@ -108,6 +107,7 @@ async def drive(
     chain = Chain.open(env, run)
     if "/" not in run:
         env = replace(env, holder=chain.state.holder, begun_by=chain.state.begun_by)
+        env = replace(env, unverified=chain.state.unverified)  # its child runs record it, too
         if chain.state.run_class is RunClass.TABLETOP:
             env = replace(env, registry=talked_through(env.registry))
     try:
@@ -408,7 +408,7 @@ class _Driver:
             path=path,
             item=item,
             parent=self._chain.run,
-            unverified=unverified_operator(first_record),
+            unverified=self._chain.state.unverified,
         )
         parent = ParentStep(self._active, step_id, self._only_waits)
         outcome = await drive(self._env, run, self._stop, parent)

@@ -20,6 +20,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState
 from drengine.model.runbook import Runbook
 from drengine.model.secret import Secret
+from drengine.model.unverified import UnverifiedOperator
 from drengine.trust.approval import Judged, Terms
 
 Listener = Callable[[RunState, Record], None]
@@ -83,7 +84,7 @@ class Environment(RunSetup):
         holder: the expected value of the target HSM's holder tag; the root run's driver sets it.
         acts_as: the principal that is signed in, if it isn't the plan's; only in a fleet.
         begun_by: the starters that the root run has recorded; its driver sets it.
-        unverified_keyid: the key that signs the requests to people, if it isn't an operator's.
+        unverified: who continues the run without an operator's key; each opening records it.
     """
 
     cloud: Cloud
@@ -102,7 +103,7 @@ class Environment(RunSetup):
     commands: Commands = field(default_factory=NoCommands)
     acts_as: str = ""
     begun_by: frozenset[str] = frozenset()
-    unverified_keyid: str = ""
+    unverified: UnverifiedOperator | None = None
 
     @property
     def where(self) -> CloudIdentity:

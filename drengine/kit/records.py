@@ -66,7 +66,8 @@ class FutureRecordError(ValueError):
         self.by = record.by
 
 
-def _name(folder: str, at_ms: int, envelope: Envelope) -> str:
+def dated_name(folder: str, at_ms: int, envelope: Envelope) -> str:
+    """Return the name of a signed file in a folder that lists the newest first."""
     # Blob Storage lists names in ascending order only. Counting down puts the newest record on the
     # first page, and the digest keeps two writers apart.
     return f"{folder}/{_END_OF_TIME_MS - at_ms:014}-{sha256_hex(envelope.payload)[:16]}.json"
@@ -75,7 +76,7 @@ def _name(folder: str, at_ms: int, envelope: Envelope) -> str:
 def record_name(data: bytes) -> str:
     """Return the name that a carried, unverified record has in the kit."""
     envelope, doc = read_unverified(_KIND, data)
-    return _name(doc["folder"], int(doc["at_ms"]), envelope)
+    return dated_name(doc["folder"], int(doc["at_ms"]), envelope)
 
 
 def kit_id_in(name: str, data: bytes, people: People, *, by_job: bool) -> str:
@@ -89,7 +90,7 @@ def kit_id_in(name: str, data: bytes, people: People, *, by_job: bool) -> str:
         keys = [key for person in people.with_role(OPERATOR) for key in signing_keys(person)]
     with suppress(ValueError), untrusted():
         envelope, doc = read_unverified(_KIND, data)
-        is_in_place = name == _name(doc["folder"], int(doc["at_ms"]), envelope)
+        is_in_place = name == dated_name(doc["folder"], int(doc["at_ms"]), envelope)
         if is_in_place and re.fullmatch("[0-9a-f]{64}", doc["kit"]) and is_signed(envelope, keys):
             return str(doc["kit"])
     return ""
@@ -101,7 +102,7 @@ def sign_record(
     """Return the name and content of a record's file."""
     doc = {"kit": kit_id, "folder": folder, "at_ms": at_ms, "body": body}
     envelope = sign_document(_KIND, doc, signer)
-    return _name(folder, at_ms, envelope), file_bytes(envelope)
+    return dated_name(folder, at_ms, envelope), file_bytes(envelope)
 
 
 def verify_record(
@@ -132,7 +133,7 @@ def _verify_signature(
         at_ms, body = int(doc["at_ms"]), doc["body"]
         if doc["kit"] != chain[-1].kit_id:
             raise ValueError("it belongs to another kit")
-        if name != _name(doc["folder"], at_ms, envelope):
+        if name != dated_name(doc["folder"], at_ms, envelope):
             raise ValueError("it was changed or renamed")
         found = _operator(envelope, chain)
     people = chain[-1].content.people

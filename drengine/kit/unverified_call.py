@@ -12,12 +12,13 @@ from typing import Any, Final
 
 from drengine.kit.call import Call, UnverifiedCaller
 from drengine.kit.join_request import read_request
+from drengine.kit.records import dated_name
 from drengine.kit.signed import file_bytes, is_signed, read_unverified, sign_document, untrusted
 from drengine.kit.version import People, has_end
-from drengine.model.canonical import JsonObject, digest, sha256_hex
+from drengine.model.canonical import JsonObject, digest
 from drengine.model.ids import RunId, root_of
 from drengine.model.times import DAY_MS, describe_clock_ahead
-from drengine.model.unverified import unverified_operator
+from drengine.model.unverified import TWO_PEOPLE, unverified_operator
 from drengine.trust.approval import Approval, read_approval
 from drengine.trust.check_approval import signer_in
 from drengine.trust.signatures import Signer
@@ -25,8 +26,6 @@ from drengine.trust.signatures import Signer
 UNVERIFIED_CALLS: Final = "unverified"
 
 _KIND: Final = "unverified-call"
-_END_OF_TIME_MS: Final = 10**14 - 1
-_TWO_PEOPLE: Final = 2
 _CEREMONY_MS: Final = 7 * DAY_MS
 """For how long after their approvals two people let an unverified person call the custodians."""
 
@@ -34,12 +33,6 @@ _CEREMONY_MS: Final = 7 * DAY_MS
 def caller_folder(run: str, keyid: str) -> str:
     """Return the folder of one key's calls for a run. No key can replace the calls of another."""
     return f"{UNVERIFIED_CALLS}/{run}/{keyid[:32]}"
-
-
-def _file_name(run: str, keyid: str, at_ms: int, payload: bytes) -> str:
-    # As with the kit's records, the newest comes first.
-    name = f"{_END_OF_TIME_MS - at_ms:014}-{sha256_hex(payload)[:16]}.json"
-    return f"{caller_folder(run, keyid)}/{name}"
 
 
 def sign_unverified_call(
@@ -58,7 +51,7 @@ def sign_unverified_call(
     doc: dict[str, Any] = {"kit": kit_id, "at_ms": at_ms, "body": call.to_json()}
     doc |= {"join": join_request.decode(), "confirmation": confirmation}
     envelope = sign_document(_KIND, doc, signer)
-    return _file_name(call.run, signer.keyid, at_ms, envelope.payload), file_bytes(envelope)
+    return dated_name(caller_folder(call.run, signer.keyid), at_ms, envelope), file_bytes(envelope)
 
 
 def is_unverified_call(data: bytes) -> bool:
@@ -105,7 +98,8 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
     caller = UnverifiedCaller(
         request.name, keyid, request.digest, confirmed_by, confirmed_ms, source, target
     )
-    return _file_name(call.run, keyid, at_ms, envelope.payload), replace(call, unverified=caller)
+    name = dated_name(caller_folder(call.run, keyid), at_ms, envelope)
+    return name, replace(call, unverified=caller)
 
 
 def _root_of_gate(request: Any) -> str:
@@ -143,4 +137,4 @@ def _confirming_approvals(
             by_person[person.name] = approval
     approvals = list(by_person.values())
     breaks_glass = shown.get("break_glass") is True and any(a.break_glass for a in approvals)
-    return approvals if breaks_glass or len(approvals) >= _TWO_PEOPLE else []
+    return approvals if breaks_glass or len(approvals) >= TWO_PEOPLE else []

@@ -189,7 +189,7 @@ class DecisionFacts:
         by_initiator: whether this person started the run, according to the run's register of
             approvers; None without a register, or if the operator was unverified.
         standing: when a standing approval was signed and how long it is valid; else empty.
-        operator_unverified: no admitted operator's key started the run.
+        operator_unverified: someone had driven the run without an admitted operator's key.
     """
 
     actor: str

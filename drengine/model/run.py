@@ -12,6 +12,7 @@ from drengine.model.cloud import Operation
 from drengine.model.ids import RunId
 from drengine.model.records import Head
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import TWO_PEOPLE, UnverifiedMark, UnverifiedOperator
 
 
 class StepStatus(StrEnum):
@@ -142,7 +143,7 @@ class GateState:
 
     def approvals_needed(self, required: int) -> int:
         """Return how many people must approve, given the number that the runbook requires."""
-        return max(required, 2) if self.needs_second_person else required
+        return max(required, TWO_PEOPLE) if self.needs_second_person else required
 
     def suffices(self, required: int) -> bool:
         """Whether the gate has the required number of approvals."""
@@ -410,6 +411,7 @@ class RunState:
         kit_version: the number of the newest version of the kit that this chain has recorded; 0 if
             only the register of record 0 counts.
         revoked_keys: the ids of the keys that are compromised according to that version.
+        unverified_marks: each time that someone drove it without an operator's key, in order.
     """
 
     run: RunId
@@ -436,6 +438,12 @@ class RunState:
     begun_by: frozenset[str] = frozenset()
     kit_version: int = 0
     revoked_keys: frozenset[str] = frozenset()
+    unverified_marks: tuple[UnverifiedMark, ...] = ()
+
+    @property
+    def unverified(self) -> UnverifiedOperator | None:
+        """Who last drove the run without an operator's key; None if nobody ever did."""
+        return self.unverified_marks[-1].operator if self.unverified_marks else None
 
     @property
     def principal(self) -> str:

@@ -1,6 +1,6 @@
-"""Mark a run that someone started with a kit, but without an operator's admitted key.
+"""Mark a run that someone drove with a kit, but without an operator's admitted key.
 
-That person could be one of the approvers, so the first gate needs a second admitted person.
+That person could be one of the approvers, so the next gate needs a second admitted person.
 """
 
 from __future__ import annotations
@@ -12,14 +12,17 @@ from typing import Any, Final
 from drengine.shell import command
 
 UNVERIFIED: Final = "unverified_operator"
-"""The member of record 0, and of each gate's request, that has an `UnverifiedOperator`."""
+"""The member of record 0, `run.opened` or a gate's request that has an `UnverifiedOperator`."""
 
 SECOND_PERSON: Final = "second_person"
 """The member of a gate's request which says that one of its two approvals needs no role."""
 
+TWO_PEOPLE: Final = 2
+"""How many admitted people must approve a gate to confirm an unverified person."""
+
 NOT_INDEPENDENT: Final = (
-    "Independence is not shown: no admitted operator's key started the run, so the person who"
-    " started it could be one of its approvers."
+    "Independence is not shown: someone started or continued the run without an admitted"
+    " operator's key, and could be one of its approvers."
 )
 
 
@@ -35,8 +38,17 @@ class UnverifiedOperator:
         return {"name": self.name, "keyid": self.keyid}
 
 
+@dataclass(frozen=True, slots=True)
+class UnverifiedMark:
+    """The record at which such a person began to drive a run; `holder` is as in `RunState`."""
+
+    operator: UnverifiedOperator
+    seq: int
+    holder: str
+
+
 def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
-    """Return the mark in a record 0 or in a gate's request, if it has one."""
+    """Return the mark in the body of a record, if it has one."""
     mark = body.get(UNVERIFIED)
     if not isinstance(mark, Mapping):
         return None

@@ -47,7 +47,7 @@ def team(tmp_path):
             speed=1,
             settings={"autoheal_window": 86_400, "heal_within": 60},
         )
-        for name in ("ann", "bob", "cyd"):
+        for name in ("ann", "bob", "cyd", "dan"):
             home = Home(tmp_path / name / "home", lab)
             save_identity(home, me := identity_with_key(home, name, None, Secret(PHRASE)))
             people = admit(content.people, JoinRequest(name, me.key, 0), 0)
@@ -114,31 +114,32 @@ def driven(site, run, *signing, until=""):
 
 
 def test_a_rebuild_is_taken_over_twice_and_restores_once_although_the_copy_lags(team, tmp_path):
-    kit, ann, bob, cyd = team
+    kit, ann, bob, cyd, dan = team
     run, where = planned(ann), ("--kit", kit.address, "--words", kit.words)
     take = ("journal", "import", run, "--take-over", "lost", *where)
     commands.set_clock(ann.lab.home, speed=300)
     assert ann.run("run", ann.folder / "plan.json", *where)[0] == WAITS
-    as_bob = ("--as", "bob", "--key", bob.folder / "home/me/person.key")
-    assert driven(ann, run, *as_bob, until="approve-upload") == WAITS
+    # Nobody who has driven the run can approve it, so dan approves every gate.
+    as_dan = ("--as", "dan", "--key", dan.folder / "home/me/person.key")
+    assert driven(ann, run, *as_dan, until="approve-upload") == WAITS
     assert ann.run("approve", run, "approve-upload", "--role", GATE_ROLES[1], "--yes")[0] == 8
     shutil.rmtree(ann.folder / "home")
 
     assert run in bob.do("journal", "import", *where)
     assert bob.run(*take)[0] == 3
     bob.do(*take, "--confirm", run)
-    assert driven(bob, run) == UNKNOWN
+    assert driven(bob, run, *as_dan) == UNKNOWN
     bob.do("resolve", run, "restore", "--absent", "--reason", "the HSM has no keys")
     away = kit.root.rename(tmp_path / "unmounted")
-    assert driven(bob, run, until="approve-repoint") == WAITS
+    assert driven(bob, run, *as_dan, until="approve-repoint") == WAITS
     away.rename(kit.root)
 
     assert restores(bob) == 1
     cyd.do(*take, "--confirm", run)
     assert bob.run("resume", run)[0] == ELSEWHERE
-    assert driven(cyd, run) == UNKNOWN
+    assert driven(cyd, run, *as_dan) == UNKNOWN
     cyd.do("resolve", run, "restore", "--found", "--reason", "the keys are there")
-    assert driven(cyd, run) in (0, 10)
+    assert driven(cyd, run, *as_dan) in (0, 10)
 
     assert restores(cyd) == 1
     assert cyd.serves() == ("contoso--hsm2", ["Online"])

@@ -20,6 +20,7 @@ from drengine.app.run_versions import versions_of
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
+from drengine.app.status.unsigned_journal import require_review, unsigned_starter
 from drengine.errors import DrError, UsageError
 from drengine.model.ids import RunId
 from drengine.shell import command
@@ -37,7 +38,10 @@ def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
         with home.open() as store:  # the kit was opened before owners admitted keys in the run
             extend_chain(kit, versions_of(store, run))
         if not folder.exists():
-            seal(home, run, operator_signer(kit, access), folder, SealOptions(), kit.reporter)
+            signer = operator_signer(kit, access)
+            with home.open() as store:
+                require_review(store, run, signer.keyid)
+            seal(home, run, signer, folder, SealOptions(), kit.reporter)
         with home.open() as store:  # a crash may have come between the bundle and this mark
             if SEALED not in store.documents(run):
                 store.put_document(run, SEALED, {"by": f"operator:{home.user}"})
@@ -54,10 +58,14 @@ def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
     """Record the end of a run, so that the daily check follows it to the new HSM."""
     try:
         with kit.home.open() as store:
-            if kit.is_reachable() and not any(one.is_over for one in kit_runs(kit, run)):
+            is_reachable = kit.is_reachable()
+            is_copied = any(head.is_over for head in kit_runs(kit, run))
+            if is_reachable and (not is_copied or unsigned_starter(store, run)):
                 copy_to_kit(kit.home, store, run, access, SILENT)
             elif all(one.open_ms for one in OpenWork.read(kit).outcomes if one.run == run):
-                access.record_result(kit, store, run, operator_signer(kit, access))
+                signer = operator_signer(kit, access)
+                require_review(store, run, signer.keyid)
+                access.record_result(kit, store, run, signer)
                 kit.flush()
     except DrError as error:
         again = command("Run: drengine journal copy {}", run)

@@ -16,7 +16,6 @@ from zipfile import ZIP_DEFLATED, ZipFile
 
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.run_link import domain_input
-from drengine.app.status.unsigned_journal import note_signature
 from drengine.ceremony.documents.domain import DESCRIPTION_SCHEMA
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, HandedOver, JournalError, KitUnavailable, StoreFailed
@@ -193,7 +192,6 @@ class KitCopy:
         listed = self._listed
         if listed is None or (listed.holder, listed.is_over) != (head.holder, head.is_over):
             self._sign(f"{_RUNS}/{self._run}", head, signer)
-        note_signature(self._store, self._run)
 
     def _new_files(self, row: RunRow, base: CopyHead | None) -> Iterator[tuple[str, bytes]]:
         seq = base.chains[row.run][0] if base and row.run in base.chains else -1

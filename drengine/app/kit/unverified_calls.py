@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import groupby, islice
 from typing import Final
 
-from drengine.app.kit.journals import kit_runs
+from drengine.app.kit.journals import kit_runs, newest_head
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import ACCEPT, OpenWork
 from drengine.kit.call import Call, Stage
@@ -73,7 +73,13 @@ def unsigned_calls(kit: Kit) -> list[Call]:
     for call in confirmed_calls(kit):
         if call.run_class == RunClass.INCIDENT:
             newest.setdefault(call.run, call)
-    return [call for run, call in newest.items() if not kit_runs(kit, run)]
+    return [call for call in newest.values() if not _is_signed(kit, call)]
+
+
+def _is_signed(kit: Kit, call: Call) -> bool:
+    # After a take-over, the kit still has the earlier copy that the first operator signed.
+    heads = (newest_head(kit, listed) for listed in kit_runs(kit, call.run))
+    return any(head.is_over or head.at_ms >= call.at_ms for head in heads)
 
 
 def reported_calls(kit: Kit) -> list[Call]:
@@ -90,11 +96,11 @@ def acceptance_key(call: Call) -> str:
 
 
 def describe_unsigned(call: Call) -> str:
-    """Return who has started the run of a confirmed call, and what has become of it."""
+    """Return who has driven the run of a confirmed call, and what has become of it."""
     caller = call.unverified
     name, approvers = (caller.name, caller.confirmed_by) if caller else (call.operator, ())
     text = (
-        f"{name} has started the incident {call.run} without an operator's key,"
+        f"{name} has driven the incident {call.run} without an operator's key,"
         f" approved by {' and '.join(approvers)}"
     )
     if call.stage == Stage.RECOVERED and caller and caller.target:

@@ -292,7 +292,7 @@ async def _sign_in_and_drive(
         )
         env = replace(env, turn=job.turn, acts_as=acts_as)
         if kit := job.kit:
-            env = replace(env, unverified_keyid=kit.unverified_keyid)
+            env = replace(env, unverified=kit.continued_by)
             env = replace(env, warnings=kit.notes, judge=kit.without_removed_keys(env.judge))
         work = asyncio.ensure_future(driver.drive(env, plan.run_id, job.stopping))
         with job.stop.while_driving(job.stopping, work):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -15,7 +16,7 @@ from drengine.app.kit.kit import MAX_OBJECT_BYTES, Kit
 from drengine.app.kit.messages import newest_call
 from drengine.app.kit.run_chain import extend_chain, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
-from drengine.app.kit.starters import DRIVER, add_own_starters
+from drengine.app.kit.starters import add_own_starters
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.calls import announce, call_of
 from drengine.app.runs.create import sign_in_for, stored_plan
@@ -25,21 +26,25 @@ from drengine.app.runs.with_kit import is_signed_register, open_linked_kit, oper
 from drengine.app.sign_in import SignIn
 from drengine.app.status.planned import runbook_of
 from drengine.app.status.protection import follow_ups
-from drengine.app.status.unsigned_journal import note_signature, unsigned_starter
+from drengine.app.status.unsigned_journal import (
+    note_operator,
+    note_review,
+    note_signature,
+    require_review,
+    unsigned_starter,
+)
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import ENGINE, append, draft
 from drengine.engine.taken_over import NOT_DELIVERED_HERE, lacks_delivery
-from drengine.errors import DrError, GuardError, KitRefused
+from drengine.errors import DrError, KitRefused, StoreFailed
 from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
 from drengine.kit.chain import read_versions
-from drengine.kit.version import OPERATOR
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId, run_file_name
 from drengine.model.records import RecordType
 from drengine.model.run import StepStatus
 from drengine.shell import command
-from drengine.trust.signatures import Signer
 
 
 def copy_to_kit(
@@ -54,43 +59,40 @@ def copy_to_kit(
 
     Parameters:
         confirm_review: raises unless the operator has reviewed a run that an unverified person
-            has started. Without it, only that person signs such a run.
+            has driven. Without it, such a run is signed only if it needs no review.
     """
     sign_in = sign_in_for(store, run, SignIn())
     with open_linked_kit(home, kit_link(store, run), access.options, sign_in, reporter) as kit:
         match_versions(kit, store, run)
         signer = operator_signer(kit, access)
-        is_unsigned = unsigned_starter(store, run) is not None
-        if is_unsigned:
-            _require_review(kit, read_run(store, run), signer, confirm_review)
-        if not read_run(store, run).root.status.is_over:
-            add_own_starters(home, kit, store, run)
         view = read_run(store, run)
+        confirm = partial(confirm_review, view) if confirm_review else None
+        require_review(store, run, signer.keyid, confirm)
+        if not view.root.status.is_over:
+            add_own_starters(home, kit, store, run)
+            note_operator(store, view.root)
+            view = read_run(store, run)
         link_to_kit(store, run, KitLink(kit.address, kit.id))
-        KitCopy(kit, store, run, signer).update(whole=True)
-        announce(kit, call_of(kit, store, stored_plan(store, run), view), signer)
+        if not kit.is_reachable() and kit.problem:
+            raise StoreFailed(kit.problem.message, hint=kit.problem.hint)
+        copy = KitCopy(kit, store, run, signer)
+        copy.check()
         if view.root.status.is_over:
+            # The result goes first: other machines take an ended copy as the sign that it is there.
             access.record_result(kit, store, run, signer)
+            kit.flush()
         elif not is_signed_register(kit, view.root.first_record.get("approvers")):
             reporter.warning("⚠ The run's approvers aren't the kit's, so no one can take it over.")
+        copy.update(whole=True)
+        announce(kit, call_of(kit, store, stored_plan(store, run), view), signer)
         if not kit.flush() and kit.problem:
             raise kit.problem
+        note_signature(store, run)
     # Their results depend on this signature, and the kit may lack them for the same reason.
-    for follow_up in follow_ups(store, run) if is_unsigned else ():
-        copy_to_kit(home, store, follow_up.run, access, reporter, confirm_review)
+    for follow_up in follow_ups(store, run) if view.root.status.is_over else ():
+        if view.root.unverified or unsigned_starter(store, follow_up.run):
+            copy_to_kit(home, store, follow_up.run, access, reporter, confirm_review)
     return kit.address
-
-
-def _require_review(
-    kit: Kit, view: RunView, signer: Signer, confirm_review: Callable[[RunView], None] | None
-) -> None:
-    """Let the person who drove an unverified run sign it, and anyone else only after a review."""
-    name = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
-    if f"{DRIVER}{name}" in view.starters:
-        return
-    if confirm_review is None:
-        raise GuardError("an unverified person started it, and no operator has reviewed it")
-    confirm_review(view)
 
 
 def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) -> Imported:
@@ -111,6 +113,8 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
     newest_call(kit, head.run)  # keeps it here, so that this machine's calls are dated after it
     with kit.home.open() as store:
         link_to_kit(store, head.run, KitLink(kit.address, kit.id))
+        state = read_run(store, head.run).root
+        note_review(store, state)  # an operator has signed this copy
         note_signature(store, head.run)
         if kit.content.has_domain_file and (domain := kit.get_object(kit.content.domain["sha256"])):
             store.put_object(domain)
@@ -118,7 +122,9 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
             if not head.is_over:
                 add_own_starters(kit.home, kit, store, head.run)
                 _ask_for_deliveries_again(kit, store, head.run)
-                KitCopy(kit, store, head.run, operator_signer(kit, access)).update()
+                signer = operator_signer(kit, access)
+                note_operator(store, state)
+                KitCopy(kit, store, head.run, signer).update()
         except DrError as error:
             kit.reporter.warning(
                 f"⚠ The kit doesn't show this take-over yet: {error.message}. {error.hint}"

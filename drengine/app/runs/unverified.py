@@ -10,14 +10,13 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
-from drengine.app.append_notes import locked_run
+from drengine.app.home import Home
 from drengine.app.kit.identity import Identity, read_identity, save_identity
 from drengine.app.kit.join import request_name
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import call_file
 from drengine.app.kit.people import waiting
 from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
-from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import write_call_file
 from drengine.app.runs.options import KitAccess
 from drengine.app.status.protection import recovery_of
@@ -36,7 +35,7 @@ from drengine.model.records import RecordType
 from drengine.model.run import StepStatus
 from drengine.trust.signatures import Signer
 
-_ASKED_AGAIN: Final = "the unverified operator has a new key, which the approvers must confirm"
+_ASKED_AGAIN: Final = "an unverified person continues the run, whom the approvers must confirm"
 
 
 def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity, Signer]:
@@ -69,6 +68,28 @@ def open_personal_key(kit: Kit, access: KitAccess, name: str) -> tuple[Identity,
     created = replace(created, name=same_name.name if same_name else created.name, kit=kit.address)
     save_identity(kit.home, created)
     return created, access.open_key(created)
+
+
+def ask_gates_again(home: Home, store: JournalStore, run: RunId, keyid: str) -> None:
+    """Void the open requests that weren't made for the unverified person who continues a run.
+
+    Parameters:
+        keyid: that person's key; empty if they have none.
+    """
+    for state in read_run(store, run).states.values():
+        for step in state.steps.values():
+            if step.gate is None or step.status is not StepStatus.AWAITING_APPROVAL:
+                continue
+            if step.gate.unverified_keyid == keyid:
+                continue
+            body = {"step": step.id, "why": _ASKED_AGAIN}
+            # Not `locked_run`: the last holder's folder for a copy may not exist on this machine.
+            lease = store.acquire(state.run, home.process_name())
+            try:
+                voided = draft(home.clock(), RecordType.GATE_VOIDED, body, ENGINE)
+                append(store, lease, state, voided)
+            finally:
+                store.release(lease)
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,19 +169,6 @@ class UnverifiedSender:
                 view = read_run(store, RunId(call.run))
                 if view.root.status.is_over:
                     self.announce(kit, store, view, Call(call.run, call.run_class, call.title))
-
-    def ask_gates_again(self, kit: Kit, store: JournalStore, run: RunId) -> None:
-        """Void the open requests that name another key, or none; they couldn't confirm this one."""
-        for state in read_run(store, run).states.values():
-            for step in state.steps.values():
-                if step.gate is None or step.status is not StepStatus.AWAITING_APPROVAL:
-                    continue
-                if step.gate.unverified_keyid in (None, self.signer.keyid):
-                    continue
-                body = {"step": step.id, "why": _ASKED_AGAIN}
-                with locked_run(kit.home, store, state.run, SILENT) as (lease, current):
-                    voided = draft(kit.home.clock(), RecordType.GATE_VOIDED, body, ENGINE)
-                    append(store, lease, current, voided)
 
     def _confirmations(self, store: JournalStore, view: RunView) -> Iterator[JsonObject]:
         """Yield the request and the signed approvals of each gate that two passed for this key."""

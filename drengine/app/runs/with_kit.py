@@ -28,9 +28,16 @@ from drengine.app.reporter import Reporter
 from drengine.app.runs.copy_journals import Copier
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.runs.relay import Relay
-from drengine.app.runs.unverified import UnverifiedSender, open_personal_key
+from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again, open_personal_key
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
+from drengine.app.status.unsigned_journal import (
+    lacks_operator,
+    note_operator,
+    note_signature,
+    require_review,
+)
+from drengine.engine.core.fold import fold
 from drengine.engine.environment import Judge
 from drengine.errors import DrError, KitRefused, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
@@ -91,7 +98,11 @@ def is_signed_register(kit: Kit, digest: object) -> bool:
 
 @dataclass(slots=True)
 class RunKit:
-    """The kit of a run while one process drives it; `kit` is None if it can't be opened."""
+    """The kit of a run while one process drives it; `kit` is None if it can't be opened.
+
+    Attributes:
+        continued_by: the unverified person who continues an existing run; `unlock` sets it.
+    """
 
     home: Home
     store: JournalStore
@@ -99,6 +110,7 @@ class RunKit:
     access: KitAccess
     reporter: Reporter
     kit: Kit | None = None
+    continued_by: UnverifiedOperator | None = None
     _notes: deque[str] = field(default_factory=deque)
     _signer: Signer | None = None
     _unverified: UnverifiedSender | None = None
@@ -177,27 +189,49 @@ class RunKit:
         """Whether a key was opened that signs the run's calls to people."""
         return bool(self._signer or self._unverified)
 
-    @property
-    def unverified_keyid(self) -> str:
-        """The key that signs the calls, if it isn't an operator's."""
-        return self._unverified.signer.keyid if self._unverified else ""
-
     def unlock(self, start: Start, *, no_copy: bool = False) -> Start:
         """Open the key that signs the calls and the copy.
 
         Returns:
             `start`; a new run with gates is marked as unverified unless it is an operator's key.
         """
+        if self.store.exists(self.plan.run_id):
+            self._unlock_to_continue(start, no_copy=no_copy)
+            return start
         if (kit := self.kit) is None:
             return start
         asks_people = self._asks_people(kit, start)
-        needs_operator = asks_people and not self.store.exists(self.plan.run_id)
         if no_copy:
-            is_operator = needs_operator and self._has_operator_key(kit)
+            is_operator = asks_people and self._has_operator_key(kit)
         else:
             self._open_signing_key(kit, start, asks_people=asks_people)
             is_operator = self._signer is not None
-        return self._as_unverified(kit, start) if needs_operator and not is_operator else start
+        return self._as_unverified(kit, start) if asks_people and not is_operator else start
+
+    def _unlock_to_continue(self, start: Start, *, no_copy: bool) -> None:
+        """Mark the run if an unverified key drives it, or no operator's key since its import."""
+        kit, state = self.kit, fold(self.store.read(self.plan.run_id))
+        needs_operator = lacks_operator(self.store, state)
+        if kit is None:  # an outage must not be a way around the second person
+            has_gates = self.plan.summary.get("gates")
+            asks_people = bool(has_gates and state.first_record.get("approvers"))
+            is_operator = False
+        elif no_copy:
+            asks_people = self._asks_people(kit, start)
+            is_operator = asks_people and needs_operator and self._has_operator_key(kit)
+        else:
+            asks_people = self._asks_people(kit, start)
+            self._open_signing_key(kit, start, asks_people=asks_people)
+            is_operator = self._signer is not None
+        if is_operator:
+            note_operator(self.store, state)
+        elif self._unverified or (asks_people and needs_operator):
+            self.continued_by = operator = self._person_here(start)
+            if operator != state.unverified and self.plan.run_class is not RunClass.TABLETOP:
+                self._warn(
+                    "⚠ No operator's key continues this run, so its next gate also needs a second"
+                    " admitted person, in any role."
+                )
 
     def _has_operator_key(self, kit: Kit) -> bool:
         with self._tolerating("You can't show that you are an operator"):
@@ -238,20 +272,21 @@ class RunKit:
         )
         self.reporter.warning("Read your code to each approver, and to an owner who can admit you:")
         self.reporter.warning(f"  {sender.code}")
-        if self.store.exists(run):
-            sender.ask_gates_again(kit, self.store, run)
 
     def _stated_name(self, start: Start) -> str:
         return (start.initiator or self.home.user).rpartition(":")[2]
 
-    def _as_unverified(self, kit: Kit, start: Start) -> Start:
-        operator = UnverifiedOperator(self._stated_name(start))
+    def _person_here(self, start: Start) -> UnverifiedOperator:
         with suppress(DrError):  # a damaged identity has had its warning
             if me := read_identity(self.home):
-                operator = UnverifiedOperator(me.name, me.key.keyid)
-                if not start.begun_by:  # the key has just been created
-                    starters = add_own_starters(self.home, kit, self.store, self.plan.run_id)
-                    start = self._started_by(starters, start)
+                return UnverifiedOperator(me.name, me.key.keyid)
+        return UnverifiedOperator(self._stated_name(start))
+
+    def _as_unverified(self, kit: Kit, start: Start) -> Start:
+        operator = self._person_here(start)
+        if operator.keyid and not start.begun_by:  # the key has just been created
+            starters = add_own_starters(self.home, kit, self.store, self.plan.run_id)
+            start = self._started_by(starters, start)
         if self.plan.run_class is not RunClass.TABLETOP and start.standing is None:
             self._warn(
                 "⚠ No operator's key starts this run, so its first gate also needs a second"
@@ -260,19 +295,31 @@ class RunKit:
             )
         return replace(start, unverified=operator)
 
+    def _signer_of_journal(self) -> Signer | None:
+        """Return the operator's key, unless the run needs their review first."""
+        run = self.plan.run_id
+        if self._signer is None or not self.store.exists(run):
+            return self._signer
+        with self._tolerating("The journal isn't copied to the kit"):
+            require_review(self.store, run, self._signer.keyid)
+            return self._signer
+        return None
+
     @contextmanager
     def copying(self, is_stopping: Callable[[], bool], *, no_copy: bool) -> Iterator[None]:
         """Copy the journals and relay messages while the block runs, then record its result."""
-        kit, run, signer = self.kit, self.plan.run_id, self._signer
-        if kit is not None:
-            copy = KitCopy(kit, self.store, run, signer)
+        kit, run, signer = self.kit, self.plan.run_id, self._signer_of_journal()
+        copy = KitCopy(kit, self.store, run, signer) if kit else None
+        if copy:
             copy.check()
-            if not no_copy:
-                meanwhile = "the run continues without a current copy"
-                self._copier = Copier(
-                    lambda _: self._update(copy), "the kit", self._warn, meanwhile
-                )
-        relay = Relay(kit, self.store, self.plan, signer, self._unverified) if kit else None
+        if self.continued_by:
+            ask_gates_again(self.home, self.store, run, self.continued_by.keyid)
+        if copy and not no_copy:
+            meanwhile = "the run continues without a current copy"
+            self._copier = Copier(
+                lambda _: self._update(copy, signer), "the kit", self._warn, meanwhile
+            )
+        relay = Relay(kit, self.store, self.plan, self._signer, self._unverified) if kit else None
         note_sender(self.home.folder, run, has_key=self.can_call)
         try:
             with relay.running() if relay else nullcontext():
@@ -283,6 +330,8 @@ class RunKit:
             try:
                 self.access.record_result(kit, self.store, run, signer)
                 is_copied = is_copied and kit.flush()
+                if is_copied:
+                    note_signature(self.store, run)
             except Exception as error:  # noqa: BLE001 - the run's own result must still be shown
                 self.reporter.warning(f"⚠ The result wasn't recorded in the kit: {error}")
         if self._unverified:
@@ -291,13 +340,13 @@ class RunKit:
         elif not (is_copied and signer) and (self._has_ended or not no_copy):
             self.reporter.notice(command("To update the kit: drengine journal copy {}", run))
 
-    def _update(self, copy: KitCopy) -> None:
+    def _update(self, copy: KitCopy, signer: Signer | None) -> None:
         copy.update()
         # Other machines must know of an incident even if this process is killed or never stops.
-        if self.kit and self._signer and not self._is_announced:
+        if self.kit and signer and not self._is_announced:
             self._is_announced = True
             with self._tolerating("The daily check doesn't know of this run"):
-                self.access.record_result(self.kit, self.store, self.plan.run_id, self._signer)
+                self.access.record_result(self.kit, self.store, self.plan.run_id, signer)
                 self.kit.flush()
 
     def follow(self, _: RunState, record: Record) -> None:

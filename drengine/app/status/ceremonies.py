@@ -15,7 +15,6 @@ from drengine.model.known_inputs import domain_digest
 from drengine.model.plan import Plan
 from drengine.model.run import StepStatus
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import unverified_operator
 
 RESTORE_BLOB: Final = "restore_blob"
 
@@ -52,10 +51,10 @@ def ceremonies_of(plan: Plan, view: RunView) -> list[Ceremony]:
 
 def _awaits_first_gate(view: RunView) -> bool:
     """Whether two people have yet to confirm an unverified operator. Custodians come after that."""
-    if unverified_operator(view.root.first_record) is None:
+    if (operator := view.root.unverified) is None:
         return False
     steps = [step for state in view.states.values() for step in state.steps.values()]
-    if any(confirms_operator(step, "") for step in steps):
+    if any(confirms_operator(step, operator.keyid) for step in steps):
         return False
     # A runbook may have no gate before its ceremony, and must not wait for one.
     is_asking = any(step.status is StepStatus.AWAITING_APPROVAL for step in steps)

@@ -66,7 +66,7 @@ class Protection:
         found: that run's comparison; None unless it has finished.
         first: the first run, and its comparison, of the latest series that found nothing missing.
         superseded_by: the later recovery of the same HSM; empty if there is none.
-        unsigned: the task of having an operator sign the recovery's journal, while it is open.
+        unsigned: the task of having an operator sign the journal of either run, while it is open.
     """
 
     recovery: RunId
@@ -205,14 +205,15 @@ def protection_of(store: JournalStore, recovery_run: RunId, run_class: str = "")
 
 def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
     """Return the state, which isn't protected while the daily check can't follow the recovery."""
-    starter = unsigned_starter(store, now.recovery)
+    run, effect = now.recovery, "doesn't follow this recovery"
+    starter = unsigned_starter(store, run)
+    if starter is None and now.found is not None:
+        run, effect = RunId(now.run), "doesn't know the result of this follow-up run"
+        starter = unsigned_starter(store, run)
     if starter is None:
         return now
-    what = (
-        f"an operator's signature on the journal of {now.recovery}; until then, the daily check"
-        " doesn't follow this recovery"
-    )
-    task = MissingFacts(_UNSIGNED, what, how_to_sign(now.recovery, starter.name))
+    what = f"an operator's signature on the journal of {run}; until then, the daily check {effect}"
+    task = MissingFacts(_UNSIGNED, what, how_to_sign(run, starter.name))
     if now.found is None:
         return replace(now, unsigned=task)
     found = replace(now.found, is_protected=False, missing=(task, *now.found.missing))

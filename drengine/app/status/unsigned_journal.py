@@ -1,25 +1,83 @@
-"""Remember that an operator has signed the journal of a run that an unverified person started."""
+"""Decide whether an operator may sign a run that an unverified person drove, and remember that."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
+from drengine.engine.core.fold import fold
+from drengine.errors import GuardError, JournalDamaged
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
+from drengine.model.run import RunState
 from drengine.model.unverified import UnverifiedOperator, unverified_operator
 
 _SIGNED: Final = "signed-in-kit"
+_REVIEWED: Final = "reviewed-"
+"""The number of a mark's record follows, because a review doesn't cover what comes after it."""
+
+_OPERATOR_AT: Final = "operator-at-"
+"""The run's holder follows, so the document means nothing after another import."""
 
 
 def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | None:
-    """Return who started a root run without an operator's key, until an operator has signed it."""
-    if not store.exists(run):
+    """Return who drove a root run without an operator's key, until the kit has its result."""
+    if not store.exists(run) or _SIGNED in store.documents(run):
         return None
-    operator = unverified_operator(next(store.read(run)).body)
-    return operator if operator and _SIGNED not in store.documents(run) else None
+    try:
+        return fold(store.read(run)).unverified
+    except JournalDamaged:  # the damage must not hide the result of a follow-up run
+        return unverified_operator(next(store.read(run)).body)
 
 
 def note_signature(store: JournalStore, run: RunId) -> None:
-    """Store that the kit has a copy of a run which an operator has signed."""
-    if unsigned_starter(store, run):
+    """Store that the kit has the signed copy and result of a run, if that has ended."""
+    state = fold(store.read(run))
+    if state.unverified and state.status.is_over:
         store.put_document(run, _SIGNED, {})
+
+
+def require_review(
+    store: JournalStore, run: RunId, keyid: str, confirm: Callable[[], None] | None = None
+) -> None:
+    """Check that the operator with a key may sign a root run's copy, result or evidence now.
+
+    They may sign what they drove themselves in this home, and what an operator has reviewed. A
+    name proves nothing, because an unverified person chooses it.
+
+    Parameters:
+        confirm: raises unless they say that they have reviewed the run.
+
+    Raises:
+        GuardError: the run needs a review, and there is no `confirm`.
+    """
+    state = fold(store.read(run))
+    documents = set(store.documents(run))
+    for mark in reversed(state.unverified_marks):
+        if f"{_REVIEWED}{mark.seq}" in documents:
+            break
+        if mark.holder == state.holder and mark.operator.keyid in ("", keyid):
+            continue
+        if confirm is None:
+            raise GuardError("an unverified person drove the run, and no operator has reviewed it")
+        confirm()
+        break
+    note_review(store, state)
+
+
+def note_review(store: JournalStore, state: RunState) -> None:
+    """Store that an operator answers for what unverified people have done in a run so far."""
+    if state.unverified_marks:
+        store.put_document(state.run, f"{_REVIEWED}{state.unverified_marks[-1].seq}", {})
+
+
+def note_operator(store: JournalStore, state: RunState) -> None:
+    """Store that an operator's key was opened for a run since it was imported."""
+    if lacks_operator(store, state):
+        store.put_document(state.run, f"{_OPERATOR_AT}{state.holder}", {})
+
+
+def lacks_operator(store: JournalStore, state: RunState) -> bool:
+    """Return whether a run was imported, and no operator's key was opened for it since."""
+    is_imported = not state.holder.startswith("0.")
+    return is_imported and f"{_OPERATOR_AT}{state.holder}" not in store.documents(state.run)

@@ -97,7 +97,7 @@ def copy_command(
 
     'run' and 'resume' keep the copy current. Use this command after 'cancel' or 'note', after a
     run ended while the kit was unavailable, or to replace a damaged copy. It also signs a run
-    that was started without an operator's key.
+    that was driven without an operator's key.
     """
     from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
     from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above

@@ -66,10 +66,11 @@ def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
 
 
 def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: str) -> None:
-    """Describe a run that an unverified person has started, and ask for its id."""
+    """Describe a run that an unverified person has driven, and ask for its id."""
     run, first = view.root_run, view.root.first_record
     output.talk(one_line(f"{run}  {first['class']}, {view.root.status}  {first['title']}"))
-    output.talk(one_line(f"  Started by {first['initiator']}, without an operator's key."))
+    names = ", ".join(dict.fromkeys(mark.operator.name for mark in view.root.unverified_marks))
+    output.talk(one_line(f"  Driven without an operator's key, under the name {names}."))
     for name in ("source_hsm", "target_hsm", "target_container_url"):
         if value := first["inputs"].get(name):
             output.talk(one_line(f"  {name}: {value}"))

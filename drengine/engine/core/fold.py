@@ -33,6 +33,7 @@ from drengine.model.run import (
     UndoStatus,
 )
 from drengine.model.runbook import RunClass
+from drengine.model.unverified import UnverifiedMark, unverified_operator
 
 _DEVIATIONS: Final = 10
 _QUOTED: Final = 200
@@ -108,7 +109,13 @@ def _opened(state: RunState, body: Mapping[str, Any], record: Record) -> Changes
         "begun_by": state.begun_by.union(body.get("begun_by", ())),
         "copies_to": str(body.get("copies_to", "")),
         "cut_off": state.openings > 0 and state.status is RunStatus.RUNNING,
+        "unverified_marks": state.unverified_marks + _marks_in(record, state.holder),
     }
+
+
+def _marks_in(record: Record, holder: str) -> tuple[UnverifiedMark, ...]:
+    operator = unverified_operator(record.body)
+    return (UnverifiedMark(operator, record.seq, holder),) if operator else ()
 
 
 def _reopened(step: StepState, at_ms: int, is_new: bool) -> StepState:
@@ -211,6 +218,8 @@ def begin(record: Record) -> RunState:
         found = f"record {record.seq} is `{record.type}`, expected `run.created`"
         raise JournalDamaged(found, hint=FOREIGN_JOURNAL_HINT)
     body: Mapping[str, Any] = record.body
+    # Record 0 is unique to this home, so the same plan started elsewhere has another holder.
+    holder = f"0.{record.sha256[:12]}"
     return RunState(
         run=record.run,
         run_class=RunClass(body["class"]),
@@ -219,8 +228,8 @@ def begin(record: Record) -> RunState:
         status=RunStatus.RUNNING,
         steps={step: StepState(step, entered_ms=record.at_ms) for step in body["steps"]},
         created_ms=record.at_ms,
-        # Record 0 is unique to this home, so the same plan started elsewhere has another holder.
-        holder=f"0.{record.sha256[:12]}",
+        holder=holder,
+        unverified_marks=_marks_in(record, holder),
     )
 
 

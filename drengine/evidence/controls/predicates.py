@@ -184,7 +184,7 @@ def _separate(facts: EvidenceFacts) -> Shown:
     if glass:
         return _no(f"break-glass asks no one else: {', '.join(glass)}")
     if any(decision.operator_unverified for _, decision in approvals):
-        return _no("independence is not shown: no admitted operator's key started the run")
+        return _no("independence is not shown: the run was driven without an operator's key")
     if bare:
         reason = "no register of accounts shows whether they began the run"
         return _no(f"{reason}: {', '.join(bare)}")

@@ -32,7 +32,6 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import utc_seconds
-from drengine.model.unverified import unverified_operator
 from drengine.trust.approvers import Approver
 from drengine.trust.standing import is_standing, read_standing
 
@@ -252,7 +251,7 @@ class Deciders:
 
     def __init__(self, first_record: JsonObject, register: JsonObject | None) -> None:
         self.starters = {text(first_record.get("initiator"))}
-        self.is_operator_unverified = unverified_operator(first_record) is not None
+        self.is_operator_unverified = False
         named = text(first_record.get("approvers"))
         is_named = register is not None and named and digest(register) == named
         self._owners = _people_by_key(register) if is_named and register is not None else {}

@@ -250,6 +250,7 @@ class Trace:
             self._idle.append((last.at_ms, record.at_ms))
         self.clocks.take(record)
         self.deviations.deciders.starters |= self._state.begun_by
+        self.deviations.deciders.is_operator_unverified = self._state.unverified is not None
         if is_version_note(record):
             self.deviations.deciders.follow(self._load(text(record.body.get("sha256"))))
         self.deviations.take(before, record, last)

@@ -24,7 +24,7 @@ class Part:
         signed: whether a key of theirs signed it; None if nothing is signed.
         is_other: whether someone else began the run; None if unknown.
         page: where it was signed with a passkey, and which machine served that page.
-        operator_unverified: `is_other` is unknown because no admitted key started the run.
+        operator_unverified: `is_other` is unknown because an unverified person drove the run.
     """
 
     name: str

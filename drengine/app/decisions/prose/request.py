@@ -82,7 +82,7 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
 def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
     if operator := unverified_operator(shown):
         yield (
-            f"An unverified person, who gave the name {operator.name}, started this run without"
+            f"An unverified person, who gave the name {operator.name}, drove this run without"
             " an operator's key."
         )
     if shown.get(SECOND_PERSON):
