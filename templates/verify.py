@@ -699,6 +699,7 @@ class Chain:
             self.times.setdefault(at, seq)  # a database can be online before its step succeeds
         self.kin(seq, kind, body)
         self.kept(seq, kind, body)
+        self.note_unverified(body)
 
     def check_use(self, kind, body):
         """Refuse a run that acts before a gate that a revoked key has passed asks again."""
@@ -827,11 +828,14 @@ class Chain:
             self.say(0, "is of another class or cloud than the plan")
         if body["inputs_digest"] != sha(canonical(body["inputs"])):
             self.say(0, "the digest of the inputs is not theirs")
-        if "unverified_operator" in body and body["parent"] is None:
-            notes.append(
-                "Independence is not shown: no admitted operator's key started the run, so the"
-                " person who started it could be one of its approvers."
-            )
+
+    def note_unverified(self, body):
+        note = (
+            "Independence is not shown: someone started or continued the run without an admitted"
+            " operator's key, and could be one of its approvers."
+        )
+        if "unverified_operator" in body and note not in notes:
+            notes.append(note)
 
     def decided(self, record, at, nonces):
         seq, kind, body = record["seq"], record["type"], record["body"]

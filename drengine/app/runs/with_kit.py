@@ -234,10 +234,10 @@ class RunKit:
                 )
 
     def _has_operator_key(self, kit: Kit) -> bool:
+        signer = None
         with self._tolerating("You can't show that you are an operator"):
-            operator_signer(kit, self.access)
-            return True
-        return False
+            signer = operator_signer(kit, self.access)
+        return signer is not None
 
     def _open_signing_key(self, kit: Kit, start: Start, *, asks_people: bool) -> None:
         """Open any personal key if there are calls to sign, and otherwise only an operator's."""
@@ -300,10 +300,11 @@ class RunKit:
         run = self.plan.run_id
         if self._signer is None or not self.store.exists(run):
             return self._signer
+        signer = None
         with self._tolerating("The journal isn't copied to the kit"):
             require_review(self.store, run, self._signer.keyid)
-            return self._signer
-        return None
+            signer = self._signer
+        return signer
 
     @contextmanager
     def copying(self, is_stopping: Callable[[], bool], *, no_copy: bool) -> Iterator[None]:

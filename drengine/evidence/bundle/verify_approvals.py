@@ -28,7 +28,7 @@ from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import Runbook
 from drengine.model.times import SKEW_MS, utc_seconds
-from drengine.model.unverified import NOT_INDEPENDENT, SECOND_PERSON, unverified_operator
+from drengine.model.unverified import NOT_INDEPENDENT, SECOND_PERSON, UNVERIFIED
 from drengine.trust.approval import (
     DECISIONS,
     NOTE,
@@ -155,8 +155,8 @@ class BundleWatch:
             chain = self.chains[record.run] = _Chain(
                 record.body, record.sha256, self._runbook(record), records_to_check
             )
-            if unverified_operator(record.body) and NOT_INDEPENDENT not in self.notes:
-                self.notes.append(NOT_INDEPENDENT)
+        if UNVERIFIED in record.body and NOT_INDEPENDENT not in self.notes:
+            self.notes.append(NOT_INDEPENDENT)
         if "begun_by" in record.body:
             chain.begun_by = chain.begun_by.union(texts(record.body["begun_by"]))
         shown = _shown(record)

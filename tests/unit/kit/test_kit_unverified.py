@@ -12,6 +12,7 @@ from support.gated_run import Person, Place
 
 from drengine.app.decisions.waiting import check_nothing_is_hidden, open_gates
 from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.messages import open_calls, queue_call
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.people import waiting
@@ -24,10 +25,9 @@ from drengine.app.reporter import SILENT
 from drengine.app.runs.calls import call_of
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess, Outputs, Start
-from drengine.app.runs.unverified import UnverifiedSender
+from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
-from drengine.app.status.unsigned_journal import unsigned_starter
 from drengine.app.status.view import read_run
 from drengine.engine.second_person import unverified_terms
 from drengine.errors import GuardError, InputFileError, UsageError
@@ -38,7 +38,7 @@ from drengine.kit.unverified_call import sign_unverified_call
 from drengine.model.known import KIT
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
-from drengine.model.unverified import UnverifiedOperator
+from drengine.model.unverified import UnverifiedMark, UnverifiedOperator
 
 ROLE = "security-officer"
 ADA, BEN, CYD = Person("ada", ROLE), Person("ben"), Person("cyd")
@@ -144,9 +144,10 @@ def test_the_second_person_cannot_reject(it):
 def test_later_gates_need_a_second_person_again_only_for_another_key(it):
     pass_gate(it)
     gate = replace(it.place.runbook.step("agree").gate, approvals=1)
-    for keyid, needs_second in ((DORA.keyid, False), ("", False), ("another", True)):
-        env = replace(it.place.world, unverified_keyid=keyid)
-        terms = unverified_terms(env, it.place.chain.state, "later", gate)
+    for keyid, needs_second in ((DORA.keyid, False), ("", True), ("another", True)):
+        mark = UnverifiedMark(UnverifiedOperator("dora", keyid), 9, "1.later")
+        state = replace(it.place.chain.state, unverified_marks=(mark,))
+        terms = unverified_terms(it.place.world, state, "later", gate)
         assert ("second_person" in terms) == needs_second
 
 
@@ -220,9 +221,9 @@ def test_a_flood_hides_no_call_that_this_machine_has_seen_confirmed(it):
 
 def test_a_request_that_names_another_key_is_asked_again(it):
     it.place.chain.release()
-    sender(it).ask_gates_again(it.kit, it.store, it.run)
+    ask_gates_again(it.kit.home, it.store, it.run, DORA.keyid)
     assert list(it.store.read(it.run))[-1].type is not R.GATE_VOIDED
-    sender(it, "eve").ask_gates_again(it.kit, it.store, it.run)
+    ask_gates_again(it.kit.home, it.store, it.run, identity("eve").key.keyid)
     assert list(it.store.read(it.run))[-1].type is R.GATE_VOIDED
 
 
@@ -236,9 +237,9 @@ def test_another_operator_signs_an_unverified_run_only_after_a_review(it):
     copy = (it.kit.home, it.store, it.run, KitAccess(KitOptions(), own_key, None), SILENT)
     with pytest.raises(GuardError):
         copy_to_kit(*copy)
-    assert unsigned_starter(it.store, it.run) == DORA
+    assert kit_runs(it.kit) == []
     copy_to_kit(*copy, lambda _: None)
-    assert unsigned_starter(it.store, it.run) is None
+    assert [head.by for head in kit_runs(it.kit)] == ["olga"]
 
 
 def no_passphrase(_me):
