@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,11 +12,14 @@ import pytest
 from support import kits
 from support.gated_run import Person, Place
 
+from drengine.app.evidence.seal import SealOptions, seal
+from drengine.app.evidence.verify import verify
 from drengine.app.incident.wrap_up import sealed_bundle, update_kit
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_link import KitLink, link_to_kit
+from drengine.app.kit.unpack import trust_folder
 from drengine.app.kit.unverified_calls import unsigned_incidents
 from drengine.app.reporter import SILENT
 from drengine.app.runs import kit_transfer
@@ -25,6 +30,7 @@ from drengine.app.runs.transfer import export_journals, import_journals
 from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
+from drengine.app.status.protection import Protection, Stage, _with_unsigned_journal
 from drengine.app.status.result import read_facts
 from drengine.app.status.unsigned_journal import require_review, unsigned_starter
 from drengine.app.status.view import read_run
@@ -32,8 +38,10 @@ from drengine.engine.chain import Chain
 from drengine.errors import GuardError, KitUnavailable, UsageError
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles
+from drengine.model.outcome import ProtectionFacts
 from drengine.model.records import RecordType as R
 from drengine.model.run import StepStatus
+from drengine.model.unverified import NOT_INDEPENDENT
 
 ADA, BEN = Person("ada", "security-officer"), Person("ben")
 
@@ -258,3 +266,25 @@ def test_a_repeated_copy_includes_the_follow_up_runs(story, monkeypatch):
     monkeypatch.setattr(kit_transfer, "copy_to_kit", lambda *given: copied.append(given[2]))
     copy_to_kit(otto.home, otto.store, story.run, story.access(), SILENT)
     assert copied == ["r-later"]
+
+
+def test_both_verifiers_say_that_an_unverified_person_continued_the_run(story):
+    story.resume(story.olga, then=lambda: story.place.decide(ADA, "reject"))
+    otto = story.carry(story.olga, "otto")
+    story.resume(otto, no_passphrase, then=story.end)
+    bundle, trust = story.folder / "bundle", trust_folder(otto.kit)
+    seal(otto.home, story.run, kits.signer("otto"), bundle, SealOptions(), SILENT)
+    assert NOT_INDEPENDENT in verify(bundle, trust).notes
+    line = [sys.executable, bundle / "verify.py", bundle, trust]
+    assert (
+        NOT_INDEPENDENT in subprocess.run(line, capture_output=True, text=True, check=False).stdout
+    )
+
+
+def test_the_estate_is_not_protected_while_only_the_follow_up_run_is_unsigned(story):
+    dora = story.take_over("dora")
+    story.resume(dora, then=story.end)
+    compared = ProtectionFacts(recovery="r-recovery", is_protected=True, missing=(), at_ms=1)
+    protected = Protection("r-recovery", Stage.PROTECTED, "", story.run, compared)
+    now = _with_unsigned_journal(dora.store, protected)
+    assert (now.word, now.command.split()[-2:]) == ("not protected", ["copy", story.run])
