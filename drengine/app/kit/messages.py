@@ -51,9 +51,13 @@ def call_file(kit: Kit, record: bytes) -> bytes:
 
 
 def newest_call(kit: Kit, run: str) -> Call | None:
-    """Return a root run's current call: an operator's, or else one that two people confirmed."""
+    """Return a root run's current call: an operator's, unless two people confirmed another since."""
     signed = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _call_of)), None)
-    return signed or next(iter(confirmed_calls(kit, run)), None)
+    for call in confirmed_calls(kit, run):
+        # Approvers sign the time of the confirmation, so a deputy can't move it.
+        if signed is None or (call.unverified and call.unverified.confirmed_ms > signed.at_ms):
+            return call
+    return signed
 
 
 def is_call_damaged(kit: Kit, run: str) -> bool:

@@ -210,6 +210,18 @@ def test_a_stranger_neither_replaces_an_operator_s_call_nor_makes_the_kit_unusab
     assert (it.adas.problem, it.adas.skipped) == (None, {})
 
 
+def test_a_deputy_s_call_replaces_only_an_operator_s_call_from_before_the_confirmation(it):
+    queue_call(it.kit, current_call(it), kits.signer("olga"))
+    it.place.clock.now = open_calls(it.kit)[0].at_ms + 1
+    pass_gate(it)
+    send(it, sender(it))
+    assert [call.operator for call in open_calls(it.adas)] == ["dora (unverified)"]
+    queue_call(it.kit, current_call(it), kits.signer("olga"))
+    it.kit.flush()
+    send(it, sender(it))
+    assert [call.operator for call in open_calls(it.adas)] == ["olga"]
+
+
 def test_a_flood_hides_no_call_that_this_machine_has_seen_confirmed(it):
     pass_gate(it)
     send(it, sender(it))
