@@ -63,9 +63,7 @@ def test_a_deputy_without_a_key_rebuilds_and_the_estate_is_protected_once_admitt
         assert night.do("olga", "journal", "import")["runs"] == []
         assert "Protected again" not in said(night)
         before = night.do("olga", "check", codes=range(20))
-        assert f"dora has driven the incident {run} without an operator's key" in json.dumps(
-            before
-        )
+        assert f"dora has driven the incident {run} without an operator's key" in json.dumps(before)
         assert before["hsm"] == "contoso--hsm"
 
         secret = ("--passphrase", "env:PASS")

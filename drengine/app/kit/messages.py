@@ -51,7 +51,7 @@ def call_file(kit: Kit, record: bytes) -> bytes:
 
 
 def newest_call(kit: Kit, run: str) -> Call | None:
-    """Return a root run's current call: an operator's, unless two people confirmed another since."""
+    """Return a root run's current call: an operator's, unless a deputy was confirmed since."""
     signed = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _call_of)), None)
     for call in confirmed_calls(kit, run):
         # Approvers sign the time of the confirmation, so a deputy can't move it.

@@ -39,7 +39,7 @@ from drengine.app.status.unsigned_journal import (
 )
 from drengine.engine.core.fold import fold
 from drengine.engine.environment import Judge
-from drengine.errors import DrError, KitRefused, NotCopied, UsageError
+from drengine.errors import DrError, GuardError, KitRefused, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
 from drengine.kit.join_request import read_request
@@ -300,11 +300,13 @@ class RunKit:
         run = self.plan.run_id
         if self._signer is None or not self.store.exists(run):
             return self._signer
-        signer = None
-        with self._tolerating("The journal isn't copied to the kit"):
+        try:
             require_review(self.store, run, self._signer.keyid)
-            signer = self._signer
-        return signer
+        except GuardError as error:
+            hint = command("Review and sign it with: drengine journal copy {}", run)
+            self._warn(f"⚠ The journal isn't copied to the kit: {error.message}.", hint)
+            return None
+        return self._signer
 
     @contextmanager
     def copying(self, is_stopping: Callable[[], bool], *, no_copy: bool) -> Iterator[None]:
