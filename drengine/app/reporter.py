@@ -21,6 +21,13 @@ class Reporter:
         """Report a notice that one command needs only once for each subject."""
         self.notice(text)
 
+    def is_news(self, subject: str) -> bool:  # noqa: ARG002 - for subclasses
+        """Return whether this command has yet to report a subject; it then counts as reported."""
+        return True
+
+    def forget(self, subject: str) -> None:
+        """Let a subject be reported again, because what was said about it is over."""
+
     def warning(self, text: str) -> None:
         """Report a notice that must not be overlooked."""
         self.notice(text)

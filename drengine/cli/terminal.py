@@ -44,11 +44,19 @@ class Terminal(Reporter):
 
     def notice_once(self, subject: str, text: str) -> None:
         """Print a notice, unless this command has printed one about the subject."""
-        context = click.get_current_context(silent=True)
-        said = context.meta.setdefault("drengine.said", set()) if context else set()
-        if subject not in said:
-            said.add(subject)
+        if self.is_news(subject):
             self.notice(text)
+
+    def is_news(self, subject: str) -> bool:
+        """Return whether this command has yet to report a subject; it then counts as reported."""
+        said = _said_subjects()
+        is_new = subject not in said
+        said.add(subject)
+        return is_new
+
+    def forget(self, subject: str) -> None:
+        """Let a subject be reported again."""
+        _said_subjects().discard(subject)
 
     def warning(self, text: str) -> None:
         """Print a bold yellow line to standard error."""
@@ -139,3 +147,9 @@ def warn_of_system() -> None:
             " disk,\n  and doesn't check the network."
             " Close other programs, and use an encrypted disk."
         )
+
+
+def _said_subjects() -> set[str]:
+    context = click.get_current_context(silent=True)
+    said: set[str] = context.meta.setdefault("drengine.said", set()) if context else set()
+    return said

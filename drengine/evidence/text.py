@@ -113,6 +113,10 @@ def size(count: int) -> str:
 
 
 PROTECTED_AGAIN: Final = "Protected again on"
+BY_SIGNATURE: Final = "when an operator signed the journal"
+"""Follows the time of the protection if the signature came after the comparison."""
+
+LACKS_SIGNATURE: Final = "an operator's signature on the journal"
 NOT_COMPARED: Final = "Not protected yet"
 """Begins the state of an estate that no follow-up run has compared with its inventory."""
 
@@ -147,6 +151,12 @@ def protection_details(found: ProtectionFacts) -> list[str]:
     missing = () if found.at_ms is None else found.missing
     ids = ",".join([*(each.id for each in found.accepted), "ID"])
     how = f"If an item is no longer wanted, plan again with --input accept_missing={ids}."
+    if any(each.is_whole_comparison for each in missing):
+        how = (
+            "If you have an inventory from before the loss, plan again with --input inventory=FILE."
+            " Otherwise, compare the estate yourself, and ask an approver to accept that with"
+            f" --input accept_missing={ids}."
+        )
     online = f"{format_database_count(found.databases_online, found.databases)}."
     return [
         *([online] if found.databases else []),

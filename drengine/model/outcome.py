@@ -106,6 +106,11 @@ class MissingFacts:
     command: str = ""
     id: str = ""
 
+    @property
+    def is_whole_comparison(self) -> bool:
+        """Whether there was no inventory to compare with. A missing new inventory has no id."""
+        return self.kind == "inventory" and bool(self.id)
+
 
 @dataclass(frozen=True, slots=True)
 class ProtectionFacts:

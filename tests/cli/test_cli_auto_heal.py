@@ -39,6 +39,7 @@ def run(**steps: StepState) -> Any:
         states={"r": root},
         key_path=PATH,
         requests={},
+        plan=None,
         rolls_back=False,
         incident_ms=None,
     )

@@ -13,12 +13,14 @@ import pytest
 from support.kits import Site, signer
 
 from drengine.app.home import Home
+from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.outcomes import Outcome
 from drengine.app.plans.follow_up import refuse_if_superseded, with_inputs_of_recovery
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, load_runbook
 from drengine.app.store import find_run
 from drengine.errors import InputError, PlanStale
+from drengine.model.marks import MarkKind
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
 from drengine.model.runbook import RunClass
@@ -176,3 +178,23 @@ def test_an_unprotected_recovery_of_another_machine_must_be_imported(
             assert f"journal import {FIRST}" in refused.value.hint
         recovery(FIRST, {**INPUTS, "target_hsm": "contoso-hsm"}, ago_ms=999_000)
         assert with_kit(kit, request).kit
+
+
+@pytest.mark.parametrize(
+    ("days", "taken"), [(("11-01", "11-30", "12-02"), "2026-11-30T10:00:00Z"), (("12-02",), None)]
+)
+def test_a_recovery_without_an_inventory_is_compared_with_the_kits_from_before_the_loss(
+    recovery, tmp_path, monkeypatch, days, taken
+):
+    told = recovery(inputs={**INPUTS, "source_hsm": "contoso-hsm"})
+    monkeypatch.setattr(Home, "open", lambda _: nullcontext(told.store))
+    with Site(tmp_path / "site").open() as kit:
+        for day in days:
+            data = inventory_file(tmp_path, day, "contoso-hsm", roles=[]).read_bytes()
+            put_inventory(kit, "contoso-hsm", data, signer("job"))
+        kit.flush()
+        request = PlanRequest("mhsm-protect-again", RunClass.INCIDENT, {"recovery": FIRST})
+        request = with_kit(kit, request)
+    path = filled(told, **request.inputs).get("inventory")
+    assert (path and json.loads(Path(path).read_bytes())["taken_at"]) == taken
+    assert MarkKind.FILE not in [mark.kind for mark in request.kit.marks]

@@ -62,6 +62,8 @@ def test_a_deputy_without_a_key_rebuilds_and_the_estate_is_protected_once_admitt
         assert [missing.kind for missing in recovery.protection.missing] == ["unsigned-journal"]
         assert night.do("olga", "journal", "import")["runs"] == []
         assert "Protected again" not in said(night)
+        assert re.findall(r"journal copy (\S+)", said(night)) == [run]
+        assert "evidence seal" not in said(night)
         before = night.do("olga", "check", codes=range(20))
         assert f"dora has driven the incident {run} without an operator's key" in json.dumps(before)
         assert before["hsm"] == "contoso--hsm"
@@ -70,7 +72,9 @@ def test_a_deputy_without_a_key_rebuilds_and_the_estate_is_protected_once_admitt
         night.do("olga", "people", "--admit", night.code, "--role", "dora=operator", *secret)
         printed = re.search(r"Next: An owner.*?runs: drengine (journal copy \S+)", said(night))
         night.do("dora", *printed[1].split(), *secret)
-        assert night.views()[0].protection.is_protected
+        signed = night.views()[0].protection
+        assert signed.is_protected
+        assert signed.found.at_ms > recovery.protection.found.at_ms
         after = night.do("olga", "check", codes=range(20))
         assert after["hsm"] == TARGET
         assert "not protected since" not in json.dumps(after)

@@ -99,11 +99,20 @@ async def _missing_records(ctx: StepContext, earlier_backup: str) -> list[tuple[
     return found
 
 
+def _whole_comparison(why: str) -> Change:
+    return _for_people("a comparison with the earlier estate", why)
+
+
+def whole_comparison_as_done() -> tuple[str, Change]:
+    """Return the item that is missing without an inventory, for when one has turned up since."""
+    return "inventory", replace(_whole_comparison(""), next=Next.NOTHING)
+
+
 def unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[str]]:
     """Return what can't be compared: the items that count as missing, and sentences on the rest."""
     if not (inventory := inventory_if_any(ctx)):
-        why = "the recovery had no inventory, so compare the estate with your own records"
-        return [("inventory", _for_people("a comparison with the earlier estate", why))], []
+        why = "no inventory from before the loss was found, so compare it with your own records"
+        return [("inventory", _whole_comparison(why))], []
     missing, not_checked = [], []
     for name, kind in KINDS.items():
         if not kind.member or inventory.get(kind.member) is not None:

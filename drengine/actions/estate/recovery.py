@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.estate.prove_protection import unrecorded
+from drengine.actions.estate.prove_protection import unrecorded, whole_comparison_as_done
 from drengine.actions.estate.put_back import KINDS, survey
 from drengine.errors import InputError
 from drengine.model.catalogue import Needs, Parameter
@@ -117,7 +117,7 @@ async def discover_changes(ctx: StepContext) -> dict[str, Any]:
     found = await each(lambda kind: survey(here, kind), KINDS)
     ids = accepted_ids(values.get("accept"))
     compared = [(name, it) for name, one in zip(KINDS, found, strict=True) for it in one.changes]
-    accepted = _accepted(ids, [*compared, *unrecorded(here)[0]])
+    accepted = _accepted(ids, [*compared, *unrecorded(here)[0], whole_comparison_as_done()])
     by_run: list[dict[str, str]] = []
     by_people: list[dict[str, str]] = []
     for (name, kind), one in zip(KINDS.items(), found, strict=True):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from drengine.app.evidence.seal import SealOptions, seal
 from drengine.app.evidence.verify import verify
+from drengine.app.kit.identity import read_identity
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
@@ -20,8 +21,10 @@ from drengine.app.run_versions import versions_of
 from drengine.app.runs.kit_transfer import copy_to_kit
 from drengine.app.runs.options import KitAccess
 from drengine.app.runs.with_kit import operator_signer
+from drengine.app.status.protection import waits_for_signature
 from drengine.app.status.unsigned_journal import require_review, unsigned_starter
 from drengine.errors import DrError, UsageError
+from drengine.kit.version import OPERATOR
 from drengine.model.ids import RunId
 from drengine.shell import command
 
@@ -31,10 +34,21 @@ def bundle_folder(home_folder: Path, run: str) -> Path:
     return home_folder / "evidence" / run
 
 
+def _waits_for_admission(kit: Kit, run: RunId) -> bool:
+    """Return whether this person can't sign yet, which the result of the run says once."""
+    me = read_identity(kit.home)
+    if me is None or kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
+        return False
+    with kit.home.open(only_reads=True) as store:
+        return waits_for_signature(store, run)
+
+
 def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
     """Seal a run unless that was done, and return the bundle if it verifies."""
     home, folder = kit.home, bundle_folder(kit.home.folder, run)
     try:
+        if not folder.exists() and _waits_for_admission(kit, run):
+            return None
         with home.open() as store:  # the kit was opened before owners admitted keys in the run
             extend_chain(kit, versions_of(store, run))
         if not folder.exists():
@@ -57,6 +71,8 @@ def sealed_bundle(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
 def update_kit(kit: Kit, access: KitAccess, run: RunId) -> None:
     """Record the end of a run, so that the daily check follows it to the new HSM."""
     try:
+        if _waits_for_admission(kit, run):
+            return
         with kit.home.open() as store:
             is_reachable = kit.is_reachable()
             is_copied = any(head.is_over for head in kit_runs(kit, run))

@@ -313,8 +313,15 @@ class Kit:
         except (KitRefused, KitUnavailable) as error:
             self.problem = error
             return False
+        if self.problem is not None:
+            self.reporter.forget(self._outage)
         self.problem = None
         return is_complete
+
+    @property
+    def _outage(self) -> str:
+        """The subject of the warning, which all openings of the kit in one command share."""
+        return f"outage of {self.address}"
 
     def put_versions_back(self) -> None:
         """Write the deleted versions again, so that other machines can't miss them."""
@@ -362,8 +369,10 @@ class Kit:
             return None
 
     def fall_back(self, problem: KitRefused | KitUnavailable) -> None:
-        """Stop using the kit itself, and say so."""
+        """Stop using the kit itself, and say so: once for an outage, and for each refusal."""
         self.problem = problem
+        if isinstance(problem, KitUnavailable) and not self.reporter.is_news(self._outage):
+            return
         self.reporter.warning(f"⚠ The kit isn't used: {problem.message.rstrip('.')}.")
         self.reporter.notice(
             f"  Continuing with the local copy of version {self.version.number}. {problem.hint}"

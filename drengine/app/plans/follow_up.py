@@ -103,6 +103,12 @@ def _hsm_names(store: JournalStore, run: RunId) -> tuple[str, str]:
     return str(inputs.get("source_hsm") or target).lower(), target
 
 
+def loss_of(store: JournalStore, run: RunId) -> tuple[str, int]:
+    """Return the HSM that a recovery replaced or brought back, and when it was lost."""
+    incident_ms = instant_ms(_inputs_of(store, run).get("incident_at"))
+    return _hsm_names(store, run)[0], incident_ms or fold(store.read(run)).created_ms
+
+
 def _was_protected(store: JournalStore, recovery: RunId) -> bool:
     found = (protection_in(one, store.get_object) for one in follow_ups(store, recovery))
     return any(one is not None and one.is_protected for one in found)
@@ -150,8 +156,7 @@ def _merged(store: JournalStore, run: RunId, values: Mapping[str, Json], file: J
         InputFileError: it can't be read.
     """
     given, runs = _inventory_in(file), [run, *map(RunId, as_names(values["earlier_recoveries"]))]
-    lost_ms = instant_ms(_inputs_of(store, run).get("incident_at"))
-    lost_ms = lost_ms or fold(store.read(run)).created_ms
+    _, lost_ms = loss_of(store, run)
     is_before = (instant_ms(given.get("taken_at")) or lost_ms) < lost_ms
     hint = "Give an inventory from before the loss, or leave the input out."
     try:

@@ -22,6 +22,7 @@ from drengine.app.kit.unpack import absolute_reference, domain_file, register_fo
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import shipped
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory, read_back_to
+from drengine.app.plans.earlier_inventory import inventory_before_loss
 from drengine.app.plans.follow_up import (
     follows_recovery,
     inventories_of_recovery,
@@ -33,6 +34,7 @@ from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
+from drengine.journal.store import JournalStore
 from drengine.kit.config import Config
 from drengine.kit.edits import names_secret
 from drengine.model.addresses import backup_folder, hsm_name
@@ -117,7 +119,10 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
         for warning in unsigned_recovery_warnings(kit, hsm):
             kit.reporter.warning(f"⚠ {warning}")
     given = with_own_names(runbook, request.inputs)
-    found = {} if follows_recovery(runbook) else kit_inputs(kit, runbook, hsm, given)
+    if follows_recovery(runbook):
+        found = _follow_up_inputs(kit, runbook, request)
+    else:
+        found = kit_inputs(kit, runbook, hsm, given)
     for warning in replaced_defaults(defaults, found):
         kit.reporter.warning(f"⚠ {warning}")
     found = {k: v for k, v in defaults.items() if k not in runbook.defaults} | found
@@ -214,13 +219,28 @@ def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
     return Objectives(rto_ms, rpo_ms)
 
 
-def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:
-    """Return the paths of the inventories that a follow-up takes from its recoveries."""
+def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[str, Json]:
+    """Return the kit's inventory for a follow-up that would otherwise have none."""
+    name, given = runbook.name_of("inventory"), with_own_names(runbook, request.inputs)
+    if not name or given.get(name):
+        return {}
+    with kit.home.open() as store:
+        path = inventory_before_loss(kit, store, _recovery_in(store, runbook, request))
+    return {name: path} if path else {}
+
+
+def _recovery_in(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
+    """Return the recovery that a request follows."""
     given = with_own_names(runbook, request.inputs)
     given.pop(runbook.name_of("inventory"), None)  # it may be a pipe
+    taken = with_inputs_of_recovery(store, runbook, given, request.find_run)
+    return RunId(str(taken[runbook.name_of("recovery")]))
+
+
+def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:
+    """Return the paths of the inventories that a follow-up takes from its recoveries."""
     with kit.home.open() as store:
-        taken = with_inputs_of_recovery(store, runbook, given, request.find_run)
-        return inventories_of_recovery(store, RunId(str(taken[runbook.name_of("recovery")])))
+        return inventories_of_recovery(store, _recovery_in(store, runbook, request))
 
 
 def _hsm_input(runbook: Runbook) -> str:

@@ -27,6 +27,7 @@ from drengine.app.plans.routine import check_class
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
+from drengine.app.status.auto_heal import outage_summary
 from drengine.app.status.recoveries import replaced_warning
 from drengine.app.store import find_run
 from drengine.azure.blocking_calls import run_in_loop
@@ -284,6 +285,10 @@ async def _plan(
     first = (*replaced_warning(store, runbook, plan), *session.warnings, *lacking)
     more = [*command_findings(plan, library.from_part).items(), (_first_change(runbook), first)]
     begins_now = _clock_begins_now(plan, runbook, request)
+    if plan.summary.get("key_path"):
+        seen = [finding.to_json() for of_step in findings.values() for finding in of_step]
+        outage = outage_summary(seen, is_assumed=begins_now)
+        plan = replace(plan, summary={**plan.summary, **outage})
     targets = targets_of(plan, library.from_part, REGISTRY.actions)
     return Planned(plan, runbook, _with_more(findings, more), begins_now, targets)
 

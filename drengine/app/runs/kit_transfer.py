@@ -87,7 +87,7 @@ def copy_to_kit(
         announce(kit, call_of(kit, store, stored_plan(store, run), view), signer)
         if not kit.flush() and kit.problem:
             raise kit.problem
-        note_signature(store, run)
+        note_signature(store, run, home.clock().now_ms())
     # Their results depend on this signature, and the kit may lack them for the same reason.
     for follow_up in follow_ups(store, run) if view.root.status.is_over else ():
         if view.root.unverified or unsigned_starter(store, follow_up.run):
@@ -115,7 +115,7 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
         link_to_kit(store, head.run, KitLink(kit.address, kit.id))
         state = read_run(store, head.run).root
         note_review(store, state)  # an operator has signed this copy
-        note_signature(store, head.run)
+        note_signature(store, head.run, head.at_ms)
         if kit.content.has_domain_file and (domain := kit.get_object(kit.content.domain["sha256"])):
             store.put_object(domain)
         try:

@@ -31,6 +31,7 @@ from drengine.app.runs.relay import Relay
 from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again, open_personal_key
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
+from drengine.app.status.protection import waits_for_signature
 from drengine.app.status.unsigned_journal import (
     lacks_operator,
     note_operator,
@@ -39,7 +40,7 @@ from drengine.app.status.unsigned_journal import (
 )
 from drengine.engine.core.fold import fold
 from drengine.engine.environment import Judge
-from drengine.errors import DrError, GuardError, KitRefused, NotCopied, UsageError
+from drengine.errors import DrError, GuardError, KitRefused, KitUnavailable, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
 from drengine.kit.join_request import read_request
@@ -118,6 +119,7 @@ class RunKit:
     _intents: set[RunId] = field(default_factory=set)
     _has_ended: bool = False
     _is_announced: bool = False
+    _shown_problem: str = ""
 
     def open(self, stack: ExitStack, sign_in: SignIn, start: Start, outputs: Outputs) -> Start:
         """Open the kit until the stack closes, and return `start` with what the kit adds."""
@@ -129,6 +131,8 @@ class RunKit:
             kit = stack.enter_context(opening)
             match_versions(kit, self.store, run)
             self.kit = kit
+            if isinstance(kit.problem, KitUnavailable):
+                self._shown_problem = kit.problem.message.rstrip(".")
         except DrError as error:
             # Otherwise, damaging the kit would be a way to make a run accept unsigned decisions.
             if not (link or start.approvers):
@@ -320,7 +324,7 @@ class RunKit:
         if copy and not no_copy:
             meanwhile = "the run continues without a current copy"
             self._copier = Copier(
-                lambda _: self._update(copy, signer), "the kit", self._warn, meanwhile
+                lambda _: self._update(copy, signer), "the kit", self._warn_of_copy, meanwhile
             )
         relay = Relay(kit, self.store, self.plan, self._signer, self._unverified) if kit else None
         note_sender(self.home.folder, run, has_key=self.can_call)
@@ -334,9 +338,11 @@ class RunKit:
                 self.access.record_result(kit, self.store, run, signer)
                 is_copied = is_copied and kit.flush()
                 if is_copied:
-                    note_signature(self.store, run)
+                    note_signature(self.store, run, self.home.clock().now_ms())
             except Exception as error:  # noqa: BLE001 - the run's own result must still be shown
                 self.reporter.warning(f"⚠ The result wasn't recorded in the kit: {error}")
+        if not signer and waits_for_signature(self.store, run):
+            return  # the result names the one command that signs the recovery and its follow-ups
         if self._unverified:
             name = read_request(self._unverified.join_request).name
             self.reporter.notice(f"To get this run into the kit: {how_to_sign(run, name)}")
@@ -401,6 +407,13 @@ class RunKit:
     def _warn(self, text: str, hint: str = "") -> None:
         self._notes.append(text.removeprefix("⚠ "))
         self.reporter.warning(f"{text} {hint}".strip())
+
+    def _warn_of_copy(self, text: str) -> None:
+        """Warn without the kit's error if the screen has it already. The journal keeps it."""
+        self._notes.append(text.removeprefix("⚠ "))
+        if self._shown_problem:
+            text = text.replace(self._shown_problem, "it is still unavailable")
+        self.reporter.warning(text)
 
     @contextmanager
     def _tolerating(self, effect: str) -> Iterator[None]:

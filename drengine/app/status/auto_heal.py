@@ -13,7 +13,7 @@ from typing import Any, Final
 from drengine.app.status.view import RunView
 from drengine.model.canonical import JsonObject
 from drengine.model.run import RunStatus
-from drengine.model.times import instant_ms, utc_seconds
+from drengine.model.times import instant_ms, utc_seconds, utc_text
 from drengine.rules.sql import KEY_LOST, KEY_LOST_BY
 from drengine.text import spell_ms
 
@@ -25,6 +25,9 @@ LOST_IF_LATE: Final = (
     "need a reevaluation, and lose failover group settings, point-in-time history and retention"
     " policies"
 )
+
+_OUTAGE: Final = "outage"
+"""The member of a plan's summary with what the planner knew of when the outage began."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,15 +75,30 @@ def planned(
     return _key_back(legs, inputs, found, now_ms, is_assumed=is_assumed)
 
 
+def outage_summary(
+    findings: Sequence[Mapping[str, Any]], *, is_assumed: bool
+) -> dict[str, JsonObject]:
+    """Return what a plan's summary needs, so that its run shows the same deadline as the plan."""
+    outage: dict[str, Any] = {"is_assumed": True} if is_assumed else {}
+    for fact in (KEY_LOST, KEY_LOST_BY):
+        if logged_ms := _logged_ms(findings, fact):
+            outage[fact] = utc_text(logged_ms)
+    return {_OUTAGE: outage} if outage else {}
+
+
 def expected(view: RunView, now_ms: int) -> KeyBack | None:
     """Return the estimate for a run; None once the databases have their key."""
     if view.root.status.is_over or view.rolls_back:
         return None
     found = [one for asked in view.requests.values() for one in asked.get("findings", ())]
     inputs = {**view.root.first_record["inputs"]}
+    outage: Any = view.plan.summary.get(_OUTAGE, {}) if view.plan else {}
+    found.append({"facts": outage})  # last, because a gate has read the log since
+    is_assumed = bool(outage.get("is_assumed")) and view.incident_ms is None
     if view.incident_ms is not None:
         inputs["incident_at"] = utc_seconds(view.incident_ms)
-    back = _key_back(tuple(_remaining_legs(view, now_ms)), inputs, found, now_ms)
+    legs = tuple(_remaining_legs(view, now_ms))
+    back = _key_back(legs, inputs, found, now_ms, is_assumed=is_assumed)
     is_stopped = any(state.status is RunStatus.STOPPED for state in view.states.values())
     return back and replace(back, is_stopped=is_stopped)
 

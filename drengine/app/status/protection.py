@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.app.status.planned import runbook_of
-from drengine.app.status.unsigned_journal import unsigned_starter
+from drengine.app.status.unsigned_journal import signature_ms, unsigned_starter
 from drengine.engine.core.fold import fold
 from drengine.errors import JournalDamaged
 from drengine.evidence.facts.protection import RECOVERY, protection_in
@@ -25,6 +25,8 @@ from drengine.evidence.facts.purpose import (
     steps_that,
 )
 from drengine.evidence.text import (
+    BY_SIGNATURE,
+    LACKS_SIGNATURE,
     NOT_COMPARED,
     minute,
     protected_as_of,
@@ -67,6 +69,7 @@ class Protection:
         first: the first run, and its comparison, of the latest series that found nothing missing.
         superseded_by: the later recovery of the same HSM; empty if there is none.
         unsigned: the task of having an operator sign the journal of either run, while it is open.
+        began_with_signature: `first` has the time of that signature, which came later.
     """
 
     recovery: RunId
@@ -77,6 +80,7 @@ class Protection:
     first: tuple[str, ProtectionFacts] | None = None
     superseded_by: str = ""
     unsigned: MissingFacts | None = None
+    began_with_signature: bool = False
 
     @property
     def lacks_only_signature(self) -> bool:
@@ -123,7 +127,8 @@ class Protection:
         lines = []
         if self.found is not None:
             run, found = self.first or (self.run, self.found)
-            lines.append(f"{protection_sentence(found).removesuffix('.')} (run {run}).")
+            cause = f", {BY_SIGNATURE}" if self.began_with_signature else ""
+            lines.append(f"{protection_sentence(found).removesuffix('.')}{cause} (run {run}).")
             if run != self.run:
                 lines.append(f"{protected_as_of(self.found).removesuffix('.')} (run {self.run}).")
         if self.superseded_by:
@@ -197,10 +202,38 @@ def protection_of(store: JournalStore, recovery_run: RunId, run_class: str = "")
         first_record = next(store.read(recovery_run)).body
         again = protect_command(recovery_run, run_class or first_record["class"])
         now = Protection(recovery_run, Stage.NOT_BEGUN, again)
+    now = _not_before_signature(store, now)
     if not (newer := _later_recovery(store, now, first_record)):
         return _with_unsigned_journal(store, now)
     see = command("drengine status {}", newer)
     return replace(now, stage=Stage.SUPERSEDED, command=see, superseded_by=newer)
+
+
+def _not_before_signature(store: JournalStore, now: Protection) -> Protection:
+    """Return the state with no time before the signature that the protection had to wait for."""
+    if now.first is None or now.found is None:
+        return now
+    run, first = now.first
+    signed_ms = max(signature_ms(store, now.recovery), signature_ms(store, RunId(run)))
+    if signed_ms <= (first.at_ms or 0):
+        return now
+    newest = replace(now.found, at_ms=max(now.found.at_ms or 0, signed_ms))
+    first = replace(first, at_ms=signed_ms)
+    return replace(now, found=newest, first=(run, first), began_with_signature=True)
+
+
+def waits_for_signature(store: JournalStore, run: RunId) -> bool:
+    """Return whether a run has finished, and its result says how to get its journal signed."""
+    if not store.exists(run):
+        return False
+    try:
+        state = fold(store.read(run))
+        recovery = recovery_of(store, state) if state.status is RunStatus.FINISHED else None
+    except JournalDamaged:
+        return False
+    if recovery is None or not store.exists(recovery):
+        return False
+    return protection_of(store, recovery).unsigned is not None
 
 
 def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
@@ -212,7 +245,7 @@ def _with_unsigned_journal(store: JournalStore, now: Protection) -> Protection:
         starter = unsigned_starter(store, run)
     if starter is None:
         return now
-    what = f"an operator's signature on the journal of {run}; until then, the daily check {effect}"
+    what = f"{LACKS_SIGNATURE} of {run}; until then, the daily check {effect}"
     task = MissingFacts(_UNSIGNED, what, how_to_sign(run, starter.name))
     if now.found is None:
         return replace(now, unsigned=task)

@@ -217,8 +217,8 @@ def _with_protection(
         results += now.lines()
     elif now.unsigned:  # the run's own evidence doesn't know of this
         results += [f"Still missing: {now.unsigned.what}.", now.unsigned.command]
-    elif now.first and now.first[0] != now.run:  # the outcome has the other lines
-        results += now.lines()[:1]
+    elif now.first and (now.first[0] != now.run or now.began_with_signature):
+        results += now.lines()[:1]  # the outcome has the other lines
     # The tasks of related runs count, too: they are one checklist.
     own, left = view.own_tasks, [task.text for task in view.checklist if not task.is_done]
     if others := sum(text not in own for text in left):

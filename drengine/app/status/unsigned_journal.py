@@ -30,11 +30,19 @@ def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | No
         return unverified_operator(next(store.read(run)).body)
 
 
-def note_signature(store: JournalStore, run: RunId) -> None:
-    """Store that the kit has the signed copy and result of a run, if that has ended."""
+def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:
+    """Store since when the kit has the signed copy and result of a run, if that has ended."""
     state = fold(store.read(run))
-    if state.unverified and state.status.is_over:
-        store.put_document(run, _SIGNED, {})
+    if state.unverified and state.status.is_over and _SIGNED not in store.documents(run):
+        store.put_document(run, _SIGNED, {"at_ms": at_ms})
+
+
+def signature_ms(store: JournalStore, run: RunId) -> int:
+    """Return when an operator signed a run that an unverified person drove; otherwise 0."""
+    if not store.exists(run) or _SIGNED not in store.documents(run):
+        return 0
+    at_ms = store.get_document(run, _SIGNED).get("at_ms")
+    return at_ms if isinstance(at_ms, int) else 0
 
 
 def require_review(

@@ -96,10 +96,11 @@ def seal_command(
     if bool(without) != bool((reason or "").strip()):
         raise click.UsageError("--without DIGEST and --reason TEXT go together.")
     from drengine.app.evidence.seal import SealOptions, seal  # noqa: PLC0415 - loads the evidence
+    from drengine.app.kit.sealer import warn_unless_sealer  # noqa: PLC0415 - as above
     from drengine.trust.signatures import key_signer  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
-    trust = " --trust FOLDER"
+    trust, me = " --trust FOLDER", None
     if key is None:
         if (me := joined(home)) is None or me.kind == "ssh":
             raise click.UsageError("Missing option '--key': the key file that seals.")
@@ -110,6 +111,8 @@ def seal_command(
         found = run_to_act_on(store, run)
     options = SealOptions(previous, without, reason or "", interval_ms(test_every), pdf)
     folder = seal(home, found, signer, out or Path(found), options, Terminal(home))
+    if me:
+        warn_unless_sealer(home, me, Terminal(home))
     by = _hsm_signed(home, folder, hsm_sign, auth) if hsm_sign else None
     if output_format == "json":
         facts = {"run": found, "bundle": str(folder), "hsm_key": by}

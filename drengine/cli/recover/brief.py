@@ -9,16 +9,19 @@ from typing import Final
 
 from drengine.app.incident.session import Session
 from drengine.app.incident.wrap_up import bundle_folder
+from drengine.app.plans.earlier_inventory import inventory_before_loss
 from drengine.app.plans.make_plan import Planned
 from drengine.app.recover.find_ways import Situation
 from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.runs.drive import Result
 from drengine.app.status.auto_heal import deadline_line
+from drengine.app.status.protection import Protection
 from drengine.cli import output
 from drengine.cli.recover.show import covers_everyone, loss_warnings, way_doubts
 from drengine.cli.runs.show_plan import key_back, plan_warnings, show_commands
 from drengine.cli.terminal import typed_words
 from drengine.model.findings import counted
+from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.people_times import ASSUMPTION
 from drengine.shell import command
 from drengine.text import one_line, shorten
@@ -105,6 +108,7 @@ def show_checks(planned: Planned, label: str, warnings: Iterable[str], now_ms: i
 def show_end(session: Session, recovery: Result, *, verbose: bool) -> None:
     """Print the results of a finished recovery, its open tasks, and where its evidence is."""
     view, ended = recovery.view, recovery.evidence
+    unsigned = view.protection.unsigned if view.protection else None
     output.say()
     if ended:
         banner = output.banner(str(view.root.run_class), lab=view.lab)
@@ -117,6 +121,8 @@ def show_end(session: Session, recovery: Result, *, verbose: bool) -> None:
             for one in ended._replace(results=(), is_followed_up=False).lines()
             if one not in now
         ]
+        if unsigned:  # the last lines say how to get the signature
+            now = [line for line in now if not line.endswith(unsigned.command)]
         late = session.late_verdicts().items()
         now[1:1] = (
             f"Result for the instances found later: {how} (run {run})." for run, how in late
@@ -127,20 +133,56 @@ def show_end(session: Session, recovery: Result, *, verbose: bool) -> None:
         output.say(f"{counted(len(tasks), 'manual task')}. For the details: drengine actions list")
     for task in tasks:
         output.say(f"  ○ {task.id} {task.text if verbose else shorten(one_line(task.text), 85)}")
-    show_bundles(session)
+    show_bundles(session, offers_sealing=unsigned is None)
     if folder := session.bundles.get(view.root_run):
         output.say(f"Page for managers: {folder / 'reports' / 'executive.html'}")
     if view.protection and (folder := session.bundles.get(view.protection.run)):
         output.say(f"Its follow-up, with the protection: {folder / 'reports' / 'executive.html'}")
-    if view.protection and view.protection.unsigned:
-        output.say(f"Next: {view.protection.unsigned.command}")
-        output.say(f"Then, to seal the evidence and continue: {same_command()}")
-    elif view.protection and not view.protection.is_protected:
-        output.say(f"Next: {same_command()}   # at a terminal, once what is missing is in place")
+    if view.protection and not view.protection.is_protected:
+        for line in next_steps(session, view.protection):
+            output.say(line)
 
 
-def show_bundles(session: Session) -> None:
-    """Print where the evidence of each run is, or what is wrong with it."""
+def next_steps(session: Session, protection: Protection) -> list[str]:
+    """Return what to do about an estate that isn't protected."""
+    again, kit = same_command(), session.request.kit
+    if protection.unsigned:
+        return [
+            f"Next: {protection.unsigned.command}",
+            f"Then, to seal the evidence and continue: {again}",
+        ]
+    comparison = next((item for item in protection.missing if item.is_whole_comparison), None)
+    if comparison is None:
+        return [f"Next: {again}   # at a terminal, once what is missing is in place"]
+    with session.home.open(only_reads=True) as store:
+        if kit and inventory_before_loss(kit, store, protection.recovery):
+            return [f"Next: {again}   # at a terminal, to compare with the kit's inventory"]
+    accepting = command("drengine {}", _words_accepting(comparison.id))
+    why = "after you have compared the estate with your own records; an approver must agree"
+    with_file = f"If you have an inventory from before the loss: {protection.command}"
+    lines = [f"{with_file} --input inventory=FILE"]
+    if kit and kit.problem:
+        lines.append(f"Without any inventory: {accepting}   # {why}")
+        return [*lines, f"Next: {again}   # at a terminal, once the kit with its inventory is back"]
+    return [*lines, f"Next: {accepting}   # {why}"]
+
+
+def _words_accepting(item_id: str) -> list[str]:
+    """Return the words of this command, with one more id in the input `accept_missing`."""
+    words = [word for word in typed_words() if word != "--new"]
+    for index, word in enumerate(words):
+        if word.removeprefix("--input=").startswith(f"{ACCEPT_MISSING}="):
+            words[index] = f"{word},{item_id}"
+            return words
+    return [*words, "--input", f"{ACCEPT_MISSING}={item_id}"]
+
+
+def show_bundles(session: Session, *, offers_sealing: bool = True) -> None:
+    """Print where the evidence of each run is, or what is wrong with it.
+
+    Parameters:
+        offers_sealing: False while no operator has signed the journal; a seal wouldn't verify.
+    """
     names = {one.run: one.runbook for one in session.runs}
     for run, folder in session.bundles.items():
         if folder:
@@ -148,7 +190,7 @@ def show_bundles(session: Session) -> None:
         elif session.request.kit and (sealed := bundle_folder(session.home.folder, run)).exists():
             reasons = command("For the reasons: drengine verify {}", sealed)
             output.say(f"✗ The evidence of {run} failed verification. {reasons}")
-        else:
+        elif offers_sealing:
             key = [] if session.request.kit else ["--key", "FILE"]
             words = [run, *key, "--out", f"sealed-{run}"]
             output.say(command("To seal the evidence: drengine evidence seal {}", words))

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from drengine.errors import InputError
 from drengine.evidence.facts.clocks import clocks_of, off_clocks
-from drengine.evidence.facts.deviations import level_of
+from drengine.evidence.facts.deviations import has_unverified_operator, level_of
 from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
     DATABASES,
@@ -62,6 +62,7 @@ from drengine.model.listeners import reported_listeners
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.run import PROVED_BY_USE, RunStatus, StepState, manual_tasks
+from drengine.model.unverified import NOT_INDEPENDENT
 
 
 def collect(
@@ -339,6 +340,7 @@ def limits_of(facts: EvidenceFacts) -> tuple[str, ...]:
     return (
         *_setting(facts.run_class, is_lab=facts.is_lab, sends=sends),
         *(() if is_talk else _ceremony(facts)),
+        *((NOT_INDEPENDENT,) if has_unverified_operator(facts) else ()),
         *_people(facts.gates, facts.deliveries),
         *_proofs(facts.keys, facts.databases),
         *((_NO_DATA_READ,) if has_checked_consumers(facts) else ()),

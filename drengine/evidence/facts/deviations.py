@@ -12,15 +12,19 @@ from typing import Final
 from drengine.evidence.facts.decisions import Deciders
 from drengine.evidence.facts.json_fields import error_text, findings, moment, text, texts
 from drengine.model.canonical import JsonObject
-from drengine.model.facts import DeviationFacts
+from drengine.model.facts import DeviationFacts, EvidenceFacts
 from drengine.model.findings import Severity
 from drengine.model.incident import NOTED, TIMES
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus
+from drengine.model.unverified import unverified_operator
 
 VIRTUAL: Final = "virtual time went back"
 """The kind of a deviation that only a lab's time has."""
+
+UNVERIFIED_OPERATOR: Final = "unverified operator"
+"""The kind of the deviation that someone drove a run without an admitted operator's key."""
 
 LEVELS: Final = ("high", "medium", "low")
 
@@ -28,7 +32,7 @@ _HIGH: Final = frozenset(
     {
         *("break-glass", "clock off", "clock went back", "own approval", "run cancelled"),
         *("run rolled back", "stays after the rollback", "step skipped", "undo refused"),
-        *("step attested", "unknown outcome"),
+        *("step attested", "unknown outcome", UNVERIFIED_OPERATOR),
     }
 )
 _LOW: Final = frozenset({"handed over", "note", "undone", VIRTUAL})
@@ -41,6 +45,11 @@ def level_of(deviation: DeviationFacts) -> str:
         return "high"
     is_resolved = bool(deviation.resolution) or deviation.kind in _LOW
     return "low" if is_resolved or is_planned else "medium"
+
+
+def has_unverified_operator(facts: EvidenceFacts) -> bool:
+    """Return whether someone drove a run without an admitted operator's key."""
+    return any(deviation.kind == UNVERIFIED_OPERATOR for deviation in facts.deviations)
 
 
 _NO_DEVIATIONS: Final = frozenset((*TIMES, NOTED))
@@ -76,8 +85,22 @@ class DeviationLog:
             resolvable = record.type not in _NOTES
             self._add(kind, step, record, describe(record), needs_resolution=resolvable)
         self._warnings(step, record)
+        self._unverified(record)
         if last is not None:
             self._clocks(step, last, record)
+
+    def _unverified(self, record: Record) -> None:
+        is_start = record.type in (R.RUN_CREATED, R.RUN_OPENED)
+        operator = unverified_operator(record.body) if is_start else None
+        if operator is None:
+            return
+        wording = (
+            f"someone who gave the name {operator.name} drove the run without an admitted"
+            " operator's key, and could be one of its approvers"
+        )
+        if (_RUN, wording) not in self._warned:
+            self._warned.add((_RUN, wording))
+            self._add(UNVERIFIED_OPERATOR, _RUN, record, wording, needs_resolution=False)
 
     def _clocks(self, step: str, last: Record, record: Record) -> None:
         """Distinguish a clock that was set back from a lab's virtual time that jumped.

@@ -15,6 +15,8 @@ from drengine.evidence.report.results import (
     work_of,
 )
 from drengine.evidence.text import (
+    BY_SIGNATURE,
+    LACKS_SIGNATURE,
     MOST_NAMES,
     NOT_COMPARED,
     PROTECTED_AGAIN,
@@ -301,10 +303,16 @@ def recovered_sentence(facts: EvidenceFacts) -> str:
 def as_confirmation(words: str, facts: EvidenceFacts, results: Sequence[str]) -> str:
     """Return text about a follow-up without its time to protection, if the results have one.
 
-    A run's facts don't show that an earlier run had found the estate protected already.
+    A run's facts don't show that an earlier run had found the estate protected already, or that
+    the protection had to wait for an operator's signature.
     """
     found = facts.protection
-    if found and found.is_protected and any(it.startswith(PROTECTED_AGAIN) for it in results):
+    if not (found and found.is_protected and found.at_ms is not None):
+        return words
+    if any(BY_SIGNATURE in line or LACKS_SIGNATURE in line for line in results):
+        compared = f"The comparison on {minute(found.at_ms)} found nothing missing in Azure."
+        return words.replace(protection_sentence(found), compared)
+    if any(it.startswith(PROTECTED_AGAIN) for it in results):
         return words.replace(protection_sentence(found), protected_as_of(found))
     return words
 

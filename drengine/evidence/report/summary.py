@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.evidence.facts.clocks import off
-from drengine.evidence.facts.deviations import LEVELS, VIRTUAL, level_of
+from drengine.evidence.facts.deviations import LEVELS, VIRTUAL, has_unverified_operator, level_of
 from drengine.evidence.facts.json_fields import objects, person, text
 from drengine.evidence.facts.proofs import has_checked_consumers, has_lost_copies
 from drengine.evidence.facts.verdict import LAST_CONSUMER, NOTHING_RECOVERED
@@ -429,6 +429,11 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
         yield f"That {what}, or how long Azure takes: it was a lab."
     elif facts.run_class not in ("incident", "routine"):
         yield "What will happen when conditions differ from those of this exercise."
+    if has_unverified_operator(facts):
+        yield (
+            "That the approvers were independent of the operator: the run was driven without an"
+            " admitted operator's key."
+        )
     yield from old_key_lived(facts)
     if is_talk(facts):
         pass  # a delivery is anything that was at hand

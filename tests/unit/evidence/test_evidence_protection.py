@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
+from functools import partialmethod
 from pathlib import Path
 from types import SimpleNamespace as Fake
 
@@ -13,16 +15,19 @@ from support import kits
 from drengine.actions.estate.put_back import KINDS
 from drengine.actions.registry import CATALOGUE
 from drengine.actions.sql.databases import _LOST_WHEN_LATE
-from drengine.app.evidence.report import report_page
+from drengine.app.evidence.report import actions_document, report_page
 from drengine.app.home import Home
 from drengine.app.kit.identity import Identity, save_identity
+from drengine.app.runs.drive import Result
 from drengine.app.status import checklist
 from drengine.app.status.planned import planned_in
-from drengine.app.status.protection import Stage, protection_of
-from drengine.app.status.result import exit_of_evidence
+from drengine.app.status.protection import Stage, protection_of, waits_for_signature
+from drengine.app.status.result import exit_of_evidence, protection_json
+from drengine.app.status.unsigned_journal import note_signature
 from drengine.app.status.view import Follower, read_run
 from drengine.cli.kit.person import Person
 from drengine.cli.main import run
+from drengine.cli.recover import brief
 from drengine.evidence.corrective_actions_store import change_task
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.outcome import outcome_lines
@@ -33,6 +38,8 @@ from drengine.kit.people import remove
 from drengine.model.follow_up import mark_tasks
 from drengine.model.incident import NOTED, done_text
 from drengine.model.records import RecordType as R
+from drengine.model.times import instant_ms
+from drengine.model.unverified import UNVERIFIED
 from drengine.web.run_page import Known, parts_of
 
 INCIDENT = "2026-11-22T09:30:00.000Z"
@@ -493,3 +500,96 @@ def test_with_a_kit_an_unsigned_closure_or_tick_leaves_the_task_open(estate, com
     change_task(estate.store.home, task, {"at": INCIDENT, "status": "closed", "note": "done"})
     assert [*open_tasks(command)] == ["replace the old address", "lock the HSM"]
     assert "closed, but not signed by a current operator" in command("actions", "list")
+
+
+@pytest.fixture
+def by_deputy(estate, monkeypatch):
+    """Return a recovery that dora started without an operator's key."""
+    mark = {UNVERIFIED: {"name": "dora", "keyid": ""}}
+    with monkeypatch.context() as patch:
+        patch.setattr(estate.tell.Story, "create", partialmethod(estate.tell.Story.create, **mark))
+        return estate.recover()
+
+
+def present_report(estate, story):
+    actions = actions_document(Home(estate.store.home), estate.store, story.run)
+    return render_html(estate.facts(story), actions)
+
+
+def test_the_protection_begins_when_the_journal_is_signed(estate, by_deputy):
+    follow_up = estate.follow_up(by_deputy)
+    assert "Protected again" not in present_report(estate, follow_up)
+    for hour in (14, 18):  # a second copy doesn't move the time
+        note_signature(estate.store, by_deputy.run, instant_ms(f"2026-11-22T{hour}:00:00Z"))
+    for story in (by_deputy, follow_up):
+        view = read_run(estate.store, story.run)
+        ended = exit_of_evidence(estate.store, view)
+        (protected,) = (line for line in ended.lines() if line.startswith("Protected"))
+        assert protected == (
+            "Protected again on 2026-11-22 at 14:00 UTC, 4h30m after the incident, when an"
+            f" operator signed the journal (run {follow_up.run})."
+        )
+        assert protection_json(view, ended)["protected_after_ms"] == 270 * 60_000
+        report = present_report(estate, story)
+        assert set(re.findall(r"Protected (?:again on|as of) \S+ at (\S+)", report)) == {"14:00"}
+
+
+def test_a_signature_before_the_comparison_leaves_its_time(estate, by_deputy):
+    note_signature(estate.store, by_deputy.run, instant_ms("2026-11-22T10:30:00Z"))
+    follow_up = estate.follow_up(by_deputy)
+    assert protection_of(estate.store, by_deputy.run).lines()[0] == (
+        f"Protected again on 2026-11-22 at 11:00 UTC, 1h30m after the incident (run {follow_up.run})."
+    )
+
+
+@pytest.mark.parametrize("render", [render_executive, render_html, render_markdown])
+def test_each_report_says_that_the_operator_had_no_key(estate, by_deputy, render):
+    facts, usual = estate.facts(by_deputy), estate.facts(estate.recover(**ELSEWHERE))
+    assert [(each.kind, each.level) for each in facts.deviations] == [
+        ("unverified operator", "high")
+    ]
+    for words in ("(unverified: no admitted", "That the approvers were independent"):
+        assert words in render(facts)
+        assert words not in render(usual)
+
+
+def end_of_recover(estate, recovery, capsys, kit=None):
+    view = read_run(estate.store, recovery.run)
+    session = Fake(
+        home=Home(estate.store.home),
+        request=Fake(kit=kit),
+        runs=(),
+        bundles={recovery.run: None},
+        late_verdicts=dict,
+    )
+    result = Result(view, None, (), exit_of_evidence(estate.store, view))
+    brief.show_end(session, result, verbose=False)
+    return capsys.readouterr().out
+
+
+def test_a_deputy_is_told_once_how_to_get_the_signature_and_not_to_seal(estate, by_deputy, capsys):
+    follow_up = estate.follow_up(by_deputy)
+    said = end_of_recover(estate, by_deputy, capsys)
+    assert re.findall(r"journal copy (\S+)", said) == [by_deputy.run]
+    assert (said.count("An owner admits"), said.count("evidence seal")) == (1, 0)
+    assert waits_for_signature(estate.store, follow_up.run)
+    note_signature(estate.store, by_deputy.run, follow_up.now)
+    assert not waits_for_signature(estate.store, follow_up.run)
+
+
+@pytest.mark.parametrize(
+    ("typed", "printed"),
+    [
+        ("recover", "recover --input accept_missing=inventory-1"),
+        ("recover --input accept_missing=a", "recover --input accept_missing=a,inventory-1"),
+    ],
+)
+def test_without_any_inventory_the_next_step_is_to_accept_a_comparison_by_hand(
+    estate, capsys, monkeypatch, typed, printed
+):
+    monkeypatch.setattr(brief, "typed_words", typed.split)
+    recovery = estate.recover()
+    estate.follow_up(recovery, {**LOCK, "kind": "inventory", "id": "inventory-1"})
+    *_, with_file, last = end_of_recover(estate, recovery, capsys).splitlines()
+    assert with_file.endswith(f"recovery={recovery.run} --out protect.json --input inventory=FILE")
+    assert last.startswith(f"Next: drengine {printed}   # after you have compared the estate")

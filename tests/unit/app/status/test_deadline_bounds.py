@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
-from drengine.app.status.auto_heal import planned
+from drengine.app.status.auto_heal import expected, outage_summary, planned
+from drengine.model.run import RunStatus
 from drengine.model.times import MINUTE_MS, instant_ms
 
 SUMMARY = {"key_path": [{"step": "undelete", "expected_ms": MINUTE_MS, "times": 1}]}
@@ -25,5 +28,31 @@ def test_a_deadline_from_a_guess_or_a_partial_log_is_an_upper_bound(
     facts, is_assumed, deadline, is_upper_bound
 ):
     back = planned(SUMMARY, INPUTS, [{"facts": facts}], 0, is_assumed=is_assumed)
+    assert back.ends_ms == instant_ms(f"2026-11-18T{deadline}:00Z")
+    assert back.is_upper_bound == is_upper_bound
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_assumed", "deadline", "is_upper_bound"),
+    [
+        ({"key_lost_at": "2026-11-18T10:11:00Z"}, False, "10:41", False),
+        ({"key_lost_by": "2026-11-18T10:00:00Z"}, False, "10:30", True),
+        ({}, True, "10:34", True),
+    ],
+)
+def test_a_run_begins_with_the_deadline_that_its_plan_showed(
+    facts, is_assumed, deadline, is_upper_bound
+):
+    summary = SUMMARY | outage_summary([{"facts": facts}], is_assumed=is_assumed)
+    view = SimpleNamespace(
+        root=SimpleNamespace(status=RunStatus.RUNNING, first_record={"inputs": INPUTS}),
+        plan=SimpleNamespace(summary=summary),
+        key_path=SUMMARY["key_path"],
+        rolls_back=False,
+        incident_ms=None,
+        requests={},
+        states={},
+    )
+    back = expected(view, 0)
     assert back.ends_ms == instant_ms(f"2026-11-18T{deadline}:00Z")
     assert back.is_upper_bound == is_upper_bound

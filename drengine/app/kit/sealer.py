@@ -1,0 +1,25 @@
+"""Tell a person if the kit won't accept the evidence that their own key has sealed."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from drengine.app.home import Home
+from drengine.app.kit.identity import Identity
+from drengine.app.kit.local_copy import remembered_chain
+from drengine.app.reporter import Reporter
+from drengine.errors import DrError
+
+
+def warn_unless_sealer(home: Home, me: Identity, reporter: Reporter) -> None:
+    """Check this machine's copy of the kit, because sealing must work without a network."""
+    with suppress(DrError):  # a damaged copy must not hide that the bundle was written
+        if not (chain := remembered_chain(home, me.kit, "")):
+            return
+        newest = chain[-1]
+        if all(key.keyid != me.key.keyid for key in newest.content.people.sealers):
+            reporter.warning(
+                f"⚠ This key of {me.name} isn't an operator's in version {newest.number} of the"
+                " kit, the newest on this machine. The bundle doesn't verify with the kit until an"
+                f" owner has admitted {me.name} as an operator with 'drengine people'."
+            )

@@ -1,0 +1,33 @@
+"""A command warns of a kit's outage once, and of a seal that the kit won't accept."""
+
+from __future__ import annotations
+
+import click
+import pytest
+from support.kits import Site, first_content, public_key, with_person
+
+from drengine.app.kit.identity import Identity
+from drengine.app.kit.sealer import warn_unless_sealer
+from drengine.cli.terminal import Terminal
+from drengine.errors import KitUnavailable
+
+
+def test_one_command_reports_each_outage_once_however_often_it_opens_the_kit(tmp_path, capsys):
+    site, outage = Site(tmp_path), KitUnavailable("connection reset")
+    with click.Context(click.Command("recover")), site.open() as first, site.open() as second:
+        for kit in (first, second):
+            kit.reporter = Terminal(site.home())
+            kit.fall_back(outage)
+        assert capsys.readouterr().err.count("connection reset") == 1
+        assert second.is_reachable()
+        second.fall_back(outage)
+        assert capsys.readouterr().err.count("connection reset") == 1
+
+
+@pytest.mark.parametrize(("name", "warnings"), [("otto", 0), ("ines", 1), ("dora", 1)])
+def test_sealing_with_a_key_that_is_no_operators_is_warned_of(tmp_path, capsys, name, warnings):
+    people = with_person(with_person(first_content(), "otto", "operator"), "ines", "approver")
+    site = Site(tmp_path, people)
+    me = Identity(name, "p256", "", public_key(name).public, kit=site.address)
+    warn_unless_sealer(site.home(), me, Terminal(site.home()))
+    assert " ".join(capsys.readouterr().err.split()).count("doesn't verify") == warnings
