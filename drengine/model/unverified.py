@@ -57,7 +57,8 @@ def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
 
 def how_to_sign(run: str, name: str) -> str:
     """Return how the journal of an unverified person's run gets an operator's signature."""
+    give_role = command("drengine people --role {}", f"{name}=operator")
     return (
-        f"An owner admits {name} with 'drengine people', and gives them the role operator. Then"
+        f"An owner admits {name} with 'drengine people', and gives the role: '{give_role}'. Then"
         f" {name} runs: {command('drengine journal copy {}', run)}"
     )

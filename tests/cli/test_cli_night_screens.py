@@ -22,10 +22,12 @@ from drengine.app.kit import people
 from drengine.app.kit.identity import save_identity
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.runs import calls
+from drengine.app.runs.with_kit import operator_signer
 from drengine.app.status import command_prefix
 from drengine.cli import output
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.kit import people as people_cli
+from drengine.errors import UsageError
 from drengine.kit.call import Call, CeremonyCall, GateCall
 from drengine.kit.people import admit, change_roles
 from drengine.model.unverified import how_to_sign
@@ -53,7 +55,7 @@ class Screen(io.StringIO):
             "A person runs 'drengine join'; then an owner runs: drengine people",
             ["--person NAME ", ""],
         ),
-        (how_to_sign("r-1", "eve"), ["", "--person eve "]),
+        (how_to_sign("r-1", "eve"), ["", "", "--person eve "]),
         ("An owner gives that role. Then run: drengine recover", ["--person dora "]),
         ("Ask the operator for the file, and run: drengine approve FILE", ["--person dora "]),
     ],
@@ -183,6 +185,16 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
     assert names == [["dora"], []]
     lines = people_cli._lines(people_cli._listing(_with_people(it.adas, admitted, monkeypatch), ()))
     assert "  An owner runs: drengine people --role dora=operator" in lines
+
+
+def test_a_person_without_the_role_operator_gets_the_owner_s_exact_command(it, monkeypatch):
+    start_incident(it)
+    (request,) = people.waiting(it.adas)
+    save_identity(it.kit.home, identity("dora"))
+    kit = _with_people(it.kit, admit(it.kit.content.people, request, 0), monkeypatch)
+    with pytest.raises(UsageError, match="dora is not an operator") as refused:
+        operator_signer(kit, None)
+    assert refused.value.hint == "An owner gives that role: drengine people --role dora=operator"
 
 
 def _with_people(kit, known, monkeypatch):

@@ -87,7 +87,8 @@ def operator_signer(kit: Kit, access: KitAccess) -> Signer:
         hint = "Read your code to an owner, who admits it with 'drengine people'."
         raise UsageError(f"this key of {me.name} isn't admitted yet", hint=hint)
     if not kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
-        hint = "An owner gives that role with 'drengine people'."
+        give_role = command("drengine people --role {}", f"{me.name}={OPERATOR}")
+        hint = f"An owner gives that role: {give_role}"
         raise UsageError(f"{me.name} is not an operator of the kit", hint=hint)
     return access.open_key(me)
 
