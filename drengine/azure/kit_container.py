@@ -23,10 +23,14 @@ class KitContainer:
     """One blob container. Every method raises `AzureError` if the service refuses.
 
     A blob in the archive tier counts as missing: it can't be read for hours, and the others can.
+
+    Attributes:
+        archived: the names of such blobs, as far as they were listed or read.
     """
 
     def __init__(self, pipeline: Pipeline, url: str) -> None:
         self._pipeline, self._url = pipeline, url
+        self.archived: frozenset[str] = frozenset()
         self._client = ContainerClient.from_container_url(
             url,
             credential=pipeline.credential,
@@ -45,7 +49,9 @@ class KitContainer:
             size = None if marker else _FIRST_PAGE
             blobs = self._client.list_blobs(prefix, include=["metadata"], results_per_page=size)
             pages: Any = blobs.by_page(marker or None)
-            names = [blob.name async for blob in await anext(pages) if _is_readable(blob)]
+            files = [blob async for blob in await anext(pages) if not _is_directory(blob)]
+            names = [blob.name for blob in files if blob.blob_tier != "Archive"]
+            self.archived = (self.archived | {blob.name for blob in files}) - set(names)
             return names, pages.continuation_token or ""
 
         return await self._pipeline.read(f"listing {self._url}/{prefix}", listed)
@@ -59,11 +65,14 @@ class KitContainer:
 
         what = f"reading {self._url}/{name}"
         try:
-            return await self._pipeline.find(what, downloaded, absent=("BlobNotFound",))
+            data = await self._pipeline.find(what, downloaded, absent=("BlobNotFound",))
         except AzureError as error:
             if error.service_code not in _ARCHIVED:
                 raise
+            self.archived = self.archived | {name}
             return None
+        self.archived = self.archived - {name}
+        return data
 
     async def create(self, name: str, data: bytes) -> bool:
         """Create a blob unless it exists; return whether it now has this content."""
@@ -80,10 +89,6 @@ class KitContainer:
                 raise
             return await self.read(name, len(data)) == data
         return True
-
-
-def _is_readable(blob: BlobProperties) -> bool:
-    return blob.blob_tier != "Archive" and not _is_directory(blob)
 
 
 def _is_directory(blob: BlobProperties) -> bool:

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import KitRefused
 from drengine.kit.outdated import why_outdated
+from drengine.kit.set_aside import SetAside
 from drengine.kit.version import OWNER, Content, Version, read_version
 from drengine.model.findings import counted
 
@@ -68,6 +69,13 @@ def verify_chain(
     """
     candidates = list(versions.values())
     named = _named_chain(candidates, words)
+    anchored = with_words(candidates, words)
+    if anchored and (set_aside := set_aside_with(anchored, [*candidates, *seen])):
+        named = ()
+        # Going back to its base would let whoever strips a signature undo the later removals.
+        if not seen:
+            until_then = f"Until then, give the words of version {set_aside.base.number}."
+            raise KitRefused(set_aside.describe(), hint=f"{set_aside.remedy()} {until_then}")
     if not seen and not named:
         digests = [version.digest for version in candidates]
         mistake = compare_words(words, digests, accept_digits=True).describe_mistake()
@@ -77,6 +85,8 @@ def verify_chain(
             hint=f"{mistake} {ASK_AN_OWNER}".strip(),
         )
     chain = (*_with_earlier(seen[0], candidates), *seen[1:]) if seen else named
+    if seen and len(chain) > len(seen) and set_aside_with(chain[-1], [*candidates, *chain]):
+        chain = seen  # earlier versions that turn up later must not take back what was seen
     anchor, chosen = chain[-1], {version.digest for version in named}
     while len(successors := _successors(chain, candidates, chosen)) == 1:
         chain = (*chain, *successors)
@@ -103,7 +113,7 @@ def needs_two(before: Content, after: Content) -> bool:
     return set(after.config.runbooks) != set(before.config.runbooks)
 
 
-def why_not_after(chain: Chain, version: Version) -> str:
+def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = False) -> str:
     """Return why a version doesn't continue a chain, or can't be the first; empty if it does."""
     expected = (chain[-1].number + 1, chain[-1].digest) if chain else (1, "")
     if (version.number, version.previous) != expected:
@@ -112,12 +122,49 @@ def why_not_after(chain: Chain, version: Version) -> str:
         return "it has the id of another kit"
     before = chain[-1].content if chain else version.content
     # An owner can't end the rule by leaving it out, or by signing with an earlier release.
-    has_rule = any(link.protects_runbooks for link in (*chain, version))
+    links = (version,) if by_earlier_rule else (*chain, version)
+    has_rule = any(link.protects_runbooks for link in links)
     needed = signatures_needed(before, version.content, protects_runbooks=has_rule)
     signers = version.signed_by(before.people)
     if len(signers) < needed:
         return f"it needs the signature of {counted(needed, 'owner')}, and has {len(signers)}"
     return version.content.people.problem()
+
+
+def set_aside_after(chain: Chain, candidates: Collection[Version]) -> SetAside | None:
+    """Return the versions that continue a chain only for machines of an earlier release."""
+    base = chain[-1]
+    successors = [version for version in candidates if version.previous == base.digest]
+    if all(version.protects_runbooks for version in successors):
+        return None
+    if not any(link.protects_runbooks for link in chain):
+        return None
+    valid = {version.digest for version in successors if not why_not_after(chain, version)}
+    reached: dict[str, Version] = {base.digest: base}
+    for version in sorted(candidates, key=lambda version: version.number):
+        before = reached.get(version.previous)
+        if before is None or version.digest in valid:
+            continue
+        if not why_not_after((before,), version, by_earlier_rule=True):
+            reached[version.digest] = version
+    versions = tuple(reached.values())[1:]
+    return SetAside(base, versions) if versions else None
+
+
+def set_aside_along(chain: Chain, candidates: Collection[Version]) -> list[SetAside]:
+    """Return what `set_aside_after` finds after each version of a chain."""
+    each = (set_aside_after(chain[:end], candidates) for end in range(1, len(chain) + 1))
+    return [set_aside for set_aside in each if set_aside]
+
+
+def set_aside_with(version: Version, candidates: Collection[Version]) -> SetAside | None:
+    """Return the versions that are set aside together with this one; None if it isn't."""
+    by_digest = {candidate.digest: candidate for candidate in candidates}
+    lineage: Chain = (version,)
+    while earlier := by_digest.get(lineage[0].previous):
+        lineage = (earlier, *lineage)
+    branches = set_aside_along(lineage, candidates)
+    return next((set_aside for set_aside in branches if set_aside.has(version)), None)
 
 
 def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, Version]:

@@ -53,6 +53,10 @@ _BEFORE_CHANNEL: Final = re.compile(
 _VARIABLE: Final = re.compile(r"env:\w+")
 
 _QUOTED_WINDOWS_PATH: Final = re.compile(r'"(?:file:)?(?:[A-Za-z]:|\.\.?|~|\\)\\')
+_WINDOWS_PATH_IN_TEXT: Final = re.compile(
+    r"""(?<=[\s('=])(?:[A-Za-z]:|\.\.?|~|%\w+%|\\\\(?:\\\\)?[\w.-]+)\\(?!n[^a-z])[^\s"]+"""
+)
+"""A line break after a label, as in "Plan B:\\nCall Ada", is not a path."""
 _ESCAPE: Final = re.compile(r"\\(.)")
 _LOST_LETTERS: Final = frozenset("tnrx_")
 """After a backslash, these start a folder's name and a valid escape. The others are refused."""
@@ -358,8 +362,11 @@ def _find_cut_off_text(value: str, document: str, end: int) -> str:
 
 
 def _loses_backslash(written: str) -> bool:
+    if not written.startswith('"'):
+        return False
     is_path = _QUOTED_WINDOWS_PATH.match(written) is not None
-    return is_path and not _LOST_LETTERS.isdisjoint(_ESCAPE.findall(written))
+    paths = [written] if is_path else _WINDOWS_PATH_IN_TEXT.findall(written)
+    return any(not _LOST_LETTERS.isdisjoint(_ESCAPE.findall(path)) for path in paths)
 
 
 def _mark(event: yaml.Event) -> tuple[int, int]:

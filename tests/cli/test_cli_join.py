@@ -284,6 +284,23 @@ def test_in_a_lab_the_owner_is_not_told_to_work_as_the_person_who_joined(site, b
     assert "ines" not in line
 
 
+def test_a_person_without_a_key_continues_when_the_kit_is_read_only(site, by, monkeypatch):
+    create = Folder.create
+
+    def refuse_in_kit(folder, file, data):
+        if folder.root == site.root:
+            raise KitUnavailable("it is read-only")
+        return create(folder, file, data)
+
+    monkeypatch.setattr(Folder, "create", refuse_in_kit)
+    words = (site.address, "--words", site.words, "--name", "dora")
+    joined = by("empty", "join", *words, typed=["her phone"])
+    assert joined.code == 0
+    assert "Your code:" in joined.out
+    assert joined.out.endswith("continue with: drengine recover\n")
+    assert "call an owner" not in joined.out
+
+
 @pytest.mark.parametrize("outage", ["down", "read-only"])
 @pytest.mark.parametrize(("name", "is_admitted"), [("olga", True), ("dora", False)])
 def test_only_an_admitted_key_joins_while_the_kit_cannot_be_written(

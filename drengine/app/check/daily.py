@@ -105,6 +105,7 @@ def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmR
     check = _with_rehearsal(kit, history, _run(job, kit, now, history))
     more = [
         *findings.people_findings(kit),
+        *findings.restore_domain_file(kit),
         *_ignored_file(kit, options),
         *runbook_findings(kit),
         *standing_findings(kit, now.hsm),

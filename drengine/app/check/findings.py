@@ -9,8 +9,10 @@ from typing import Any, Final
 from drengine.app.connect import signed_in
 from drengine.app.kit.history import History
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.local_copy import version_name
 from drengine.app.kit.lock import REWRITE_LOCK
 from drengine.app.kit.roles import gates_of, unfilled_roles
+from drengine.app.kit.storage import REHYDRATE, describe_archived
 from drengine.app.kit.survival import why_lost_with_hsm
 from drengine.app.kit.unpack import custody_proofs
 from drengine.app.kit.unverified_calls import unsigned_incidents
@@ -18,7 +20,8 @@ from drengine.app.sign_in import SignIn
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Todo
 from drengine.evidence.text import utc
-from drengine.kit.chain import why_words_outdated
+from drengine.kit.chain import why_words_outdated, with_words
+from drengine.kit.edits import names_secret
 from drengine.kit.succession import Serving
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn
@@ -32,6 +35,7 @@ from drengine.shell import command
 YEAR_MS: Final = 365 * DAY_MS
 _JOIN: Final = "drengine join --custodian-key FILE --sd-file FILE"
 _CUSTODIANS: Final = "custodians"
+_WHO_DELETES: Final = "Find out who or what deletes the kit's files."
 
 
 def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
@@ -80,6 +84,23 @@ def people_findings(kit: Kit) -> Iterator[Todo]:
         yield Todo("domain-file", text, f"A rebuild needs it. A custodian runs: {_JOIN}")
 
 
+def restore_domain_file(kit: Kit) -> list[Todo]:
+    """Put a stored security domain file back if the kit itself has lost it; return the finding."""
+    sha256 = kit.content.domain["sha256"] if kit.content.has_domain_file else ""
+    if not sha256 or not kit.lacks_object(sha256):
+        return []
+    text = "the stored security domain file was deleted from the kit, or changed"
+    if (data := kit.get_object(sha256)) is None:
+        advice = "An owner stores it again: drengine init --store-domain --sd-file FILE"
+        return [Todo("kit-domain", text, f"{_WHO_DELETES} {advice}")]
+    kit.put_object(data)
+    kit.flush()
+    if kit.problem or kit.lacks_object(sha256):
+        advice = "Correct the kit's other findings; the next check on this machine puts it back."
+        return [Todo("kit-domain", f"{text}, and couldn't be put back", advice)]
+    return [Todo("kit-domain", f"{text}; it was put back from this machine's copy", _WHO_DELETES)]
+
+
 def kit_findings(kit: Kit) -> Iterator[Todo]:
     """Yield what went wrong with the kit so far, and how the local file differs from it."""
     if kit.problem:
@@ -88,16 +109,32 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         text = f"{counted(len(kit.skipped), 'file')} of the kit can't be used"
         advice = "Find out who changed the kit; then restore or remove each file."
         yield Todo("kit-files", f"{text}: {named(sorted(kit.skipped))}", advice)
+    for text, remedy in kit.unresolved.items():
+        yield Todo("kit-release", f"the kit's {text}", remedy, stops=True)
+    if archived := kit.storage.archived():
+        yield Todo("kit-archived", describe_archived(archived), REHYDRATE)
     if kit.deleted:
         numbers = [str(version.number) for version in kit.deleted]
         text = f"{counted(len(numbers), 'version')} had been deleted from the kit: {named(numbers)}"
-        advice = "The next write to the kit puts them back. Find out who or what deletes its files."
-        yield Todo("kit-versions", text, advice)
+        advice = "The next write to the kit puts them back."
+        if any(version_name(version) in kit.skipped for version in kit.deleted):
+            advice = "Remove the files that have their names; the next write then puts them back."
+        yield Todo("kit-versions", text, f"{advice} {_WHO_DELETES}")
     if kit.file is None:
         return
     name = kit.file.path.name
     if kit.lock and kit.lock.problem:
         yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
+    elif kit.lock and (unusable := _secrets_without_lock(kit)):
+        text = (
+            f"{kit.lock.path.name} is missing, or lacks the version that {name} names: while the"
+            f" kit is down, a job on an empty runner can't use the secrets of {', '.join(unusable)}"
+        )
+        advice = (
+            "An owner runs 'drengine people' in its folder, and commits the lock. Check that"
+            " .gitignore doesn't exclude it, as *.lock does."
+        )
+        yield Todo("kit-lock", text, advice)
     if why := _why_checkout_outdated(kit, kit.file.config.fingerprint):
         advice = "An owner runs 'drengine people' in its folder, and commits the updated files."
         yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
@@ -107,6 +144,18 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
             signed = kit.content.config.container_url
             text += f"; the backups go to {container}, not to the signed {signed}"
         yield Todo("unsigned", text, "Undo them, or have an owner sign them: drengine init")
+
+
+def _secrets_without_lock(kit: Kit) -> list[str]:
+    """Return the settings whose secrets an empty machine couldn't verify without the kit."""
+    if kit.file is None or kit.lock is None:
+        return []
+    config = kit.file.config
+    locked = (version for version in kit.chain if version in kit.lock.versions.values())
+    if with_words(locked, config.fingerprint):
+        return []
+    # The heartbeat isn't among them: a job without its kit sends none.
+    return [key for key in ("notify", "storage_sas") if names_secret(getattr(config, key))]
 
 
 def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:

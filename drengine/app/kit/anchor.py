@@ -15,7 +15,15 @@ from drengine.app.kit.local_copy import VERSIONS, related_chain, stored_versions
 from drengine.app.kit.lock import REWRITE_LOCK, Lock, lock_path, read_lock
 from drengine.app.kit.options import KitOptions
 from drengine.errors import KitRefused, KitUnavailable
-from drengine.kit.chain import ASK_AN_OWNER, Chain, Verified, since, verify_chain, with_words
+from drengine.kit.chain import (
+    ASK_AN_OWNER,
+    Chain,
+    Verified,
+    set_aside_with,
+    since,
+    verify_chain,
+    with_words,
+)
 from drengine.kit.changes import describe_changes
 from drengine.kit.outdated import changes_owners, revives_a_key, why_outdated
 from drengine.kit.records import CHECKS, kit_id_in
@@ -44,6 +52,7 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
                 verified = _ask_for_newer_words(kit, versions, options, verified)
         kit.chain = _with_kit_id(kit, verified.chain, lock)
         _note_unused(lock, verified)
+        kit.note_set_aside(stored)
     finally:
         _report_lock(kit, lock)
     if outage:
@@ -53,7 +62,7 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
         _require_version(kit, options.words, "that the words name")
         if kit.file:
             _require_version(kit, kit.file.config.fingerprint, f"that {kit.file.path} names")
-    except KitRefused:
+    except (KitRefused, KitUnavailable):
         if kit.anchor is not Anchor.SEEN:  # the words and the file contradict each other
             kit.chain, kit.anchor = remembered, Anchor.SEEN
         raise
@@ -97,7 +106,8 @@ def _find_anchor(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, outage: KitUnavailable | None
 ) -> Verified:
     """Return the chain from the best anchor, and ask for words if there is none."""
-    if with_words(versions.values(), options.words):
+    named = with_words(versions.values(), options.words)
+    if named and not (kit.chain and set_aside_with(named, [*versions.values(), *kit.chain])):
         return _from_words(kit, versions, options.words, Anchor.WORDS)
     if kit.chain:
         return verify_chain(versions, seen=kit.chain)
@@ -106,12 +116,17 @@ def _find_anchor(
         return _from_words(kit, versions, fingerprint, Anchor.FINGERPRINT)
     if outage:  # what the lock lacks may well be in the kit
         raise outage
+    can_ask = bool(versions and options.ask_words and not options.words)
+    if not can_ask and (archived := kit.archived_versions()):
+        raise archived
     if not versions:
         hint = "Check the address, and that a share is mounted."
         raise KitUnavailable(f"there is no kit at {kit.address}", hint=hint)
     if options.words:
         return _from_words(kit, versions, options.words, Anchor.WORDS)
     if options.ask_words:
+        if archived := kit.archived_versions():  # the words may name one of them
+            kit.reporter.warning(f"⚠ {archived.message}. {archived.hint}")
         words = options.corrected(options.ask_words(), versions.values())
         return _from_words(kit, versions, words, Anchor.WORDS)
     why = "this machine hasn't used the kit before"
@@ -246,8 +261,10 @@ def _report_lock(kit: Kit, lock: Lock) -> None:
 
 def _require_version(kit: Kit, words: str, named_by: str) -> None:
     """Refuse a kit that lacks a version, unless that may be one of its deleted earlier ones."""
-    if not words or kit.unconfirmed or with_words(kit.chain, words):
+    if not words or kit.unconfirmed or with_words(kit.chain, words) or kit.is_set_aside(words):
         return
+    if archived := kit.archived_versions():
+        raise archived
     first = kit.chain[0].number
     if first == 1:
         raise KitRefused(

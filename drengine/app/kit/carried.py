@@ -203,5 +203,8 @@ class _CarriedVersions:
     def create(self, name: str, data: bytes) -> bool:  # noqa: ARG002 - as `Storage`
         raise KitUnavailable("a carried request can't be written to")
 
+    def archived(self) -> frozenset[str]:
+        return frozenset()
+
     def close(self) -> None:
         pass

@@ -19,10 +19,18 @@ from drengine.app.home import Home
 from drengine.app.kit.config_file import ConfigFile
 from drengine.app.kit.local_copy import VERSIONS, LocalCopy, stored_versions, version_name
 from drengine.app.kit.lock import Lock
-from drengine.app.kit.storage import Storage, is_same_content
+from drengine.app.kit.storage import REHYDRATE, Storage, describe_archived, is_same_content
 from drengine.app.reporter import Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
-from drengine.kit.chain import ASK_AN_OWNER, Chain, Verified, verify_chain, with_words
+from drengine.kit.chain import (
+    ASK_AN_OWNER,
+    Chain,
+    Verified,
+    set_aside_after,
+    set_aside_with,
+    verify_chain,
+    with_words,
+)
 from drengine.kit.config import Config
 from drengine.kit.edits import effective_edits
 from drengine.kit.records import (
@@ -33,6 +41,7 @@ from drengine.kit.records import (
     sign_record,
     verify_record,
 )
+from drengine.kit.set_aside import SetAside
 from drengine.kit.signed import file_bytes, untrusted
 from drengine.kit.version import Content, Version
 from drengine.model.canonical import JsonObject, sha256_hex
@@ -69,6 +78,8 @@ class Kit:
         anchor_version: the version that the words or the fingerprint name, if one is the anchor.
         lock: what was read of the `drengine.lock` beside `file`.
         deleted: the verified versions that the kit itself lacked. `flush` puts them back.
+        set_aside: the versions that only an earlier release accepts, if this machine has met any.
+        unresolved: what the owners still have to do about those, as message -> remedy.
     """
 
     home: Home
@@ -84,6 +95,8 @@ class Kit:
     anchor_version: Version | None = None
     lock: Lock | None = None
     deleted: Chain = ()
+    set_aside: tuple[SetAside, ...] = ()
+    unresolved: dict[str, str] = field(default_factory=dict)
     _put_back: set[str] = field(default_factory=set)
     _revoked: set[str] = field(default_factory=set)
     _clocks_ahead: set[str] = field(default_factory=set)
@@ -135,7 +148,9 @@ class Kit:
 
     def skip(self, name: str, why: str) -> None:
         """Name a bad file, once."""
-        if name not in self.skipped:
+        if name in self.storage.archived():
+            self.reporter.notice_once(name, f"⚠ {name} in the kit is archived. {REHYDRATE}")
+        elif name not in self.skipped:
             self.skipped[name] = why
             self.reporter.notice(f"⚠ Skipped {name} in the kit: {why}.")
 
@@ -204,6 +219,14 @@ class Kit:
             self.skip(name, "it is missing, or was changed")
         return None
 
+    def lacks_object(self, sha256: str) -> bool:
+        """Return whether the kit itself lacks an object, whatever this machine's copy has."""
+        name = f"{_OBJECTS}/{sha256}"
+        stored = self._remote(name, MAX_OBJECT_BYTES)
+        if stored is None or name in self.storage.archived():
+            return False
+        return sha256_hex(stored) != sha256
+
     def put_object(self, data: bytes) -> str:
         """Queue content for `flush`, and return the digest by which a record can name it."""
         if len(data) > MAX_OBJECT_BYTES:
@@ -240,7 +263,38 @@ class Kit:
     def follow_versions(self) -> None:
         """Read the kit's versions again, and remember the new ones. Raises as `check_stored`."""
         stored = stored_versions(self.storage, VERSIONS, self.skip)
-        self.check_stored(stored, self.follow(stored))
+        verified = self.follow(stored)
+        self.note_set_aside(stored)
+        self.check_stored(stored, verified)
+
+    def note_set_aside(self, stored: Mapping[str, Version]) -> None:
+        """Warn of versions that an earlier release signed, and that don't count here."""
+        in_kit = set_aside_after(self.chain, stored.values())
+        self.set_aside = tuple(self.local.set_aside(self.chain, in_kit))
+        unresolved = {}
+        for set_aside in self.set_aside:
+            is_in_kit = any(map(set_aside.has, stored.values()))
+            if is_in_kit or set_aside.open_removals(self.chain):
+                # Newer versions may have taken the numbers, and those must not be removed.
+                blocks = is_in_kit and set_aside.base.number == self.version.number
+                unresolved[set_aside.describe(self.chain)] = set_aside.remedy(is_in_kit=blocks)
+        for text, remedy in unresolved.items():
+            if text not in self.unresolved:
+                self.reporter.warning(f"⚠ The kit's {text}.")
+                self.reporter.notice(f"  {remedy}")
+        self.unresolved = unresolved
+
+    def is_set_aside(self, words: str) -> bool:
+        """Return whether words name a version that only an earlier release accepts."""
+        return any(with_words(set_aside.versions, words) for set_aside in self.set_aside)
+
+    def archived_versions(self) -> KitUnavailable | None:
+        """Return the error for a kit that has versions in the archive tier, if it has any."""
+        names = self.storage.archived()
+        if not any(name.startswith(f"{VERSIONS}/") for name in names):
+            return None
+        hint = f"{REHYDRATE} Until then, work in a checkout that has drengine.lock."
+        return KitUnavailable(describe_archived(names), hint=hint)
 
     def check_stored(self, stored: Mapping[str, Version], verified: Verified) -> None:
         """Compare the versions in the kit itself with the verified chain, and report differences.
@@ -251,7 +305,10 @@ class Kit:
         """
         digests = {version.digest for version in stored.values()}
         deleted = tuple(version for version in self.chain if version.digest not in digests)
+        archived = self.archived_versions()
         if len(deleted) == len(self.chain) and not self._has_own_record():
+            if archived:
+                raise self.archived_versions() or archived  # more of them were listed meanwhile
             if stored:
                 hint = (
                     f"If the owners have started a new kit, give its words with --words. {_REPAIR}"
@@ -260,7 +317,18 @@ class Kit:
                 raise KitRefused(text, hint=hint)
             hint = f"Check the address, and that a share is mounted. {_REPAIR}"
             raise KitUnavailable("there is no kit at this address any more", hint=hint)
+        if taken := set_aside_with(self.version, [*stored.values(), *self.chain]):
+            # This machine lacks their base, so it can't go back by itself.
+            folder = self.local.files.root / VERSIONS
+            hint = f"{taken.remedy()} Then move {folder} away, and give the newest words."
+            raise KitRefused(taken.describe(), hint=hint)
+        if archived:
+            self.reporter.notice_once(REHYDRATE, f"⚠ {archived.message}. {archived.hint}")
+            names = self.storage.archived()
+            deleted = tuple(version for version in deleted if version_name(version) not in names)
         for name in filter(stored.__contains__, verified.unused):
+            if any(set_aside.has(stored[name]) for set_aside in self.set_aside):
+                continue  # `note_set_aside` has said more than that it is a bad file
             if name in verified.forks and name not in self.skipped:
                 self.reporter.warning(
                     f"⚠ The kit is forked. This machine keeps version {self.version.number}."

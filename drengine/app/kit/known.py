@@ -17,6 +17,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.remembered import offline_view, remembered_kits
 from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.storage import primary_address
 from drengine.errors import DrError, KitRefused
 from drengine.files import replace_file
 from drengine.model.canonical import canonical, parse_strict
@@ -89,7 +90,7 @@ def last_joined_address(home: Home) -> str:
         identity = read_identity(home)
     except DrError:
         return ""  # a command that needs the key reports the damage
-    return identity.kit if identity else ""
+    return primary_address(identity.kit) if identity else ""
 
 
 def _with_last_join(home: Home, known: list[KnownKit]) -> list[KnownKit]:
@@ -160,7 +161,7 @@ def _read(copy: Kit) -> KnownKit | None:
     try:
         stored = parse_strict(_path(copy).read_text(encoding="utf-8"))
         hsms = frozenset(map(str, stored["hsms"]))
-        return KnownKit(copy, str(stored["address"]), bool(stored["joined"]), hsms)
+        return KnownKit(copy, primary_address(str(stored["address"])), bool(stored["joined"]), hsms)
     except (OSError, ValueError, KeyError, TypeError):
         return None
 

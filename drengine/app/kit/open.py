@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum, auto
+from functools import partial
 
 from drengine.app.home import Home
 from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
@@ -16,8 +17,8 @@ from drengine.app.kit.local_copy import remembered_chain
 from drengine.app.kit.move import MoveRefused, admit_kit
 from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
 from drengine.app.kit.prefetch import prefetching
-from drengine.app.kit.remote import remote_storage
-from drengine.app.kit.storage import kit_address
+from drengine.app.kit.remote import remote_storage, with_secondary
+from drengine.app.kit.storage import kit_address, primary_address
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import KitRefused, KitUnavailable, LabMismatch
@@ -71,13 +72,17 @@ def _open_named(
     home: Home, options: KitOptions, sign_in: SignIn, use: Use, reporter: Reporter
 ) -> Iterator[Kit]:
     file = load_config(options.config_path) if options.config_path else None
-    address = file.address if file and not options.address else kit_address(options.address)
+    endpoint = file.address if file and not options.address else kit_address(options.address)
+    address = primary_address(endpoint)
     words = options.words or (file.config.fingerprint if file else "")
     remembered, known = remembered_chain(home, address, words), known_kits(home)
     anchor = _expected_anchor(remembered, options, file)
-    reporter.notice_once(address, _first_line(address, options, file, anchor))
+    reporter.notice_once(address, _first_line(endpoint, options, file, anchor))
     warn_of_misreading(file, address, reporter)
-    storage = remote_storage(home, address, sign_in, _known_hsm(remembered, file))
+    open_at = partial(remote_storage, home, sign_in=sign_in, hsm=_known_hsm(remembered, file))
+    storage = open_at(endpoint)
+    if use is Use.READ:  # a change needs the kit itself, and the daily job must report the outage
+        storage = with_secondary(storage, endpoint, open_at, reporter)
     with closing(storage), ExitStack() as stack:
         kit = Kit(home, address, file, storage, reporter, remembered)
         try:

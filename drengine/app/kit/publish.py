@@ -111,11 +111,12 @@ def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
     """Return each owner's newest proposal for the version after `base`, by default the newest."""
     base = base or kit.version
     found = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
+    set_aside = {version.digest for branch in kit.set_aside for version in branch.versions}
     newest = {}
     for name, version in sorted(found.items(), key=lambda item: item[1].at_ms):
         if version.previous == base.digest and (by := version.signed_by(base.content.people)):
             newest[by[0]] = Proposal(by[0], version)
-        else:
+        elif version.previous not in set_aside:
             kit.skip(name, "no owner has proposed it")
     return [one for one in newest.values() if one.version.content != base.content]
 
@@ -178,6 +179,10 @@ def _append(kit: Kit, version: Version) -> bool:
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
     kit.follow_versions()
     if kit.version.number < version.number:
+        if archived := kit.archived_versions():
+            raise archived
+        for text, remedy in kit.unresolved.items():
+            raise KitRefused(f"nothing was changed: {text}", hint=remedy)
         raise KitRefused(
             f"{name} exists in the kit, but isn't a valid version; it wasn't overwritten",
             hint="Find out who wrote it, remove it, and repeat the command.",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.home import Home
 from drengine.app.kit.storage import Folder, Storage, has_content, is_container
-from drengine.app.reporter import SILENT
+from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import DaemonThreads, run_in_loop
 from drengine.errors import AzureError, GuardError, KitUnavailable, NotAuthorized
@@ -43,6 +43,15 @@ def remote_storage(home: Home, address: str, sign_in: SignIn, hsm: str = "") -> 
         return _Share(Path(address))
     # Approvers often have no role in the HSM's subscription, so that alone is worth no warning.
     return _Container(home, address, follow_hsm(sign_in, hsm, SILENT), knows_hsm=bool(hsm))
+
+
+def with_secondary(
+    primary: Storage, address: str, open_at: Callable[[str], Storage], reporter: Reporter
+) -> Storage:
+    """Return a storage that reads a container's replica if the container is down from the start."""
+    if not is_container(address) or is_secondary(address):
+        return primary
+    return _WithSecondary(primary, secondary_url(address), open_at, reporter)
 
 
 def _wait(future: Future[T], address: object, size: int) -> T:
@@ -96,6 +105,63 @@ def _hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
     return hint + _if_region_is_lost(url) if is_down else hint
 
 
+class _WithSecondary:
+    """Writes always go to the primary. Once it has responded, the replica isn't read: it lags."""
+
+    def __init__(
+        self, primary: Storage, url: str, open_at: Callable[[str], Storage], reporter: Reporter
+    ) -> None:
+        self._primary = self._reader = primary
+        self._url, self._open_at, self._reporter = url, open_at, reporter
+        self._secondary: Storage | None = None
+        self._is_first_read = True
+
+    def names(self, folder: str) -> Iterator[str]:
+        if not self._is_first_read:
+            return self._reader.names(folder)
+        self._is_first_read = False
+        try:
+            return iter(list(self._primary.names(folder)))
+        except KitUnavailable as outage:
+            if not _is_down(outage):
+                raise
+            return iter(self._switch_to_secondary(folder, outage))
+
+    def read(self, name: str, max_bytes: int = MAX_ENVELOPE_BYTES) -> bytes | None:
+        return self._reader.read(name, max_bytes)
+
+    def create(self, name: str, data: bytes) -> bool:
+        has_data = self._primary.create(name, data)
+        self._reader = self._primary
+        return has_data
+
+    def archived(self) -> frozenset[str]:
+        return self._reader.archived()
+
+    def close(self) -> None:
+        for storage in filter(None, (self._primary, self._secondary)):
+            storage.close()
+
+    def _switch_to_secondary(self, folder: str, outage: KitUnavailable) -> list[str]:
+        self._secondary = self._open_at(self._url)
+        try:
+            names = list(self._secondary.names(folder))
+        except KitUnavailable:
+            raise outage from outage.__cause__  # most accounts have no readable replica
+        self._reader = self._secondary
+        self._reporter.warning(
+            f"⚠ The kit is down: {outage.message.rstrip('.')}. Reading its replica at {self._url},"
+            " which is read-only and may lack the latest changes."
+        )
+        return names
+
+
+def _is_down(outage: KitUnavailable) -> bool:
+    """Return whether the service failed or didn't respond, as opposed to refusing."""
+    cause = outage.__cause__
+    return cause is None or (isinstance(cause, AzureError) and cause.transient)
+
+
 class _Share:
     def __init__(self, root: Path) -> None:
         self._folder = Folder(root)
@@ -108,6 +174,9 @@ class _Share:
 
     def create(self, name: str, data: bytes) -> bool:
         return self._call(lambda: self._folder.create(name, data), len(data))
+
+    def archived(self) -> frozenset[str]:
+        return self._folder.archived()
 
     def close(self) -> None:
         self._folder.close()
@@ -149,6 +218,9 @@ class _Container:
     def create(self, name: str, data: bytes) -> bool:
         has_same_bytes = self._call(lambda client: client.create(name, data), len(data))
         return has_same_bytes or has_content(self, name, data)
+
+    def archived(self) -> frozenset[str]:
+        return self._open[1].archived if self._open else frozenset()
 
     def close(self) -> None:
         with suppress(RuntimeError):  # closed before

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
@@ -12,17 +12,30 @@ from typing import Final, Protocol
 from drengine.errors import InputError, InputFileError, KitUnavailable
 from drengine.files import LITTER, UNFINISHED, read_file, write_new
 from drengine.model.addresses import web_address
+from drengine.model.backup_folders import primary_url
 from drengine.model.canonical import canonical
+from drengine.model.findings import counted
 from drengine.runbook.input_types import looks_secret
 from drengine.system import IS_WINDOWS, stays_below
 from drengine.text import one_line, unquoted, utf8_bytes
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
+
+REHYDRATE: Final = (
+    "Rehydrate the kit's archived blobs to the Hot tier, which takes up to 15 hours, and exclude"
+    " the kit from the lifecycle rule that archives them."
+)
 
 _CONTAINER: Final = re.compile(r"https://[a-z0-9-]+\.blob\.[a-z0-9.-]+/[a-z0-9-]{3,63}")
 _BLOB_WITHOUT_SCHEME: Final = re.compile(
     r"(?:https?[:;]?[/\\]*|//)?(?P<address>[a-z0-9-]+\.blob\.[a-z0-9-]+\.[a-z0-9.-]+(?:/[\w-]+)?)",
     re.IGNORECASE,
 )
+_OTHER_SERVICE: Final = re.compile(
+    r"(?:https?[:;]?[/\\]*|//)?(?P<account>[a-z0-9-]+)\.(?P<service>dfs|file)"
+    r"\.(?P<rest>core\.[a-z0-9.-]+(?:/[\w-]+)?)",
+    re.IGNORECASE,
+)
+_MOUNT: Final = "Mount the share, and give its mount point, such as --kit /mnt/dr/kit."
 # A shell removes unquoted backslashes, so K:\kit may arrive as K:kit.
 _WINDOWS_PATH: Final = re.compile(r"\\|^[A-Za-z]:|/[A-Za-z]:(?:/|$)")
 
@@ -38,6 +51,9 @@ class Storage(Protocol):
 
     def create(self, name: str, data: bytes) -> bool:
         """Create a file unless it exists; return whether it now has this content."""
+
+    def archived(self) -> frozenset[str]:
+        """Return the files that were left out so far because they are in the archive tier."""
 
     def close(self) -> None:
         """Release the connections, if any."""
@@ -63,6 +79,17 @@ def has_content(storage: Storage, name: str, data: bytes) -> bool:
     """Return whether a stored file says the same as `data`."""
     stored = storage.read(name, max(len(data), MAX_ENVELOPE_BYTES))
     return stored is not None and is_same_content(name, stored, data)
+
+
+def describe_archived(names: Collection[str]) -> str:
+    """Return how many files are archived. Folders that weren't listed may have more."""
+    verb = "is" if len(names) == 1 else "are"
+    return f"at least {counted(len(names), 'file')} of the kit {verb} archived, and can't be read"
+
+
+def primary_address(address: str) -> str:
+    """Return the address by which a kit is remembered: never that of its read-only replica."""
+    return primary_url(address) if is_container(address) else address
 
 
 def is_container(address: str) -> bool:
@@ -91,11 +118,17 @@ def find_address_mistake(typed: str) -> InputError | None:
     if blob := _BLOB_WITHOUT_SCHEME.match(text):
         hint = f"Write https://{blob['address']}"
         return InputError("the address of a blob container must start with https://", hint=hint)
+    other = _OTHER_SERVICE.match(text)
+    if other and other["service"].lower() == "dfs":
+        hint = f"Write https://{other['account']}.blob.{other['rest']}"
+        return InputError("a kit's container needs its blob address, with https://", hint=hint)
+    if IS_WINDOWS and text.startswith("//"):
+        return None  # Windows opens a share by its network name
+    if other or (text.startswith("//") and not os.path.isdir(Path(text).parent)):  # noqa: PTH112 - never raises
+        return InputError(f"{one_line(text)} is the network name of a share", hint=_MOUNT)
     if not IS_WINDOWS and _WINDOWS_PATH.search(text):
-        return InputError(
-            f"{one_line(text)} is a Windows path, which this system can't open",
-            hint="Mount the share, and give its mount point, such as --kit /mnt/dr/kit.",
-        )
+        message = f"{one_line(text)} is a Windows path, which this system can't open"
+        return InputError(message, hint=_MOUNT)
     return None
 
 
@@ -170,6 +203,10 @@ class Folder:
             if not os.path.lexists(path):
                 raise self._unavailable(str(error)) from None
         return has_content(self, name, data)
+
+    def archived(self) -> frozenset[str]:
+        """Return nothing: a folder has no tiers."""
+        return frozenset()
 
     def close(self) -> None:
         """Do nothing: a folder has no connection."""

@@ -150,23 +150,35 @@ def join_command(
         if domain:
             remember(home, sd_file=given["sd_file"])
         data = request.signed(signer)
+        is_delivered = True
         if opened:
-            _submit(opened, request, data)
+            brings_key = bool(given["key"] or given["ssh_key"])
+            is_delivered = _submit(opened, request, data, brings_key=brings_key)
         else:
             write_new(out, data, "the request", mode=0o644)
-        return _show(home, opened, me, read_request(data), given, output_format)
+        return _show(
+            home, opened, me, read_request(data), given, output_format, is_delivered=is_delivered
+        )
 
 
-def _submit(kit: Kit, request: JoinRequest, data: bytes) -> None:
-    """Put the request into the kit. A key that is already admitted doesn't depend on that."""
+def _submit(kit: Kit, request: JoinRequest, data: bytes, *, brings_key: bool) -> bool:
+    """Put the request into the kit, and return whether it is there.
+
+    An admitted key doesn't depend on that, and neither does a recovery by a person without a key.
+    """
     try:
         if kit.problem:
             raise kit.problem
         join.submit(kit, data)
     except (KitRefused, KitUnavailable) as error:
-        if request.custody or not is_admitted(kit.content.people, request):
+        can_do_without_key = isinstance(error, KitUnavailable) and not brings_key
+        if request.custody or not (can_do_without_key or is_admitted(kit.content.people, request)):
             raise
         output.talk(f"⚠ Nothing was written to the kit: {error.message.rstrip('.')}.")
+        if error.hint and not is_admitted(kit.content.people, request):
+            output.talk(f"  {error.hint}")
+        return False
+    return True
 
 
 def _check_options(given: dict[str, Any]) -> None:
@@ -310,6 +322,8 @@ def _show(
     request: JoinRequest,
     given: dict[str, Any],
     output_format: str,
+    *,
+    is_delivered: bool,
 ) -> int:
     admitted = kit is not None and is_admitted(kit.content.people, request)
     lines = [f"✓ Your key is {me.key_file}. Keep a copy of it."]
@@ -337,6 +351,10 @@ def _show(
             )
             lines.append(command("They run: drengine people --request {}", given["out"].name))
             lines.append("Then ask them for the kit's twelve words. You need those in a recovery.")
+        elif not is_delivered:
+            lines.append("⚠ No owner can admit you yet. Join again when the kit can be written.")
+            if not IS_WINDOWS:
+                lines.append("For a recovery, continue with: drengine recover")
         else:
             lines.append(f"Next: call an owner ({owners}), and read them the code.")
             lines.append("They run: drengine people")

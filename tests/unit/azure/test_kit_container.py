@@ -151,3 +151,12 @@ def test_the_directories_of_a_hierarchical_namespace_are_not_listed(site, contai
     container.upload_blob("runs/one/file", b"")
     with site.open() as kit:
         assert list(kit.storage.names("runs")) == ["runs/one/file"]
+
+
+def test_an_archived_blob_is_left_out_and_known_until_it_is_rehydrated(site, container):
+    blob = container.upload_blob("runs/file", b"text")
+    blob.set_standard_blob_tier("Archive")
+    with site.open() as kit:
+        assert (list(kit.storage.names("runs")), kit.storage.archived()) == ([], {"runs/file"})
+        blob.set_standard_blob_tier("Hot")
+        assert (kit.storage.read("runs/file"), kit.storage.archived()) == (b"text", set())

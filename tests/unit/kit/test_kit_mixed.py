@@ -1,0 +1,258 @@
+"""A kit that two releases share, whose files expire or are archived, or that has a replica."""
+
+from dataclasses import replace
+
+import pytest
+from support.kits import Site, first_content, signer
+from unit.kit.test_kit_lock import (
+    add,
+    check_out,
+    delete,
+    opened,
+    revoke,
+    runbook,
+    sign_as_released,
+    standby,
+    store,
+)
+
+from drengine.app.check.findings import kit_findings, restore_domain_file
+from drengine.app.kit import open as opening
+from drengine.app.kit.known import known_kits
+from drengine.app.kit.local_copy import LocalCopy
+from drengine.app.kit.lock import lock_path
+from drengine.app.kit.open import Use
+from drengine.app.kit.publish import countersign, publish
+from drengine.app.kit.storage import Folder, kit_address
+from drengine.errors import InputError, KitRefused, KitUnavailable
+from drengine.kit.version import signing_keys
+from drengine.model.canonical import sha256_hex
+from drengine.runbook.yaml import parse_yaml
+from drengine.system import IS_WINDOWS
+
+PRIMARY = "https://contosodr.blob.core.windows.net/kit"
+SECONDARY = "https://contosodr-secondary.blob.core.windows.net/kit"
+REMOVALS = (
+    "NOT in effect: ines lost a key; ines lost the role security-officer; a key of ines was revoked"
+)
+
+
+@pytest.fixture
+def site(tmp_path):
+    """Version 2 has the owners olga, bob and cy, and the approver ines."""
+    site = Site(tmp_path)
+    owners = [add("bob", "owner"), add("cy", "owner")]
+    site.change(lambda content: add("ines", "security-officer")(owners[0](owners[1](content))))
+    return site
+
+
+@pytest.fixture
+def by_old_release(site):
+    """Bob alone adds a runbook in version 3. He and cy revoke ines in version 4."""
+    third = sign_as_released(site.chain[-1], runbook("a")(site.chain[-1].content), "bob")
+    fourth = sign_as_released(third, revoke("ines")(third.content), "bob", "cy")
+    store(site, third)
+    store(site, fourth)
+    return third, fourth
+
+
+def findings(kit):
+    return {finding.rule: finding for finding in kit_findings(kit)}
+
+
+def test_a_removal_behind_an_old_runbook_change_is_a_failing_finding(site, by_old_release):
+    config = site.write_config()
+    config.write_text(config.read_text().replace(site.words, by_old_release[-1].words))
+    with opened(site, "olga", config=config) as kit:
+        assert (kit.version.number, kit.problem, kit.skipped) == (2, None, {})
+        finding = findings(kit)["kit-release"]
+    assert finding.stops
+    assert "version 3 was signed with an earlier release" in finding.message
+    assert REMOVALS in finding.message
+    assert "remove versions/000003.json and all later versions" in finding.advice
+    assert REMOVALS in kit.reporter.text
+
+
+@pytest.mark.parametrize("has_setting_between", [False, True])
+def test_the_words_of_such_a_version_are_refused_with_the_remedy(site, has_setting_between):
+    base = site.chain[-1]
+    if has_setting_between:
+        store(site, base := sign_as_released(base, standby("x")(base.content), "bob"))
+    alone = sign_as_released(base, runbook("a")(base.content), "bob")
+    last = sign_as_released(alone, revoke("ines")(alone.content), "bob", "cy")
+    store(site, alone)
+    store(site, last)
+    with pytest.raises(KitRefused, match=REMOVALS) as raised, opened(site, "new", words=last.words):
+        pass
+    assert raised.value.hint.endswith(f"give the words of version {base.number}.")
+
+
+@pytest.mark.parametrize("upgrades_late", [False, True])
+def test_the_remedy_works_on_a_machine_that_took_the_versions(site, by_old_release, upgrades_late):
+    copy = LocalCopy(site.home("bob"), site.chain[-1].kit_id)
+    copy.remember((*site.chain, *by_old_release), site.address)
+    with opened(site, "olga"):
+        delete(site, 3, 4)
+    with opened(site, "olga" if upgrades_late else "bob", Use.CHANGE) as kit:
+        assert (kit.version.number, kit.content.runbooks) == (2, {})
+        assert findings(kit)["kit-release"].advice.startswith("Two owners repeat")
+        countersign(kit, publish(kit, revoke("ines"), signer("olga")), signer("cy"))
+    for name in ("olga", "bob", "bob"):
+        with opened(site, name, Use.CHANGE) as kit:
+            assert (kit.version.number, findings(kit)) == (3, {})
+            assert signing_keys(kit.content.people.named("ines")) == []
+    assert len(list((site.root / "versions").iterdir())) == 3
+
+
+def test_a_machine_that_has_only_such_versions_does_not_put_them_back(site, by_old_release):
+    chain = tuple(replace(version, kit_id=site.chain[0].digest) for version in by_old_release)
+    LocalCopy(site.home("late"), chain[0].kit_id).remember(chain, site.address)
+    delete(site, 3)
+    with opened(site, "late") as kit:
+        assert (kit.version.number, kit.flush()) == (4, False)
+        assert "away, and give the newest words" in kit.problem.hint
+
+
+def test_a_stripped_signature_does_not_take_a_machine_back(site):
+    alone = sign_as_released(site.chain[-1], runbook("a")(site.chain[-1].content), "bob")
+    store(site, alone.countersigned(signer("cy")))
+    store(site, sign_as_released(alone, revoke("ines")(alone.content), "bob", "cy"))
+    with opened(site, "olga"):
+        store(site, alone)
+    with opened(site, "olga") as kit:
+        assert (kit.version.number, kit.problem, kit.unresolved) == (4, None, {})
+
+
+def test_a_secret_without_a_lock_is_reported_while_the_kit_is_up(site):
+    with opened(site, "runner", config=site.write_config()) as kit:
+        assert findings(kit) == {}
+    site.sign_config(notify=[{"webhook": "env:HOOK", "secret": "env:KEY"}])
+    with opened(site, "runner", config=(config := check_out(site))) as kit:
+        assert findings(kit) == {}
+    lock_path(config).unlink()
+    with opened(site, "runner", config=config) as kit:
+        assert findings(kit)["kit-lock"].message.endswith("can't use the secrets of notify")
+
+
+def test_an_expired_security_domain_file_is_put_back_by_a_machine_that_has_it(tmp_path):
+    sha256 = sha256_hex(b"domain")
+    content = first_content(has_domain_file=True)
+    site = Site(tmp_path, replace(content, domain={**content.domain, "sha256": sha256}))
+    with site.open() as kit:
+        kit.put_object(b"domain")
+        assert (kit.flush(), restore_domain_file(kit)) == (True, [])
+    (stored := site.root / "objects" / sha256).unlink()
+    with site.open("new", words=site.words) as kit:
+        assert "--store-domain --sd-file" in restore_domain_file(kit)[0].advice
+    with site.open() as kit:
+        assert "it was put back" in restore_domain_file(kit)[0].message
+    assert stored.read_bytes() == b"domain"
+    stored.write_bytes(b"changed")
+    with site.open() as kit:
+        assert "couldn't be put back" in restore_domain_file(kit)[0].message
+
+
+class Container(Folder):
+    """A folder that behaves as a container with archived blobs, or as one that is down."""
+
+    def __init__(self, root, archived=(), *, is_down=False):
+        super().__init__(root)
+        self._archived, self._is_down = frozenset(archived), is_down
+
+    def names(self, folder):
+        if self._is_down:
+            raise KitUnavailable("it didn't respond")
+        return (name for name in super().names(folder) if name not in self._archived)
+
+    def archived(self):
+        return self._archived
+
+
+def archive(site, monkeypatch, *numbers):
+    storage = Container(site.root, [f"versions/{number:06}.json" for number in numbers])
+    monkeypatch.setattr(opening, "remote_storage", lambda *_, **__: storage)
+
+
+def test_an_archived_version_is_not_called_deleted(site, monkeypatch):
+    archive(site, monkeypatch, 1)
+    with opened(site, "olga") as kit:
+        assert [(finding.rule, finding.message) for finding in kit_findings(kit)] == [
+            ("kit-archived", "at least 1 file of the kit is archived, and can't be read")
+        ]
+
+
+@pytest.mark.parametrize("numbers", [(1, 2), (2,)])
+def test_an_empty_machine_is_told_of_archived_versions_and_works_with_the_lock(
+    site, monkeypatch, numbers
+):
+    archive(site, monkeypatch, *numbers)
+    with (
+        pytest.raises(KitUnavailable, match=f"{len(numbers)} files? of the kit .* archived") as no,
+        opened(site, "new", words=site.words),
+    ):
+        pass
+    assert "up to 15 hours" in no.value.hint
+    with opened(site, "new", config=check_out(site)) as kit:
+        assert (kit.chain, kit.deleted) == (site.chain, ())
+
+
+def test_a_machine_that_began_at_the_replica_uses_it_only_while_the_kit_is_down(site, monkeypatch):
+    down, used = {PRIMARY}, []
+
+    def storage_at(_home, address, **_):
+        used.append(address)
+        return Container(site.root, is_down=address in down)
+
+    monkeypatch.setattr(opening, "remote_storage", storage_at)
+    with opened(site, "new", address=SECONDARY, words=site.words) as kit:
+        assert [known.address for known in known_kits(kit.home)] == [PRIMARY]
+    with opened(site, "new", address="") as kit:
+        assert (kit.problem, used) == (None, [SECONDARY, PRIMARY, SECONDARY])
+        assert f"Reading its replica at {SECONDARY}" in kit.reporter.text
+    with opened(site, "new", Use.UNATTENDED, address=PRIMARY) as kit:
+        assert kit.problem.message == "it didn't respond"
+    down.clear()
+    used.clear()
+    with opened(site, "new", address=PRIMARY) as kit:
+        assert (kit.problem, used) == (None, [PRIMARY])
+
+
+def test_a_replica_that_an_earlier_release_remembered_stands_for_the_kit(site, monkeypatch):
+    LocalCopy(site.home("old"), site.chain[0].digest).remember(site.chain, SECONDARY)
+    monkeypatch.setattr(opening, "remote_storage", lambda *_, **__: Container(site.root))
+    with opened(site, "old", address=PRIMARY) as kit:
+        assert kit.chain == site.chain
+
+
+@pytest.mark.skipif(IS_WINDOWS, reason="Windows opens a share by its network name")
+@pytest.mark.parametrize(
+    ("typed", "hint"),
+    [
+        ("acct.dfs.core.windows.net/kit", "Write https://acct.blob.core.windows.net/kit"),
+        ("acct.file.core.windows.net/share", "Mount the share"),
+        ("//acct.file.core.windows.net/share", "Mount the share"),
+        ("//files/dr/kit", "Mount the share"),
+    ],
+)
+def test_a_network_address_is_not_taken_for_a_local_folder(tmp_path, typed, hint):
+    with pytest.raises(InputError) as raised:
+        kit_address(typed)
+    assert raised.value.hint.startswith(hint)
+    assert kit_address(f"/{tmp_path}/kit").endswith(f"{tmp_path}/kit")
+
+
+@pytest.mark.parametrize(
+    ("written", "is_reported"),
+    [
+        (r'"see K:\team"', True),
+        (r'"see K:\\dr\notes first"', True),
+        (r'"see \\files\team"', True),
+        (r'"run .\tools"', True),
+        (r'"see K:\\team\\dr"', False),
+        (r"'see K:\team'", False),
+        (r'"Plan B:\nCall Ada"', False),
+        (r'"first line.\nthen\tmore"', False),
+    ],
+)
+def test_a_path_inside_a_quoted_text_does_not_lose_its_backslash_in_silence(written, is_reported):
+    assert bool(parse_yaml(f"note: {written}\n", "file.yaml").ambiguous) == is_reported
