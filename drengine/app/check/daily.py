@@ -25,6 +25,7 @@ from drengine.app.kit.people import advice
 from drengine.app.kit.results import serving
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import absolute_reference
+from drengine.app.kit.unverified_calls import open_recovery_times
 from drengine.app.notify.heartbeat import send_heartbeat
 from drengine.app.runs.taken_over import notice_take_overs
 from drengine.app.schedule.notify import notify_findings, notify_without_kit
@@ -102,7 +103,7 @@ def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmR
     notice_take_overs(kit)
     now = serving(kit)
     history = History.read(kit, now.hsm)
-    check = _with_rehearsal(kit, history, _run(job, kit, now, history))
+    check = _with_rehearsal(kit, history, _run(job, kit, now))
     more = [
         *findings.people_findings(kit),
         *findings.restore_domain_file(kit),
@@ -166,12 +167,11 @@ def _ignored_file(kit: Kit, options: KitOptions) -> list[Todo]:
     return [Todo("other-kit", text, advice)]
 
 
-def _run(job: Job, kit: Kit, now: Serving, history: History) -> Check:
+def _run(job: Job, kit: Kit, now: Serving) -> Check:
     # A backup would delay the restore of a recovery on another machine. That machine may be gone,
     # so it pauses the backups only for a day.
-    if any(
-        job.home.clock().now_ms() - one.open_ms < DAY_MS for one in history.work.incidents(now.hsm)
-    ):
+    since_ms = job.home.clock().now_ms() - DAY_MS
+    if any(began_ms > since_ms for began_ms in open_recovery_times(kit, now.hsm)):
         why = f"{now.hsm} is being recovered, so no backup was taken"
         return job.not_run(now.hsm, why, "Check again after the recovery.")
     job.reporter.notice(f"Backing up and checking {now.hsm}; this takes a few minutes.")

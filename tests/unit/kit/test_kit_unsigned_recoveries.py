@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from support import kits
 from support.gated_run import Person, Place, StillClock
 
+from drengine.app.check import daily
 from drengine.app.home import Home
 from drengine.app.kit.history import accept
 from drengine.app.kit.identity import Identity
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import serving_hsm
+from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.kit.unverified_calls import open_recovery_times, unsigned_incidents
 from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planning
@@ -24,6 +26,7 @@ from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.second_person import unverified_terms
+from drengine.evidence.report.readiness import Check
 from drengine.kit.call import Call, Stage
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles
@@ -132,6 +135,18 @@ def test_only_an_open_recovery_pauses_backups_even_if_it_waits_for_nobody(site, 
     with site.open() as kit:
         assert len(open_recovery_times(kit, OLD)) == (stage is Stage.RECOVERING)
         assert open_recovery_times(kit, "other") == []
+
+
+@pytest.mark.parametrize(("days", "result"), [(0, "paused"), (1, "backed up")])
+def test_the_daily_job_pauses_for_a_day(site, tell, monkeypatch, days, result):
+    tell(Stage.RECOVERING)
+    later = StillClock(site.home().clock().now_ms() + days * DAY_MS)
+    monkeypatch.setattr(Home, "clock", lambda _: later)
+    job = SimpleNamespace(home=site.home(), reporter=SILENT)
+    job.not_run = lambda *_: Check("paused", OLD, False, 0, ())
+    job.check = lambda *_: Check("backed up", OLD, False, 0, ())
+    with site.open() as kit:
+        assert daily._run(job, kit, serving(kit)).run == result
 
 
 def test_a_later_call_does_not_extend_the_pause_and_an_acceptance_ends_it(site, tell):
