@@ -35,7 +35,7 @@ def it(tmp_path, monkeypatch):
         people, now = (ADA, BEN, STARTER, Person("cyd", "other")), kit.home.clock().now_ms()
         place = Place(*people, store=store, now=now)
         store.put_document(run := place.chain.run, "approvers", place.register.to_json())
-        kit.reporter = SimpleNamespace(warning=warnings.append)
+        kit.reporter = SimpleNamespace(warning=warnings.append, notice=lambda _: None)
         found = SimpleNamespace(site=site, kit=kit, adas=own, place=place, run=run)
         found.folder, found.warnings = exchange_folder(kit.home.folder, run), warnings
         found.relay = new_relay(found)
@@ -212,7 +212,7 @@ def test_the_operator_sees_once_how_to_reach_those_who_are_needed(it):
     send_reply(it.adas, it.run, Reply.DECISION, decision(it, ADA))
     one_round(it)
     one_round(it)
-    assert [line.rpartition(": ")[2] for line in notices] == ["+353 1"]
+    assert notices == ["ada gave no contact when joining.", "To reach ben: +353 1"]
 
 
 def test_a_call_replaces_one_from_a_machine_whose_clock_was_ahead(it):
