@@ -14,7 +14,7 @@ from support.gated_run import Person, Place
 from drengine.app.kit.lock import write_lock
 from drengine.app.kit.messages import Reply, open_calls, queue_call, read_call_file, send_reply
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
-from drengine.app.reporter import SILENT
+from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs import relay
 from drengine.app.runs.with_kit import RunKit
 from drengine.errors import InputFileError
@@ -35,7 +35,8 @@ def it(tmp_path, monkeypatch):
         people, now = (ADA, BEN, STARTER, Person("cyd", "other")), kit.home.clock().now_ms()
         place = Place(*people, store=store, now=now)
         store.put_document(run := place.chain.run, "approvers", place.register.to_json())
-        kit.reporter = SimpleNamespace(warning=warnings.append, notice=lambda _: None)
+        kit.reporter = Reporter()
+        kit.reporter.warning = warnings.append
         found = SimpleNamespace(site=site, kit=kit, adas=own, place=place, run=run)
         found.folder, found.warnings = exchange_folder(kit.home.folder, run), warnings
         found.relay = new_relay(found)
