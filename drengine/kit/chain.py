@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import KitRefused
+from drengine.kit.half_signed import SIGN_IT, HalfSigned
 from drengine.kit.outdated import why_outdated
-from drengine.kit.set_aside import SetAside
 from drengine.kit.version import OWNER, Content, Version, read_version
 from drengine.model.findings import counted
 
@@ -53,7 +53,12 @@ class Verified:
 
 
 def verify_chain(
-    versions: Mapping[str, Version], *, seen: Chain = (), words: str = "", kit_id: str = ""
+    versions: Mapping[str, Version],
+    *,
+    seen: Chain = (),
+    words: str = "",
+    kit_id: str = "",
+    by_earlier_rule: bool = False,
 ) -> Verified:
     """Return the longest chain through an anchor. At a fork, it ends or keeps the anchor's branch.
 
@@ -63,20 +68,20 @@ def verify_chain(
         words: the anchor if nothing was seen. Otherwise they only choose a branch after `seen`.
         kit_id: used only if no version shows the id, because the first two are missing and an
             earlier release signed the others. Without it, that chain's id is empty.
+        by_earlier_rule: the version with the words may be half-signed, because this machine has
+            already accepted it.
 
     Raises:
         KitRefused: nothing was seen, and no valid version has these words.
     """
     candidates = list(versions.values())
-    named = _named_chain(candidates, words)
-    anchored = with_words(candidates, words)
-    if anchored and (set_aside := set_aside_with(anchored, [*candidates, *seen])):
-        named = ()
-        # Going back to its base would let whoever strips a signature undo the later removals.
-        if not seen:
-            until_then = f"Until then, give the words of version {set_aside.base.number}."
-            raise KitRefused(set_aside.describe(), hint=f"{set_aside.remedy()} {until_then}")
+    named = _named_chain(candidates, words, by_earlier_rule=by_earlier_rule)
     if not seen and not named:
+        refused = with_words(candidates, words)
+        if refused and (
+            waiting := find_half_signed(_with_earlier(refused, candidates), candidates)
+        ):
+            raise KitRefused(waiting.describe(), hint=SIGN_IT)
         digests = [version.digest for version in candidates]
         mistake = compare_words(words, digests, accept_digits=True).describe_mistake()
         raise KitRefused(
@@ -85,8 +90,7 @@ def verify_chain(
             hint=f"{mistake} {ASK_AN_OWNER}".strip(),
         )
     chain = (*_with_earlier(seen[0], candidates), *seen[1:]) if seen else named
-    if seen and len(chain) > len(seen) and set_aside_with(chain[-1], [*candidates, *chain]):
-        chain = seen  # earlier versions that turn up later must not take back what was seen
+    chain = _with_all_signatures(chain, candidates)
     anchor, chosen = chain[-1], {version.digest for version in named}
     while len(successors := _successors(chain, candidates, chosen)) == 1:
         chain = (*chain, *successors)
@@ -131,40 +135,23 @@ def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = Fal
     return version.content.people.problem()
 
 
-def set_aside_after(chain: Chain, candidates: Collection[Version]) -> SetAside | None:
-    """Return the versions that continue a chain only for machines of an earlier release."""
-    base = chain[-1]
-    successors = [version for version in candidates if version.previous == base.digest]
-    if all(version.protects_runbooks for version in successors):
-        return None
-    if not any(link.protects_runbooks for link in chain):
-        return None
-    valid = {version.digest for version in successors if not why_not_after(chain, version)}
-    reached: dict[str, Version] = {base.digest: base}
-    for version in sorted(candidates, key=lambda version: version.number):
-        before = reached.get(version.previous)
-        if before is None or version.digest in valid:
+def find_half_signed(chain: Chain, candidates: Collection[Version]) -> HalfSigned | None:
+    """Return the first version in or after a chain that waits for a second signature.
+
+    It is valid for an earlier release, which lets one owner change runbooks.
+    """
+    while successors := [
+        version for version in candidates if not why_not_after(chain, version, by_earlier_rule=True)
+    ]:
+        chain = (*chain, successors[0])
+    chain = _with_all_signatures(chain, candidates)
+    for index, version in enumerate(chain[1:], start=1):
+        before = chain[:index]
+        if version.protects_runbooks or not why_not_after(before, version):
             continue
-        if not why_not_after((before,), version, by_earlier_rule=True):
-            reached[version.digest] = version
-    versions = tuple(reached.values())[1:]
-    return SetAside(base, versions) if versions else None
-
-
-def set_aside_along(chain: Chain, candidates: Collection[Version]) -> list[SetAside]:
-    """Return what `set_aside_after` finds after each version of a chain."""
-    each = (set_aside_after(chain[:end], candidates) for end in range(1, len(chain) + 1))
-    return [set_aside for set_aside in each if set_aside]
-
-
-def set_aside_with(version: Version, candidates: Collection[Version]) -> SetAside | None:
-    """Return the versions that are set aside together with this one; None if it isn't."""
-    by_digest = {candidate.digest: candidate for candidate in candidates}
-    lineage: Chain = (version,)
-    while earlier := by_digest.get(lineage[0].previous):
-        lineage = (earlier, *lineage)
-    branches = set_aside_along(lineage, candidates)
-    return next((set_aside for set_aside in branches if set_aside.has(version)), None)
+        if not why_not_after(before, version, by_earlier_rule=True):
+            return HalfSigned(before, chain[index:])
+    return None
 
 
 def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, Version]:
@@ -201,15 +188,17 @@ def _id_of(chain: Chain) -> str:
     return next((version.kit_id for version in chain if version.kit_id), "")
 
 
-def _named_chain(candidates: Collection[Version], words: str) -> Chain:
+def _named_chain(candidates: Collection[Version], words: str, *, by_earlier_rule: bool) -> Chain:
     """Return the chain that ends with the version that has these words; empty if there is none."""
     named = with_words(candidates, words)
     if named is None:
         return ()
     # Words prove a version by themselves. Its signatures are still checked where that is possible.
-    chain = _with_earlier(named, candidates)
+    chain = _with_all_signatures(_with_earlier(named, candidates), candidates)
     if named.number == 1 or any(version.digest == named.previous for version in candidates):
-        return () if why_not_after(chain[:-1], chain[-1]) else chain
+        return (
+            () if why_not_after(chain[:-1], chain[-1], by_earlier_rule=by_earlier_rule) else chain
+        )
     return () if named.content.people.problem() else chain
 
 
@@ -220,11 +209,26 @@ def _with_earlier(last: Version, candidates: Collection[Version]) -> Chain:
         predecessor = tuple(other for other in candidates if other.digest == last.previous)[:1]
         # A digest doesn't cover the signatures, so one copy of a version may lack them.
         copies = [last, *(other for other in candidates if other.digest == last.digest)]
-        signed = next((copy for copy in copies if not why_not_after(predecessor, copy)), None)
+        # A half-signed version is no gap: the digest in its successor proves it.
+        valid = (
+            copy for copy in copies if not why_not_after(predecessor, copy, by_earlier_rule=True)
+        )
+        signed = next(valid, None)
         chain = (signed or last, *chain)
         if signed is None or not predecessor:
             return chain
         last = predecessor[0]
+
+
+def _with_all_signatures(chain: Chain, candidates: Collection[Version]) -> Chain:
+    """Return a chain in which a copy with enough signatures replaces each version without them."""
+    links = list(chain)
+    for index, link in enumerate(chain):
+        copies = [copy for copy in candidates if copy.digest == link.digest and copy != link]
+        if copies and why_not_after(chain[:index], link):
+            valid = (copy for copy in copies if not why_not_after(chain[:index], copy))
+            links[index] = next(valid, link)
+    return tuple(links)
 
 
 def _successors(chain: Chain, candidates: Collection[Version], chosen: set[str]) -> list[Version]:

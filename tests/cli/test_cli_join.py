@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
+from unit.kit.test_kit_lock import revoke, runbook, sign_as_released, store
 
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.identity import read_identity
@@ -331,3 +332,27 @@ def test_a_newcomer_gets_one_instruction_for_the_words_and_need_not_wait_to_reco
     assert ("not checked yet" in before_words, "checked against" in before_words) == (True, False)
     assert "from a current emergency card, or call an owner" in before_words
     assert joined.out.splitlines()[-1].endswith("don't wait for that. Run: drengine recover")
+
+
+def test_a_second_owner_signs_the_runbook_that_an_earlier_release_let_one_owner_change(site, by):
+    site.change(lambda content: with_person(with_person(content, "bob", "owner"), "cy", "owner"))
+    alone = sign_as_released(site.chain[-1], runbook("steps: []")(site.chain[-1].content), "bob")
+    last = sign_as_released(alone, revoke("cy")(alone.content), "bob", "olga")
+    store(site, alone)
+    store(site, last)
+    write_lock(lock := site.write_config().with_suffix(".lock"), (*site.chain, alone, last))
+
+    listed = by("olga", "people").document
+    assert (listed["version"], [proposal["by"] for proposal in listed["proposals"]]) == (2, ["bob"])
+    assert len(read_lock(lock).versions) == 4
+    assert "nothing was changed: version 3" in by("olga", "init").document["message"]
+
+    signed = by("olga", "people", typed=("y",))
+    assert (signed.code, "+steps: []" in signed.err, "Signed version 3" in signed.err) == (
+        0,
+        True,
+        True,
+    )
+    locked = list(read_lock(lock).versions.values())
+    assert sorted(locked[2].signed_by(alone.content.people)) == ["bob", "olga"]
+    assert by("olga", "people").document["words"] == locked[3].words == last.words

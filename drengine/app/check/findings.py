@@ -22,6 +22,7 @@ from drengine.evidence.report.readiness import Todo
 from drengine.evidence.text import utc
 from drengine.kit.chain import why_words_outdated, with_words
 from drengine.kit.edits import names_secret
+from drengine.kit.half_signed import SIGN_IT
 from drengine.kit.succession import Serving
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn
@@ -109,8 +110,8 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         text = f"{counted(len(kit.skipped), 'file')} of the kit can't be used"
         advice = "Find out who changed the kit; then restore or remove each file."
         yield Todo("kit-files", f"{text}: {named(sorted(kit.skipped))}", advice)
-    for text, remedy in kit.unresolved.items():
-        yield Todo("kit-release", f"the kit's {text}", remedy, stops=True)
+    if kit.half_signed:
+        yield Todo("kit-release", f"the kit's {kit.half_signed.describe()}", SIGN_IT, stops=True)
     if archived := kit.storage.archived():
         yield Todo("kit-archived", describe_archived(archived), REHYDRATE)
     if kit.deleted:
@@ -120,7 +121,7 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         if any(version_name(version) in kit.skipped for version in kit.deleted):
             advice = "Remove the files that have their names; the next write then puts them back."
         yield Todo("kit-versions", text, f"{advice} {_WHO_DELETES}")
-    if kit.file is None:
+    if kit.file is None or kit.is_held_back:  # the file may be newer than this machine's version
         return
     name = kit.file.path.name
     if kit.lock and kit.lock.problem:

@@ -21,7 +21,7 @@ from drengine.app.kit.job_key import create_job_key, with_job_key
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy
-from drengine.app.kit.publish import create_kit, planned_by, publish, require_owner
+from drengine.app.kit.publish import create_kit, planned_by, publish, require_newest, require_owner
 from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.review import changes_to_sign
 from drengine.app.kit.storage import is_container, kit_address
@@ -148,6 +148,7 @@ def _update(setup: Setup) -> None:
     options = replace(request.kit, has_file=request.path.exists())
     with open_kit(home, options, setup.sign_in, Use.CHANGE, setup.reporter) as kit:
         drafts.require_same_hsm(setup, kit)
+        require_newest(kit)  # otherwise it would write an older version into the checkout
         setup = _in_tenant_of(setup, kit.config.hsm)
         me = _identity(setup) if request.key else read_identity(home)
         keyid = me.key.keyid if me else ""

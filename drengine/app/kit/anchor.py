@@ -19,12 +19,13 @@ from drengine.kit.chain import (
     ASK_AN_OWNER,
     Chain,
     Verified,
-    set_aside_with,
+    find_half_signed,
     since,
     verify_chain,
     with_words,
 )
 from drengine.kit.changes import describe_changes
+from drengine.kit.half_signed import HalfSigned
 from drengine.kit.outdated import changes_owners, revives_a_key, why_outdated
 from drengine.kit.records import CHECKS, kit_id_in
 from drengine.kit.version import Version
@@ -51,8 +52,8 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
             else:
                 verified = _ask_for_newer_words(kit, versions, options, verified)
         kit.chain = _with_kit_id(kit, verified.chain, lock)
-        _note_unused(lock, verified)
-        kit.note_set_aside(stored)
+        kit.note_half_signed(versions)
+        _note_unused(lock, verified, kit.half_signed)
     finally:
         _report_lock(kit, lock)
     if outage:
@@ -106,8 +107,8 @@ def _find_anchor(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, outage: KitUnavailable | None
 ) -> Verified:
     """Return the chain from the best anchor, and ask for words if there is none."""
-    named = with_words(versions.values(), options.words)
-    if named and not (kit.chain and set_aside_with(named, [*versions.values(), *kit.chain])):
+    waiting = find_half_signed(kit.chain, versions.values()) if kit.chain else None
+    if with_words(versions.values(), options.words) and not _is_among(waiting, options.words):
         return _from_words(kit, versions, options.words, Anchor.WORDS)
     if kit.chain:
         return verify_chain(versions, seen=kit.chain)
@@ -243,8 +244,15 @@ def _id_in_records(kit: Kit, newest: Version) -> str:
     return ""
 
 
-def _note_unused(lock: Lock, verified: Verified) -> None:
+def _is_among(waiting: HalfSigned | None, words: str) -> bool:
+    """Return whether words name a half-signed version, or one that waits behind it."""
+    return waiting is not None and with_words(waiting.versions, words) is not None
+
+
+def _note_unused(lock: Lock, verified: Verified, waiting: HalfSigned | None) -> None:
     for name, version in lock.versions.items():
+        if waiting and version in waiting.versions:
+            continue
         if name in verified.unused and not lock.problem:
             fault = "is forked" if name in verified.forks else "has a version that isn't used"
             lock.problem = f"{fault} (version {version.number}: {verified.unused[name]})"
@@ -261,7 +269,12 @@ def _report_lock(kit: Kit, lock: Lock) -> None:
 
 def _require_version(kit: Kit, words: str, named_by: str) -> None:
     """Refuse a kit that lacks a version, unless that may be one of its deleted earlier ones."""
-    if not words or kit.unconfirmed or with_words(kit.chain, words) or kit.is_set_aside(words):
+    if (
+        not words
+        or kit.unconfirmed
+        or with_words(kit.chain, words)
+        or _is_among(kit.half_signed, words)
+    ):
         return
     if archived := kit.archived_versions():
         raise archived

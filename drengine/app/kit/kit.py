@@ -17,7 +17,13 @@ from typing import Any, Final, TypeVar
 
 from drengine.app.home import Home
 from drengine.app.kit.config_file import ConfigFile
-from drengine.app.kit.local_copy import VERSIONS, LocalCopy, stored_versions, version_name
+from drengine.app.kit.local_copy import (
+    VERSIONS,
+    LocalCopy,
+    signed_copy_name,
+    stored_versions,
+    version_name,
+)
 from drengine.app.kit.lock import Lock
 from drengine.app.kit.storage import REHYDRATE, Storage, describe_archived, is_same_content
 from drengine.app.reporter import Reporter
@@ -26,13 +32,13 @@ from drengine.kit.chain import (
     ASK_AN_OWNER,
     Chain,
     Verified,
-    set_aside_after,
-    set_aside_with,
+    find_half_signed,
     verify_chain,
     with_words,
 )
 from drengine.kit.config import Config
 from drengine.kit.edits import effective_edits
+from drengine.kit.half_signed import SIGN_IT, HalfSigned
 from drengine.kit.records import (
     CHECKS,
     FutureRecordError,
@@ -41,7 +47,6 @@ from drengine.kit.records import (
     sign_record,
     verify_record,
 )
-from drengine.kit.set_aside import SetAside
 from drengine.kit.signed import file_bytes, untrusted
 from drengine.kit.version import Content, Version
 from drengine.model.canonical import JsonObject, sha256_hex
@@ -78,8 +83,7 @@ class Kit:
         anchor_version: the version that the words or the fingerprint name, if one is the anchor.
         lock: what was read of the `drengine.lock` beside `file`.
         deleted: the verified versions that the kit itself lacked. `flush` puts them back.
-        set_aside: the versions that only an earlier release accepts, if this machine has met any.
-        unresolved: what the owners still have to do about those, as message -> remedy.
+        half_signed: the version that waits for a second signature, if there is one.
     """
 
     home: Home
@@ -95,8 +99,9 @@ class Kit:
     anchor_version: Version | None = None
     lock: Lock | None = None
     deleted: Chain = ()
-    set_aside: tuple[SetAside, ...] = ()
-    unresolved: dict[str, str] = field(default_factory=dict)
+    half_signed: HalfSigned | None = None
+    _stripped: Chain = ()
+    _names_of_copies: frozenset[str] = frozenset()
     _put_back: set[str] = field(default_factory=set)
     _revoked: set[str] = field(default_factory=set)
     _clocks_ahead: set[str] = field(default_factory=set)
@@ -115,6 +120,12 @@ class Kit:
     def content(self) -> Content:
         """What the newest verified version says."""
         return self.version.content
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether newer versions exist, which count here only after a second signature."""
+        waiting = self.half_signed
+        return waiting is not None and waiting.versions[-1].number > self.version.number
 
     @property
     def local(self) -> LocalCopy:
@@ -246,14 +257,14 @@ class Kit:
     def follow(self, versions: Mapping[str, Version]) -> Verified:
         """Add and remember the unverified versions that fit the chain, wherever they are from."""
         verified = verify_chain(versions, seen=self.chain)
-        if len(verified.chain) > len(self.chain) and not self.unconfirmed:
+        if verified.chain != self.chain and not self.unconfirmed:
             self.local.remember(verified.chain, "")
         self.chain = verified.chain
         return verified
 
     def refresh(self) -> None:
         """Follow the versions that owners have signed since the kit was opened."""
-        known_names = {version_name(version) for version in self.chain}
+        known_names = {version_name(version) for version in self.chain} | self._names_of_copies
         if not self.unconfirmed and set(self._remote_names(VERSIONS)) - known_names:
             try:
                 self.follow_versions()
@@ -264,29 +275,16 @@ class Kit:
         """Read the kit's versions again, and remember the new ones. Raises as `check_stored`."""
         stored = stored_versions(self.storage, VERSIONS, self.skip)
         verified = self.follow(stored)
-        self.note_set_aside(stored)
+        self.note_half_signed(stored)
         self.check_stored(stored, verified)
 
-    def note_set_aside(self, stored: Mapping[str, Version]) -> None:
-        """Warn of versions that an earlier release signed, and that don't count here."""
-        in_kit = set_aside_after(self.chain, stored.values())
-        self.set_aside = tuple(self.local.set_aside(self.chain, in_kit))
-        unresolved = {}
-        for set_aside in self.set_aside:
-            is_in_kit = any(map(set_aside.has, stored.values()))
-            if is_in_kit or set_aside.open_removals(self.chain):
-                # Newer versions may have taken the numbers, and those must not be removed.
-                blocks = is_in_kit and set_aside.base.number == self.version.number
-                unresolved[set_aside.describe(self.chain)] = set_aside.remedy(is_in_kit=blocks)
-        for text, remedy in unresolved.items():
-            if text not in self.unresolved:
-                self.reporter.warning(f"⚠ The kit's {text}.")
-                self.reporter.notice(f"  {remedy}")
-        self.unresolved = unresolved
-
-    def is_set_aside(self, words: str) -> bool:
-        """Return whether words name a version that only an earlier release accepts."""
-        return any(with_words(set_aside.versions, words) for set_aside in self.set_aside)
+    def note_half_signed(self, versions: Mapping[str, Version]) -> None:
+        """Set `half_signed`, and warn of it once."""
+        known = self.half_signed.versions if self.half_signed else ()  # perhaps only in the lock
+        self.half_signed = find_half_signed(self.chain, [*versions.values(), *known])
+        if self.half_signed and self.half_signed.versions != known:
+            self.reporter.warning(f"⚠ The kit's {self.half_signed.describe()}.")
+            self.reporter.notice(f"  {SIGN_IT}")
 
     def archived_versions(self) -> KitUnavailable | None:
         """Return the error for a kit that has versions in the archive tier, if it has any."""
@@ -317,18 +315,20 @@ class Kit:
                 raise KitRefused(text, hint=hint)
             hint = f"Check the address, and that a share is mounted. {_REPAIR}"
             raise KitUnavailable("there is no kit at this address any more", hint=hint)
-        if taken := set_aside_with(self.version, [*stored.values(), *self.chain]):
-            # This machine lacks their base, so it can't go back by itself.
-            folder = self.local.files.root / VERSIONS
-            hint = f"{taken.remedy()} Then move {folder} away, and give the newest words."
-            raise KitRefused(taken.describe(), hint=hint)
         if archived:
             self.reporter.notice_once(REHYDRATE, f"⚠ {archived.message}. {archived.hint}")
             names = self.storage.archived()
             deleted = tuple(version for version in deleted if version_name(version) not in names)
+        # The file with too few signatures stays in the kit beside the copy that has them all.
+        valid = {name: version for name, version in stored.items() if name not in verified.unused}
+        explained = {version.digest for version in valid.values()}
+        self._names_of_copies = frozenset(name for name in valid if valid[name] in self.chain)
+        self._stripped = tuple(link for link in self.chain if link.digest in digests - explained)
+        if self.half_signed:
+            explained.update(version.digest for version in self.half_signed.versions)
         for name in filter(stored.__contains__, verified.unused):
-            if any(set_aside.has(stored[name]) for set_aside in self.set_aside):
-                continue  # `note_set_aside` has said more than that it is a bad file
+            if stored[name].digest in explained:
+                continue
             if name in verified.forks and name not in self.skipped:
                 self.reporter.warning(
                     f"⚠ The kit is forked. This machine keeps version {self.version.number}."
@@ -392,12 +392,13 @@ class Kit:
         return f"outage of {self.address}"
 
     def put_versions_back(self) -> None:
-        """Write the deleted versions again, so that other machines can't miss them."""
-        for version in self.deleted:
+        """Write deleted versions and signatures again, so that other machines can't miss them."""
+        for version in (*self.deleted, *self._stripped):
             if version.digest in self._put_back:
                 continue
+            name = version_name(version) if version in self.deleted else signed_copy_name(version)
             # If another file has the name, that one was reported when it was read.
-            if self.storage.create(version_name(version), file_bytes(version.envelope)):
+            if self.storage.create(name, file_bytes(version.envelope)):
                 self.reporter.notice(f"Put version {version.number} back into the kit.")
             self._put_back.add(version.digest)
 

@@ -17,8 +17,7 @@ from drengine.app.home import Home, kit_copy_folder
 from drengine.app.kit.storage import Folder, Storage, is_container
 from drengine.errors import InputFileError, KitRefused
 from drengine.files import replace_file
-from drengine.kit.chain import Chain, Skip, read_versions, set_aside_along, verify_chain, with_words
-from drengine.kit.set_aside import SetAside
+from drengine.kit.chain import Chain, Skip, read_versions, verify_chain, with_words
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import Version
 from drengine.model.backup_folders import secondary_url
@@ -27,12 +26,20 @@ from drengine.system import FOLDER_MODE
 
 VERSIONS: Final = "versions"
 _ID_FILE: Final = "id"
-_SET_ASIDE: Final = "set-aside"
 
 
 def version_name(version: Version) -> str:
     """Return a version's file name. Of two owners who write one number, only one can create it."""
     return f"{VERSIONS}/{version.number:06}.json"
+
+
+def signed_copy_name(version: Version) -> str:
+    """Return the name for a version whose own file lacks a signature, and can't be overwritten.
+
+    It sorts after that file, because an earlier release keeps the last copy that it reads.
+    """
+    mark = sha256_hex(file_bytes(version.envelope))[:12]
+    return f"{VERSIONS}/{version.number:06}.signed-{mark}.json"
 
 
 def stored_versions(storage: Storage, folder: str, skip: Skip) -> dict[str, Version]:
@@ -60,8 +67,10 @@ class LocalCopy:
         versions = stored_versions(self.files, VERSIONS, _ignore)
         kit_id = (Folder(self.folder).read(_ID_FILE) or b"").decode(errors="replace")
         for newest in sorted(versions.values(), key=lambda version: -version.number):
-            with suppress(KitRefused):  # it was damaged here, or is set aside
-                return verify_chain(versions, words=newest.words, kit_id=kit_id).chain
+            with suppress(KitRefused):  # it was damaged here
+                return verify_chain(
+                    versions, words=newest.words, kit_id=kit_id, by_earlier_rule=True
+                ).chain
         return ()
 
     def remember(self, chain: Chain, address: str) -> None:
@@ -75,29 +84,6 @@ class LocalCopy:
             self.keep(version_name(version), file_bytes(version.envelope))
         if chain and address and _id_at(self._home, address) != self.folder.name:
             replace_file(_address_file(self._home, address), self.folder.name.encode())
-
-    def set_aside(self, chain: Chain, in_kit: SetAside | None) -> list[SetAside]:
-        """Keep versions that only an earlier release accepts apart from the others; return all.
-
-        That release may have accepted them on this machine. They stay known after the owners have
-        removed them from the kit, so that their removals are not forgotten.
-        """
-        folder = Folder(self.folder)
-        own = stored_versions(folder, f"files/{VERSIONS}", _ignore) if self.folder.is_dir() else {}
-        taken = set_aside_along(chain, [*own.values(), *chain])
-        for set_aside in filter(None, [*taken, in_kit]):
-            with self._writing():
-                for path in (self._home.folder, self.folder):
-                    path.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
-                for version in set_aside.versions:
-                    name = f"{_SET_ASIDE}/{version.number:06}-{version.digest[:24]}.json"
-                    folder.create(name, file_bytes(version.envelope))
-                # The newest goes first: without its predecessor, it would count again.
-                for name in sorted(own, reverse=True):
-                    if set_aside.has(own[name]):
-                        (self.folder / name).unlink(missing_ok=True)
-        kept = stored_versions(folder, _SET_ASIDE, _ignore) if self.folder.is_dir() else {}
-        return set_aside_along(chain, [*kept.values(), *chain]) if kept else []
 
     def keep(self, name: str, data: bytes) -> None:
         """Store a verified file, also in place of a damaged one."""

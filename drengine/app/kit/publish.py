@@ -11,12 +11,13 @@ from drengine.app.home import Home
 from drengine.app.kit.config_file import load_config, save_config
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.known import accept_kit, known_kits
-from drengine.app.kit.local_copy import VERSIONS, stored_versions, version_name
+from drengine.app.kit.local_copy import VERSIONS, signed_copy_name, stored_versions, version_name
 from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError, KitRefused
 from drengine.kit.chain import needs_two, signatures_needed, why_not_after
+from drengine.kit.half_signed import SIGN_IT, HalfSigned
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import OWNER, Content, Version, sign_version
 from drengine.trust.signatures import Signer
@@ -100,6 +101,7 @@ def planned_by(kit: Kit, owner: str) -> Content:
 
 def propose(kit: Kit, content: Content, signer: Signer) -> Proposal:
     """Write a proposal, which replaces the signer's earlier one."""
+    require_newest(kit)
     version = _sign(kit.home, kit.version, content, signer)
     proposal = Proposal(require_owner(kit.content, signer.keyid), version)
     name = f"{_PROPOSALS}/{version.number:06}/{proposal.id}.json"
@@ -111,23 +113,39 @@ def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
     """Return each owner's newest proposal for the version after `base`, by default the newest."""
     base = base or kit.version
     found = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
-    set_aside = {version.digest for branch in kit.set_aside for version in branch.versions}
     newest = {}
     for name, version in sorted(found.items(), key=lambda item: item[1].at_ms):
         if version.previous == base.digest and (by := version.signed_by(base.content.people)):
             newest[by[0]] = Proposal(by[0], version)
-        elif version.previous not in set_aside:
+        else:
             kit.skip(name, "no owner has proposed it")
     return [one for one in newest.values() if one.version.content != base.content]
 
 
+def half_signed_proposals(kit: Kit) -> list[Proposal]:
+    """Return the half-signed version, if there is one, as a proposal of the owner who signed it."""
+    if (waiting := kit.half_signed) is None:
+        return []
+    signers = waiting.version.signed_by(waiting.before[-1].content.people)
+    return [Proposal(signers[0], waiting.version)]
+
+
+def base_of(kit: Kit, proposal: Proposal) -> Content:
+    """Return the content that a proposal changes."""
+    versions = (*kit.chain, *(kit.half_signed.before if kit.half_signed else ()))
+    return next(link.content for link in versions if link.digest == proposal.version.previous)
+
+
 def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
-    """Add the second signature to a proposal, which makes it the newest version.
+    """Add the second signature to a proposal or a half-signed version, so that it counts.
 
     Raises:
         GuardError: the signer isn't another owner, or the kit has changed meanwhile.
     """
     require_owner(kit.content, signer.keyid)
+    if kit.half_signed and kit.half_signed.version.digest == proposal.version.digest:
+        _complete(kit, kit.half_signed, signer)
+        return
     version = proposal.version.countersigned(signer)
     if why := why_not_after(kit.chain, version):
         raise GuardError(f"the proposal wasn't accepted: {why}", hint="Ask another owner to sign.")
@@ -173,16 +191,33 @@ def _sign(home: Home, previous: Version | None, content: Content, signer: Signer
         raise InputError(f"the new version is invalid: {error}; nothing was changed") from None
 
 
+def _complete(kit: Kit, waiting: HalfSigned, signer: Signer) -> None:
+    """Store a half-signed version with a second signature, and follow the versions behind it."""
+    version = waiting.version.countersigned(signer)
+    if why := why_not_after(waiting.before, version):
+        hint = f"Ask another owner of version {waiting.before[-1].number} to sign."
+        raise GuardError(f"version {version.number} wasn't signed: {why}", hint=hint)
+    kit.storage.create(signed_copy_name(version), file_bytes(version.envelope))
+    kit.follow({link.digest: link for link in (version, *waiting.versions[1:])})
+    kit.follow_versions()
+
+
+def require_newest(kit: Kit) -> None:
+    """Refuse a change that would fork the kit, because a half-signed version has its number."""
+    if kit.half_signed and kit.is_held_back:
+        raise KitRefused(f"nothing was changed: {kit.half_signed.describe()}", hint=SIGN_IT)
+
+
 def _append(kit: Kit, version: Version) -> bool:
     """Write a version and read the chain again; return False if another one has its number."""
+    require_newest(kit)
     name = version_name(version)
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
     kit.follow_versions()
     if kit.version.number < version.number:
         if archived := kit.archived_versions():
             raise archived
-        for text, remedy in kit.unresolved.items():
-            raise KitRefused(f"nothing was changed: {text}", hint=remedy)
+        require_newest(kit)
         raise KitRefused(
             f"{name} exists in the kit, but isn't a valid version; it wasn't overwritten",
             hint="Find out who wrote it, remove it, and repeat the command.",

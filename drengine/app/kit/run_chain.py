@@ -8,6 +8,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.run_versions import add_newer_versions, versions_of
 from drengine.errors import KitRefused
 from drengine.journal.store import JournalStore
+from drengine.kit.half_signed import SIGN_IT
 from drengine.kit.version import Version
 from drengine.model.ids import RunId
 
@@ -33,6 +34,13 @@ def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:
     add_newer_versions(store, run, kit.chain)
     newest = versions_of(store, run)[-1]
     if newest.digest == kit.version.digest:
+        return
+    # The journal takes only fully signed versions. `RunKit` still refuses the keys that they end.
+    if kit.half_signed and kit.half_signed.before[-1].digest == newest.digest:
+        kit.reporter.warning(
+            f"⚠ The run keeps the approvers of version {newest.number}, because version"
+            f" {newest.number + 1} of the kit lacks its second signature. {SIGN_IT}"
+        )
         return
     # Only the kit's first versions are gone. `RunKit` still refuses the keys that it has ended.
     if kit.chain[0].number > newest.number + 1:

@@ -133,7 +133,7 @@ def _update_copies(kit: Kit, before: Version) -> None:
     """Write the newest version wherever it is missing, and say whether cards are outdated."""
     with suppress(KitUnavailable):  # an owner may only be able to read here
         kit.put_versions_back()
-    if kit.file:
+    if kit.file and not kit.is_held_back:  # the files may have the newer versions
         written = [kit.file.path] if publish.update_file(kit) else []
         if write_lock(lock := lock_path(kit.file.path), kit.chain):
             written.append(lock)
@@ -166,7 +166,7 @@ def _change(
         publish.propose(kit, kit.content, person.signer(person.joined()))
         output.talk("✓ You have no open proposal now.")
     if typed := wanted["sign"].strip().lower():
-        if not (found := [one for one in publish.proposals(kit) if one.id == typed]):
+        if not (found := [one for one in _to_sign(kit) if one.id == typed]):
             raise InputError(f"there is no open proposal {typed}", hint="drengine people")
         _countersign(kit, person, found[0], asks=asks)
     if wanted["new_job_key"]:
@@ -216,10 +216,18 @@ def _code_reader(requests: Sequence[JoinRequest]) -> Callable[[str], JoinRequest
     return lambda code: people.with_code(requests, code, next(attempts))
 
 
+def _to_sign(kit: Kit) -> list[publish.Proposal]:
+    """Return what a second owner can sign now."""
+    proposed = [] if kit.is_held_back else publish.proposals(kit)
+    return [*publish.half_signed_proposals(kit), *proposed]
+
+
 def _guide(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
-    for proposal in publish.proposals(kit):
+    for proposal in _to_sign(kit):
         if proposal.by != owner and _countersign(kit, person, proposal, asks=True):
             break
+    if kit.is_held_back:
+        return
     planned = publish.planned_by(kit, owner).people
     requests = [one for one in people.waiting(kit) if not is_admitted(planned, one)]
     wishes = people.Wishes(kit.home.clock().now_ms())
@@ -277,19 +285,20 @@ def _sign(kit: Kit, person: Person, owner: str, wishes: people.Wishes, *, asks: 
 
 
 def _countersign(kit: Kit, person: Person, proposal: publish.Proposal, *, asks: bool) -> bool:
-    if not _confirmed(f"{proposal.by} proposes:", kit.content, proposal.version.content, asks=asks):
+    base = publish.base_of(kit, proposal)
+    if not _confirmed(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
         return False
     publish.countersign(kit, proposal, person.signer(person.joined()))
-    output.talk(f"✓ Signed version {kit.version.number}.")
+    output.talk(f"✓ Signed version {proposal.version.number}.")
     return True
 
 
 def _listing(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
     def described(one: publish.Proposal) -> dict[str, Any]:
-        base = next(link.content for link in kit.chain if link.digest == one.version.previous)
+        base = publish.base_of(kit, one)
         return {"id": one.id, "by": one.by, "changes": changes_to_sign(base, one.version.content)}
 
-    proposed = [] if kit.problem else publish.proposals(kit)
+    proposed = [] if kit.problem else _to_sign(kit)
     waiting = [
         one.name
         for one in people.waiting(kit)

@@ -20,11 +20,11 @@ from drengine.app.check.findings import kit_findings, restore_domain_file
 from drengine.app.kit import open as opening
 from drengine.app.kit.known import known_kits
 from drengine.app.kit.local_copy import LocalCopy
-from drengine.app.kit.lock import lock_path
+from drengine.app.kit.lock import lock_path, read_lock, write_lock
 from drengine.app.kit.open import Use
-from drengine.app.kit.publish import countersign, publish
+from drengine.app.kit.publish import countersign, half_signed_proposals, publish
 from drengine.app.kit.storage import Folder, kit_address
-from drengine.errors import InputError, KitRefused, KitUnavailable
+from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable
 from drengine.kit.version import signing_keys
 from drengine.model.canonical import sha256_hex
 from drengine.runbook.yaml import parse_yaml
@@ -67,60 +67,102 @@ def test_a_removal_behind_an_old_runbook_change_is_a_failing_finding(site, by_ol
         assert (kit.version.number, kit.problem, kit.skipped) == (2, None, {})
         finding = findings(kit)["kit-release"]
     assert finding.stops
-    assert "version 3 was signed with an earlier release" in finding.message
+    assert "version 3 changes runbooks, and one owner signed it" in finding.message
     assert REMOVALS in finding.message
-    assert "remove versions/000003.json and all later versions" in finding.advice
+    assert "they sign it and then undo it in the next version" in finding.advice
     assert REMOVALS in kit.reporter.text
 
 
+def take(site, name, versions):
+    """Leave a machine as the earlier release does when it has accepted versions."""
+    LocalCopy(site.home(name), site.chain[-1].kit_id).remember(
+        (*site.chain, *versions), site.address
+    )
+
+
+def signers(version, site):
+    return sorted(version.signed_by(site.chain[-1].content.people))
+
+
+@pytest.mark.parametrize("taken", [1, 2])
+def test_a_machine_keeps_the_versions_that_it_has_accepted(site, by_old_release, taken):
+    take(site, "bob", by_old_release[:taken])
+    assert LocalCopy(site.home("bob"), site.chain[0].digest).chain()[-1].number == 2 + taken
+    for _ in range(2):
+        with opened(site, "bob") as kit:
+            assert (kit.chain, kit.problem) == ((*site.chain, *by_old_release), None)
+            assert signing_keys(kit.content.people.named("ines")) == []
+            assert list(findings(kit)) == ["kit-release"]
+
+
+def test_an_empty_machine_accepts_the_words_of_the_removal_but_not_of_the_runbook(
+    site, by_old_release
+):
+    alone, last = by_old_release
+    with (
+        pytest.raises(KitRefused, match=REMOVALS) as raised,
+        opened(site, "new", words=alone.words),
+    ):
+        pass
+    assert raised.value.hint.startswith("Another owner runs 'drengine people'")
+    with opened(site, "new", words=last.words) as kit:
+        assert (kit.version, kit.id, kit.problem) == (last, site.chain[0].digest, None)
+
+
 @pytest.mark.parametrize("has_setting_between", [False, True])
-def test_the_words_of_such_a_version_are_refused_with_the_remedy(site, has_setting_between):
+@pytest.mark.parametrize("signs_on", ["olga", "ahead"])
+def test_a_second_signature_makes_the_versions_count_everywhere(
+    site, signs_on, has_setting_between
+):
     base = site.chain[-1]
-    if has_setting_between:
-        store(site, base := sign_as_released(base, standby("x")(base.content), "bob"))
+    between = [sign_as_released(base, standby("x")(base.content), "bob")] * has_setting_between
+    base = (base, *between)[-1]
     alone = sign_as_released(base, runbook("a")(base.content), "bob")
     last = sign_as_released(alone, revoke("ines")(alone.content), "bob", "cy")
-    store(site, alone)
-    store(site, last)
-    with pytest.raises(KitRefused, match=REMOVALS) as raised, opened(site, "new", words=last.words):
-        pass
-    assert raised.value.hint.endswith(f"give the words of version {base.number}.")
+    for version in (versions := (*between, alone, last)):
+        store(site, version)
+    take(site, "behind", ())
+    take(site, "ahead", versions)
+    take(site, "also-ahead", versions)
+    with opened(site, signs_on, Use.CHANGE) as kit:
+        [proposal] = half_signed_proposals(kit)
+        assert (proposal.by, proposal.version) == ("bob", alone)
+        with pytest.raises(GuardError, match="needs the signature of 2 owners, and has 1"):
+            countersign(kit, proposal, signer("bob"))
+        countersign(kit, proposal, signer("cy"))
+        assert (kit.version, kit.half_signed) == (last, None)
+        write_lock(lock := site.root.parent / "written.lock", kit.chain)
+    assert signers(list(read_lock(lock).versions.values())[-2], site) == ["bob", "cy"]
+    for name in ("olga", "behind", "ahead", "also-ahead", "new"):
+        with opened(site, name, words=last.words if name == "new" else "") as kit:
+            assert (kit.version, findings(kit)) == (last, {})
+            assert signers(kit.local.chain()[-2], site) == ["bob", "cy"]
 
 
-@pytest.mark.parametrize("upgrades_late", [False, True])
-def test_the_remedy_works_on_a_machine_that_took_the_versions(site, by_old_release, upgrades_late):
-    copy = LocalCopy(site.home("bob"), site.chain[-1].kit_id)
-    copy.remember((*site.chain, *by_old_release), site.address)
+@pytest.mark.parametrize("change", [standby("x"), revoke("ines")])
+def test_no_one_signs_another_version_with_the_number_of_the_one_that_waits(
+    site, by_old_release, change
+):
+    write_lock(lock_path(config := site.write_config()), (*site.chain, *by_old_release))
+    delete(site, 3, 4)
+    with opened(site, "olga", Use.CHANGE, config=config) as kit:
+        with pytest.raises(KitRefused, match="nothing was changed: version 3 changes runbooks"):
+            publish(kit, change, signer("olga"))
+        assert len(list((site.root / "versions").iterdir())) == 2
+        countersign(kit, half_signed_proposals(kit)[0], signer("olga"))
+        assert kit.version.number == 4
+
+
+def test_a_stripped_signature_takes_no_machine_back_and_is_put_back(site, by_old_release):
+    take(site, "behind", ())
+    store(site, by_old_release[0].countersigned(signer("cy")))
     with opened(site, "olga"):
-        delete(site, 3, 4)
-    with opened(site, "olga" if upgrades_late else "bob", Use.CHANGE) as kit:
-        assert (kit.version.number, kit.content.runbooks) == (2, {})
-        assert findings(kit)["kit-release"].advice.startswith("Two owners repeat")
-        countersign(kit, publish(kit, revoke("ines"), signer("olga")), signer("cy"))
-    for name in ("olga", "bob", "bob"):
-        with opened(site, name, Use.CHANGE) as kit:
-            assert (kit.version.number, findings(kit)) == (3, {})
-            assert signing_keys(kit.content.people.named("ines")) == []
-    assert len(list((site.root / "versions").iterdir())) == 3
-
-
-def test_a_machine_that_has_only_such_versions_does_not_put_them_back(site, by_old_release):
-    chain = tuple(replace(version, kit_id=site.chain[0].digest) for version in by_old_release)
-    LocalCopy(site.home("late"), chain[0].kit_id).remember(chain, site.address)
-    delete(site, 3)
-    with opened(site, "late") as kit:
-        assert (kit.version.number, kit.flush()) == (4, False)
-        assert "away, and give the newest words" in kit.problem.hint
-
-
-def test_a_stripped_signature_does_not_take_a_machine_back(site):
-    alone = sign_as_released(site.chain[-1], runbook("a")(site.chain[-1].content), "bob")
-    store(site, alone.countersigned(signer("cy")))
-    store(site, sign_as_released(alone, revoke("ines")(alone.content), "bob", "cy"))
-    with opened(site, "olga"):
-        store(site, alone)
-    with opened(site, "olga") as kit:
-        assert (kit.version.number, kit.problem, kit.unresolved) == (4, None, {})
+        store(site, by_old_release[0])
+    with opened(site, "olga", Use.CHANGE) as kit:
+        assert (kit.version.number, kit.problem, kit.half_signed) == (4, None, None)
+        assert list(kit.skipped) == ["versions/000003.json"]
+    with opened(site, "behind") as kit:
+        assert (kit.version.number, findings(kit)) == (4, {})
 
 
 def test_a_secret_without_a_lock_is_reported_while_the_kit_is_up(site):

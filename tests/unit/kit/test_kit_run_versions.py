@@ -10,10 +10,12 @@ from functools import partial
 import pytest
 from support import kits
 from support.gated_run import Person, Place
+from unit.kit.test_kit_lock import runbook, sign_as_released, store
 
 from drengine.app.approvers import current_approvers, names_by_role, with_approvers
 from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
 from drengine.app.kit.options import KitOptions
+from drengine.app.kit.publish import countersign, half_signed_proposals
 from drengine.app.kit.run_chain import match_versions
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.run_versions import add_newer_versions, versions_of
@@ -421,3 +423,18 @@ class TestBothVerifiers:
         place.chain.append(R.GATE_APPROVED, body, ADA.entry.actor)
         for refused in run.verify(run.seal()):
             assert ("standing approval" in refused, bool(refused)) == (bool(marks), bool(marks))
+
+
+def test_a_run_goes_on_while_a_version_is_half_signed_and_then_stores_both_signatures(start):
+    run = start("otto")
+    base = run.site.chain[-1]
+    store(run.site, alone := sign_as_released(base, runbook("a")(base.content), "otto"))
+    with run.site.open() as kit:
+        kit.local.remember((base, alone), "")  # as the earlier release did
+    with run.site.open() as kit:
+        match_versions(kit, run.store, run.run)
+        assert (kit.version.number, len(versions_of(run.store, run.run))) == (2, 1)
+        countersign(kit, half_signed_proposals(kit)[0], kits.signer("olga"))
+        match_versions(kit, run.store, run.run)
+    stored = versions_of(run.store, run.run)[-1]
+    assert sorted(stored.signed_by(base.content.people)) == ["olga", "otto"]
