@@ -268,8 +268,7 @@ def test_a_repeated_copy_includes_the_follow_up_runs(story, monkeypatch):
     assert copied == ["r-later"]
 
 
-@pytest.mark.tools
-@pytest.mark.usefixtures("openssl")
+@pytest.mark.tools("openssl")
 def test_both_verifiers_say_that_an_unverified_person_continued_the_run(story):
     story.resume(story.olga, then=lambda: story.place.decide(ADA, "reject"))
     otto = story.carry(story.olga, "otto")
