@@ -63,6 +63,6 @@ def test_after_a_region_failover_the_instances_that_were_written_off_are_missing
     assert result is not None, recovery.reasons
     assert (result.exit_code, result.problems) == (0, ())
     tasks = "\n".join(result.work_left)
-    assert "restore the instance sqlmi-c (the recovery wrote it off" in tasks
+    assert "restore the instance sqlmi-c: the recovery wrote it off" in tasks
     assert "az sql mi create --dns-zone-partner" in tasks
     assert tasks.count("(the recovery wrote its instance off)") == 4
