@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from drengine.model.findings import counted
-from drengine.model.outcome import MissingFacts, ProtectionFacts
+
+if TYPE_CHECKING:  # every command loads this module, also `--version`
+    from drengine.model.outcome import MissingFacts, ProtectionFacts
 
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - all arithmetic here is UTC without a zone
 _SECOND: Final = 1_000

@@ -93,6 +93,7 @@ ALL = (*HEAVY, "yaml", "pydantic", "rich", "jinja2", "transitions", "sqlite3", "
     ("lines", "heavy"),
     [
         (["--help", "--version", "completion bash"], ALL),
+        (["--version"], ("drengine.model.outcome", "drengine.model.cloud")),
         (["status", "status --all", "validate mhsm-full-recovery"], HEAVY),
         (
             ["explain exit-codes", "explain DR-O001", "explain K09", "explain actions", "rules"],
@@ -100,7 +101,7 @@ ALL = (*HEAVY, "yaml", "pydantic", "rich", "jinja2", "transitions", "sqlite3", "
         ),
         (["plan --help", "run --help", "drill --help", "lab --help", "ceremony --help"], HEAVY),
     ],
-    ids=["asking", "reading", "explaining", "help of the heavy ones"],
+    ids=["asking", "version", "reading", "explaining", "help of the heavy ones"],
 )
 @pytest.mark.usefixtures("home")
 def test_light_commands_load_nothing_heavy(lines, heavy):
