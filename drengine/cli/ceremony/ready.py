@@ -84,9 +84,9 @@ def ready_command(
     """Check whether a recovery would succeed today, by the last check.
 
     Prints one line for each HSM, and each finding with its remedy to standard error. Exits
-    with 10 if anything is to be done. It takes no backup, and a check that did not run is a
-    finding, too. With a kit, it shows the findings and acceptances of 'drengine check'.
-    Without one, it reads this home's runs of mhsm-backup-readiness:
+    with 10 if anything is to be done, or the kit can't be read. It takes no backup, and a check
+    that did not run is a finding, too. With a kit, it shows the findings and acceptances of
+    'drengine check'. Without one, it reads this home's runs of mhsm-backup-readiness:
 
     \b
       drengine plan mhsm-backup-readiness --class drill --inputs readiness.yaml --out plan.json

@@ -32,21 +32,20 @@ def print_readiness(
     inventory: Path | None,
     output_format: str,
 ) -> int:
-    """Print the findings of each HSM, and return the exit code: 10 if any are known."""
+    """Print the findings of each HSM, and return the exit code: 0 only if all are ready."""
     from drengine.app.evidence.readiness import ReadinessRequest, assess_readiness  # noqa: PLC0415 - loads the evidence rules
 
     home = Home.from_environment()
     request = ReadinessRequest(check_every_ms, drill_every_ms, hsm, page, inventory, kit)
     found = assess_readiness(home, request, Terminal(home))
-    has_findings = any(readiness.todo for readiness in found)
-    is_ready = not (has_findings or any(readiness.unknown for readiness in found))
+    is_ready = not any(readiness.todo or readiness.unknown for readiness in found)
     if output_format == "json":
         hsms = [one.to_json() for one in found]
         output.emit("drengine/readiness/v1", {"ready": is_ready, "hsms": hsms})
     else:
         for one in found:
             print_findings(one)
-    return TO_DO if has_findings else 0
+    return 0 if is_ready else TO_DO
 
 
 def print_findings(one: HsmReadiness) -> None:

@@ -501,7 +501,7 @@ def test_ready_finds_the_kit_of_a_fresh_checkout_and_is_not_ready_without_it(
     monkeypatch.setenv("DRENGINE_HOME", str(site.home("new").folder))
     assert ask() == (0, True, 0)
     site.root.rename(site.folder / "away")
-    assert ask() == (0, False, 1)
+    assert ask() == (10, False, 1)
 
 
 def test_a_second_unknown_principal_is_a_new_gap():
