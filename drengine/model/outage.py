@@ -46,6 +46,23 @@ class InaccessibleDatabase:
         return f"{self.instance}/{self.database}"
 
 
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """The inaccessible databases whose auto-heal deadline counts.
+
+    Attributes:
+        is_complete: false if the databases of an instance could not be listed.
+    """
+
+    databases: Sequence[InaccessibleDatabase] = ()
+    is_complete: bool = True
+
+    @property
+    def is_partly_logged(self) -> bool:
+        """Whether a database may have lost its key before the first known entry of the log."""
+        return not (self.is_complete and all(database.lost_at for database in self.databases))
+
+
 def date_losses(
     instance: str,
     inaccessible: Iterable[Database],

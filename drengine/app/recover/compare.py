@@ -39,8 +39,10 @@ from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.cloud import Consumer, FailoverGroup, HsmResource
 from drengine.model.findings import counted, named
 from drengine.model.key_users import KeyUsers
+from drengine.model.outage import Outage, first_loss
 from drengine.model.runbook import RunClass
-from drengine.model.times import MINUTE_MS
+from drengine.model.times import MINUTE_MS, instant_ms
+from drengine.rules.sql import window_start_ms
 from drengine.shell import command
 
 
@@ -283,14 +285,20 @@ def outcomes(
     """Return what to expect from each way if it is started now."""
     proposal, lost, now_ms = loss.proposal, loss.proposal.lost, loss.now_ms
     protectors = {one for one in compared.keys if one.is_protector}
-    began_ms = lost.deadline_start_ms(proposal.began_ms)
+    outage = loss.azure.outages.get(lost.name.lower(), Outage())
+    logged_ms = instant_ms(first_loss(outage.databases))
+    began_ms = window_start_ms(
+        logged_ms, proposal.began_ms, is_partly_logged=outage.is_partly_logged
+    )
+    # Once a database is inaccessible, a cached key no longer postpones the deadline.
+    has_cached_key = lost.is_unresponsive and not outage.databases
 
     def outcome(way: Way) -> Outcome:
         time = time_to_key(way.runbook, replace(conditions, keeps_name=way.keeps_name), runbooks)
         return Outcome(
             way=way,
             key_back_after_ms=time.takes_ms,
-            heals=time.heals(began_ms, now_ms, is_unresponsive=lost.is_unresponsive),
+            heals=time.heals(began_ms, now_ms, is_unresponsive=has_cached_key),
             protectors_missing=len(protectors.intersection(way.coverage.missing)),
             at_risk=loss.at_risk(way),
             failovers=compared.failovers if way.uses_standby else (),

@@ -36,7 +36,13 @@ from drengine.model.ids import group_of, region_key
 from drengine.model.key_users import gap_text
 from drengine.model.lineage import Backups, Lineage, Relative, lineage_of_tags
 from drengine.model.listing import Listing
-from drengine.model.outage import InaccessibleDatabase, date_losses, first_loss, newest_outage
+from drengine.model.outage import (
+    InaccessibleDatabase,
+    Outage,
+    date_losses,
+    first_loss,
+    newest_outage,
+)
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of
 from drengine.model.times import DAY_MS, utc_text
@@ -50,6 +56,10 @@ _LOG_KEPT_DAYS: Final = 89
 """The activity log keeps 90 days, and rejects a query for more."""
 
 _AT_ONCE: Final = 16
+
+_FORECAST_SECONDS: Final = 5.0
+"""Instances in a lost region may never respond, and a forecast must not delay the recovery."""
+
 _TIMEOUT_SECONDS: Final = 30.0
 """How long an HSM or a container may take to respond."""
 
@@ -269,13 +279,16 @@ async def _with_instances(
             dated += date_losses(instance.name, databases, log, inventory)
         return dated
 
-    async def first_logged_loss(hsm: str) -> str:
+    async def read_lost(hsm: str) -> tuple[str, Outage]:
         log = await _key_losses(cloud, lost[hsm], since, unread)
-        return min((entry.at for entry in log), default="")
+        first_entry = min((entry.at for entry in log), default="")
+        return first_entry, await _read_outage(cloud, lost[hsm], log, inventory)
 
     inaccessible = dict(zip(locked_out, await each(date_databases, locked_out), strict=True))
-    began = dict(zip(lost, await each(first_logged_loss, lost), strict=True))
-    began |= {hsm: first_loss(newest_outage(dated)) for hsm, dated in inaccessible.items()}
+    outages = {hsm: Outage(newest_outage(dated)) for hsm, dated in inaccessible.items()}
+    began = {hsm: first_loss(outage.databases) for hsm, outage in outages.items()}
+    for hsm, (first_entry, outage) in zip(lost, await each(read_lost, lost), strict=True):
+        began[hsm], outages[hsm] = first_entry, outage
     return replace(
         azure,
         used={hsm: [one.name for one in instances] for hsm, instances in lost.items()},
@@ -283,7 +296,27 @@ async def _with_instances(
         locked_out={hsm: [instance.name for instance, _ in its] for hsm, its in locked_out.items()},
         inaccessible=inaccessible,
         key_lost={hsm: at for hsm, at in began.items() if at},
+        outages=outages,
     )
+
+
+async def _read_outage(
+    cloud: Cloud,
+    instances: Sequence[Instance],
+    log: Sequence[KeyLoss],
+    inventory: Mapping[str, Any],
+) -> Outage:
+    """Return the outage on the instances of a lost HSM. Only the forecast depends on it."""
+    dated: list[InaccessibleDatabase] = []
+    unread: list[str] = []
+
+    async def read(instance: Instance) -> None:
+        databases = await _try_read(cloud.sql.inaccessible(instance.id), (), unread)
+        dated.extend(date_losses(instance.name, databases, log, inventory))
+
+    running = [instance for instance in instances if not instance.is_stopped]
+    await _try_read(each(read, running, at_once=_AT_ONCE), [], unread, _FORECAST_SECONDS)
+    return Outage(newest_outage(dated), is_complete=not unread)
 
 
 async def _unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:

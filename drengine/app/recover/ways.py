@@ -18,7 +18,7 @@ from drengine.model.ids import region_key
 from drengine.model.key_state import HasKey, KeyState
 from drengine.model.key_users import KeyUsers
 from drengine.model.lineage import Relative
-from drengine.model.outage import InaccessibleDatabase
+from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
 from drengine.model.times import instant_ms
@@ -54,6 +54,7 @@ class AzureState:
             have inaccessible databases.
         inaccessible: those databases, by the same names.
         key_lost: lower-case HSM name -> when databases lost their key, as UTC text.
+        outages: lower-case HSM name -> its databases that are inaccessible in the present outage.
         regions: region that offers HSMs -> its geography; empty if unknown.
         unread: what could not be read, and why.
         why_unknown: why it is not known whether the named HSM is gone; empty if that is known.
@@ -76,6 +77,7 @@ class AzureState:
     locked_out: Mapping[str, Sequence[str]] = field(default_factory=dict)
     inaccessible: Mapping[str, Sequence[InaccessibleDatabase]] = field(default_factory=dict)
     key_lost: Mapping[str, str] = field(default_factory=dict)
+    outages: Mapping[str, Outage] = field(default_factory=dict)
     regions: Mapping[str, str] = field(default_factory=dict)
     unread: Sequence[str] = ()
     why_unknown: str = ""
@@ -151,14 +153,6 @@ class LostHsm:
             return self.deleted.deletion_date, "its deletion date"
         how = "databases lost their key then at the latest, as the activity log says"
         return self.key_lost, how
-
-    def deadline_start_ms(self, incident_ms: int | None) -> int | None:
-        """Return when the auto-heal window began: as in the plan, when databases lost their key."""
-        lost_ms = instant_ms(self.key_lost)
-        if lost_ms is None or incident_ms is None:
-            return incident_ms
-        # An entry from before the incident may belong to an earlier outage.
-        return max(lost_ms, incident_ms)
 
     @property
     def is_taken_over(self) -> bool:

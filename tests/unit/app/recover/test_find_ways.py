@@ -18,6 +18,7 @@ from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import DeletedHsm
 from drengine.model.lineage import Since, succession
+from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.model.standby import Standby
@@ -102,10 +103,24 @@ def test_a_refusal_says_how_to_continue(find, azure, asked, error, hint):
     assert refused.value.hint.endswith(hint)
 
 
-def test_the_options_count_the_deadline_from_when_databases_lost_their_key(find, monkeypatch):
-    key_lost = "2025-12-01T02:50:00Z"
-    monkeypatch.setattr(Home, "clock", lambda _: Mock(now_ms=lambda: instant_ms(key_lost)))
-    logged = replace(DELETED, key_lost={"prod": key_lost})
-    situations = [find(azure, RecoverRequest("prod")) for azure in (DELETED, logged)]
-    assert [situation.expected.heals for situation in situations] == ["no", "yes"]
-    assert situations[1].proposal.began == DELETED_AT
+@pytest.mark.parametrize(
+    ("lost_at", "is_complete", "now", "heals"),
+    [
+        ((), True, "02:50", "no"),
+        (("02:50",), True, "02:50", "yes"),
+        (("02:50", ""), True, "02:50", "no"),
+        (("02:50",), False, "02:50", "no"),
+        ((), True, "02:00", "yes"),
+        (("01:10",), True, "02:00", "no"),
+    ],
+    ids=["no entry", "logged", "partly logged", "partly listed", "at once", "before the incident"],
+)
+def test_the_options_count_the_deadline_as_the_run_does(
+    find, monkeypatch, lost_at, is_complete, now, heals
+):
+    now_ms = instant_ms(f"2025-12-01T{now}:00Z")
+    monkeypatch.setattr(Home, "clock", lambda _: Mock(now_ms=lambda: now_ms))
+    times = [at and f"2025-12-01T{at}:00Z" for at in lost_at]
+    outage = Outage([InaccessibleDatabase("mi", "db", lost_at=at) for at in times], is_complete)
+    situation = find(replace(DELETED, outages={"prod": outage}), RecoverRequest("prod"))
+    assert (situation.expected.heals, situation.proposal.began) == (heals, DELETED_AT)

@@ -11,11 +11,20 @@ from drengine.app.recover import read_azure
 from drengine.app.recover.read_azure import read_loss, read_orphaned_groups, read_restore_options
 from drengine.app.recover.ways import lost_hsm, ways_back
 from drengine.errors import NotAuthorized
-from drengine.model.cloud import BlobItem, DeletedHsm, FailoverGroup, HsmDeletion, NameCheck
+from drengine.model.cloud import (
+    BlobItem,
+    Database,
+    DeletedHsm,
+    FailoverGroup,
+    HsmDeletion,
+    KeyLoss,
+    NameCheck,
+)
 from drengine.model.hsm_presence import HsmTrace
 from drengine.model.key_users import KeyUsers
 from drengine.model.lineage import Lineage, succession
 from drengine.model.listing import Listing
+from drengine.model.outage import first_loss
 from drengine.model.plan import CloudIdentity
 from drengine.model.times import instant_ms
 
@@ -249,3 +258,24 @@ def test_a_container_that_this_machine_cannot_reach_is_named_as_not_searched():
     options = found(Private())
     assert options.container_url == ""
     assert any(text.startswith(f"{OURS}/hsm:") for text in options.unread)
+
+
+@pytest.mark.parametrize(
+    ("inaccessible", "is_partly_logged"),
+    [(["logged"], False), (["logged", "other"], True), (None, True)],
+)
+def test_the_outage_of_a_lost_hsm_says_whether_the_log_has_every_database(
+    inaccessible, is_partly_logged
+):
+    async def list_databases(_):
+        if inaccessible is None:
+            raise NotAuthorized("403")
+        return [Database(name, "Inaccessible") for name in inaccessible]
+
+    lost_at = "2026-12-01T02:50:00Z"
+    cloud = SimpleNamespace(sql=SimpleNamespace(inaccessible=list_databases))
+    instance = SimpleNamespace(id="/mi", name="mi", is_stopped=False)
+    log = [KeyLoss("mi", "logged", lost_at, ended=False)]
+    outage = asyncio.run(read_azure._read_outage(cloud, [instance], log, {}))
+    assert first_loss(outage.databases) == (lost_at if inaccessible else "")
+    assert outage.is_partly_logged == is_partly_logged
