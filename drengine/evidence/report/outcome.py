@@ -289,8 +289,7 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
     remedies = list(_remedies(facts))
     yield from remedies if len(remedies) == 1 else ()  # a summary has no room for more
     yield from _databases(facts)
-    if facts.users and facts.users.stopped:
-        yield f"Stopped, and not counted: {enumerated(facts.users.stopped)}."
+    yield from _stopped_consumers(facts)
     yield from failed_commands(facts)
     if missing := facts.missing_instances:
         yield f"Not checked: {enumerated(missing)}, which the inventory has and the plan lacks."
@@ -301,10 +300,15 @@ def details(facts: EvidenceFacts) -> Iterator[str]:
         yield f"The search may have missed users of the keys: {'; '.join(shown)}{more}."
 
 
+def _stopped_consumers(facts: EvidenceFacts) -> Iterator[str]:
+    if facts.users and facts.users.stopped:
+        yield f"Stopped, and not counted: {enumerated(facts.users.stopped)}."
+
+
 def lasting_lines(facts: EvidenceFacts) -> Iterator[str]:
     """Yield the details that still hold once a follow-up has compared the estate."""
     losses = tuple(each for each in facts.losses if each.kind == Loss.HISTORY)
-    outdated = {*_databases(facts), *_remedies(facts)}
+    outdated = {*_databases(facts), *_remedies(facts), *_stopped_consumers(facts)}
     yield from (line for line in details(replace(facts, losses=losses)) if line not in outdated)
     for criterion in facts.criteria:
         if criterion.holds.counts_against and criterion.id not in _CHECKED_AGAIN:

@@ -22,6 +22,8 @@ from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.results import record_result
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.status.recoveries import list_runs
+from drengine.app.status.result import verdict_of
+from drengine.app.status.view import read_run
 from drengine.cli.main import run
 from drengine.evidence.report.outcome import losses_of, reservation
 
@@ -176,6 +178,14 @@ def test_status_the_report_and_verify_agree_on_whether_a_lost_group_is_back(
         assert said.count("restore history of mi/db") == 1
         assert said.count("he failover group fog") == 1
         assert ("restored since: the failover group fog." in said) is is_restored
+
+
+def test_after_a_follow_up_only_that_run_says_what_is_stopped(night, late_recovery):
+    night.estate.follow_up(late_recovery)
+    store = night.estate.store
+    ended = verdict_of(store, read_run(store, late_recovery.run))
+    stopped = "Stopped, and not counted: mi-dev."
+    assert (stopped in ended.outcome, stopped in ended.lasting) == (True, False)
 
 
 def test_the_first_screen_says_what_lacks_its_key_and_what_is_not_counted(night, late_recovery):
