@@ -17,7 +17,7 @@ from drengine.app.home import Home
 from drengine.app.kit.closures import copy_closures
 from drengine.app.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open_work import IMPORT, OpenWork
+from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id
 from drengine.app.kit.outcomes import Outcome
 from drengine.app.kit.results import daily_check_follows
 from drengine.app.status.checklist import Task
@@ -33,6 +33,7 @@ from drengine.app.status.recoveries import (
 from drengine.app.status.result import Ended, read_facts, verdict_of
 from drengine.app.status.unsigned_journal import note_daily_check, note_signature
 from drengine.app.status.view import RunView, read_run
+from drengine.clock import Clock
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, JournalDamaged, KitRefused
 from drengine.evidence.report.outcome import DatabaseCount, count_databases
@@ -151,10 +152,11 @@ class KitCopies:
         self.outcomes.update(other.outcomes)
 
     def describe_unreadable(self) -> list[str]:
-        """Return a warning for each run that can't be read."""
+        """Return a warning for each run that can't be read, unless its loss was accepted."""
         return [
             f"The state and tasks of run {run} are unknown: {why}"
             for run, why in self.unreadable.items()
+            if lost_journal_id(run) not in self.accepted
         ]
 
 
@@ -184,9 +186,12 @@ class Index:
         """Return whether a run is read from the kit's copy, because another machine has it."""
         return root_of(run) in self.copies.files
 
-    def view(self, run: RunId) -> RunView:
+    def view(self, run: RunId, clock: Clock | None = None) -> RunView:
         """Return the view of a run. For a copy, it is unknown whether a process drives it."""
-        view = read_run(self.store, run)
+        view = read_run(self.store, run, clock)
+        view.protection = view.protection and view.protection.outdated_by(
+            self.newer_unreadable_run(run), view.root.run_class
+        )
         if self.is_elsewhere(run) and not view.root.status.is_over:
             view.owner = f"{self.copies.heads[view.root_run].by}, on another machine"
         return view
@@ -207,7 +212,7 @@ class Index:
             return IncidentResult(State.CANCELLED)
         if not (recovery.is_over and recovery.is_recovery):
             return IncidentResult(State.SUPERSEDED if incident.superseded_by else State.RECOVERING)
-        if not incident.superseded_by and self._lacks_newer_run(incident):
+        if not incident.superseded_by and self.newer_unreadable_run(incident.id):
             return IncidentResult(State.UNKNOWN)
         with suppress(*UNREADABLE):
             view = self.view(incident.id)
@@ -215,19 +220,23 @@ class Index:
                 return self._finished_result(incident, view, ended)
         return IncidentResult(State.UNKNOWN)
 
-    def _lacks_newer_run(self, incident: Incident) -> bool:
-        """Return whether a run that can't be read may have changed the incident's result."""
-        if incident.recovery.run_class != RunClass.INCIDENT:
-            return False
-        for run in self.copies.unreadable.keys() - self.copies.accepted:
+    def newer_unreadable_run(self, of_incident: str) -> str:
+        """Return a run that can't be read and may have changed the result of a run's incident.
+
+        Accepting that its journal is lost doesn't make that result known. Only a later run does.
+        """
+        incident = self.incident_of(of_incident)
+        if incident is None or incident.recovery.run_class != RunClass.INCIDENT:
+            return ""
+        for run in sorted(self.copies.unreadable.keys() - self.copies.accepted):
             if outcome := self.copies.outcomes.get(run):
                 is_related = incident.recovery.target in outcome.hsms
                 at_ms = outcome.began_ms or outcome.open_ms
             else:  # a head doesn't say which HSM its run is about
                 is_related, at_ms = True, self.copies.heads[run].at_ms
             if is_related and at_ms > incident.runs[-1].created_ms:
-                return True
-        return False
+                return run
+        return ""
 
     def _finished_result(self, incident: Incident, view: RunView, ended: Ended) -> IncidentResult:
         comparison = view.protection.found if view.protection else None
@@ -263,6 +272,13 @@ def open_index(home: Home, kit: Kit | KitCopies | None = None) -> Iterator[Index
         yield Index(store, runs, _group(runs), copies)
 
 
+def find_lost_runs(kit: Kit) -> list[RunId]:
+    """Return the runs of which neither this machine nor the kit has a usable journal."""
+    with open_index(kit.home, kit) as index:
+        # The copies may be intact if the kit can't be read in full.
+        return [] if kit.problem else list(index.copies.unreadable)
+
+
 def _with_acceptance(known: KnownRun, copies: KitCopies) -> KnownRun:
     """Return a run as ended, if it is open and an operator has accepted it as abandoned."""
     if known.is_over or known.run not in copies.accepted:
@@ -289,7 +305,7 @@ def read_copies(
         try:
             copies.files[run] = _read_trusted_copy(kit, run, heads.get(run))
         except KitRefused as error:
-            why = f"{error.message}. {error.hint or _how_to_copy(run)}"
+            why = f"{error.message}. {error.hint or _how_to_copy(run)}{_if_lost(run)}"
             copies.unreadable[run] = f"{kit.problem.message}." if kit.problem else why
     # Commands that don't open the kit must know this, too. The home may be read-only.
     if (copies.followed or copies.accepted) and kit.home.has_runs():
@@ -312,6 +328,10 @@ def _read_trusted_copy(kit: Kit, run: RunId, head: CopyHead | None) -> dict[str,
 
 def _how_to_copy(run: RunId) -> str:
     return f"On a machine that has the run, an operator runs: {command(_COPY, run)}"
+
+
+def _if_lost(run: RunId) -> str:
+    return f"   # If no machine has it: {command(ACCEPT, lost_journal_id(run))}"
 
 
 def _note_kit_state(store: JournalStore, copies: KitCopies) -> None:
@@ -344,7 +364,8 @@ def _add_copies(store: CopyStore, copies: KitCopies) -> None:
             store.add_copy(files)
             note_signature(store, run, copies.heads[run].at_ms)
         except (*UNREADABLE, LookupError) as error:
-            copies.unreadable[run] = f"its copy is damaged ({error}). {_how_to_copy(run)}"
+            remedy = f"{_how_to_copy(run)}{_if_lost(run)}"
+            copies.unreadable[run] = f"its copy is damaged ({error}). {remedy}"
             del copies.files[run]
     _note_kit_state(store, copies)
 

@@ -47,6 +47,7 @@ def _with_state(index: Index, known: KnownRun) -> KnownRun:
         accepted=frozenset(still_unwanted(view.root)),
         has_moved=known.is_here and not known.is_over and bool(view.root.handed_to),
         is_protected=bool(state and (state.is_protected or state.lacks_only_signature)),
+        unreadable_run=index.newer_unreadable_run(known.run),
         is_unsigned=unsigned_starter(index.store, known.run) is not None
         or is_not_followed(index.store, known.run),
         late={inputs["source_hsm"].lower(): inputs for inputs in late_inputs(view.work_left)},

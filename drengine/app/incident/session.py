@@ -373,11 +373,16 @@ class Session:
     def _may_follow(self, action: Action, now_ms: int) -> bool:
         first, last = self.runs[0], self.runs[-1]
         if action is Action.REPORT:
-            if last.is_protected or self._driven:
+            if (last.is_protected and not last.unreadable_run) or self._driven:
                 return False
             if self._still_included(last):
                 return True  # that input asks for another follow-up
             again = f"Run {last.run} didn't leave {first.target} protected. Try again?"
+            if last.unreadable_run:
+                again = (
+                    f"Run {last.unreadable_run} can't be read. Make sure that no one is working on"
+                    f" it. Check again whether {first.target} is protected?"
+                )
             is_wanted = self.operator.agrees(again, unattended=False)
             # Sealing another machine's runs would ask for a passphrase right after the No.
             self._only_looks = self._has_imported and not is_wanted

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from drengine.app.incident.index import Incident, IncidentResult, Index, State
 from drengine.app.incident.tasks import describe_open_tasks
-from drengine.app.kit.open_work import protection_key
+from drengine.app.kit.open_work import lost_journal_id, protection_key
 from drengine.app.status.checklist import Task
 from drengine.app.status.needed import who_types
 from drengine.app.status.planned import UNREADABLE
@@ -31,7 +31,8 @@ class IncidentSummary:
 
     Attributes:
         driven_by: the operator whose machine has the open run; empty if this home has it.
-        is_accepted: an operator has accepted that the estate isn't protected after it.
+        is_accepted: an operator has accepted that the estate isn't protected after it, or that
+            the newer run which would show that is lost.
         is_overtaken: a later recovery has finished, so its open run is needless.
     """
 
@@ -118,7 +119,10 @@ def summarize(index: Index, incident: Incident) -> IncidentSummary:
         if open_run and index.is_elsewhere(open_run.run):
             driven_by = index.copies.heads[open_run.run].by
         tasks = [task for task in index.tasks(incident) if not task.is_done]
-        is_accepted = protection_key(incident.runs[-1].run) in index.copies.accepted
+        key = protection_key(incident.runs[-1].run)
+        if unreadable_run := index.newer_unreadable_run(incident.id):
+            key = lost_journal_id(unreadable_run)
+        is_accepted = key in index.copies.accepted
         result = index.result(incident)
         return IncidentSummary(incident, result, waits, tasks, driven_by, is_accepted, is_overtaken)
     return IncidentSummary(incident, IncidentResult(State.UNKNOWN))

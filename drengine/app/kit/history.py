@@ -18,6 +18,7 @@ from drengine.app.kit.open_work import (
     ACCEPT,
     IMPORT,
     OpenWork,
+    lost_journal_id,
     missing_since,
     protection_key,
     put_acceptance,
@@ -75,6 +76,7 @@ class History:
         checks: what each check found, whether it is accepted or not; the oldest first.
         work: the outcomes of runs, and the acceptances that count.
         kit: the estate's kit; None if the HSM has none.
+        lost_runs: the kit's runs without a usable journal. Only `--accept` reads them.
     """
 
     hsm: str
@@ -83,6 +85,7 @@ class History:
     work: OpenWork
     now_ms: int = field(compare=False)
     kit: Kit | None = field(default=None, compare=False)
+    lost_runs: Sequence[str] = ()
 
     @classmethod
     def read(cls, kit: Kit, hsm: str) -> History:
@@ -158,6 +161,9 @@ class History:
         for resource, key in gone_keys(self._kept()).items():
             text = f"{resource.rpartition('/')[2]} can't be read; remove it from the next inventory"
             findings.append(Acceptable("kept", text, "", id=resource, key=key, until="it is read"))
+        for run in self.lost_runs:
+            text, key = f"the journal of run {run} is lost", lost_journal_id(run)
+            findings.append(Acceptable("journal", text, "", id=key, key=key, until="it is copied"))
         return findings
 
     def _kept(self) -> Mapping[str, str]:
@@ -420,9 +426,16 @@ def _listed(findings: Sequence[Acceptable]) -> str:
     return "".join(dict.fromkeys(f"\n  {todo.id}: {todo.message}" for todo in findings))
 
 
-def accept(kit: Kit, hsm: str, names: Sequence[str], note: str, signer: Signer) -> list[Acceptable]:
+def accept(
+    kit: Kit,
+    hsm: str,
+    names: Sequence[str],
+    note: str,
+    signer: Signer,
+    lost_runs: Sequence[str] = (),
+) -> list[Acceptable]:
     """Accept the kit's findings with these names, and return them. Raises as the two steps do."""
-    chosen = choose_findings(names, [History.read(kit, hsm)])
+    chosen = choose_findings(names, [replace(History.read(kit, hsm), lost_runs=lost_runs)])
     sign_acceptances(kit, chosen, note, signer)
     return chosen
 

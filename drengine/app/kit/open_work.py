@@ -133,6 +133,11 @@ def protection_key(run: str) -> str:
     return f"{PROTECTION} {run}"
 
 
+def lost_journal_id(run: str) -> str:
+    """Return the id with which an operator accepts that no machine has a run."""
+    return f"journal-{run}"
+
+
 def missing_since(one: Outcome) -> tuple[Todo, ...]:
     """Return the findings for an outcome from `OpenWork.unprotected`."""
     text = (

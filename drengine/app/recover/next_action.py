@@ -91,5 +91,5 @@ def _is_history(runs: Sequence[KnownRun], hsm: str, health: Health | None, now_m
     if first.is_unsigned:
         return False  # the kit still names the lost HSM, which must not be rebuilt again
     if last.is_over and last.is_old(now_ms):
-        return last.is_protected or hsm != first.target
+        return (last.is_protected and not last.unreadable_run) or hsm != first.target
     return False

@@ -63,7 +63,7 @@ def _through_recover(view: RunView, step: NextCommand) -> NextCommand:
     protection, has_kit = view.protection, view.root.copies_to.startswith(TO_KIT)
     if not (protection and has_kit and view.root.run_class is RunClass.INCIDENT):
         return step
-    is_due = protection.stage in (Stage.NOT_BEGUN, Stage.INCOMPLETE)
+    is_due = protection.stage in (Stage.NOT_BEGUN, Stage.INCOMPLETE, Stage.UNKNOWN)
     if is_due and step.recorded == protection.command and not protection.lacks_only_signature:
         return next_command("drengine recover", why=step.why)
     return step

@@ -134,6 +134,7 @@ _PROTECTING: Final = {
     Stage.UNDER_WAY: "the run that restores the protection",
     Stage.INCOMPLETE: "once what is missing is in place, to check again",
     Stage.SUPERSEDED: "the later recovery",
+    Stage.UNKNOWN: "finds out whether the estate is protected",
 }
 
 

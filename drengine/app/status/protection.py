@@ -46,6 +46,7 @@ class Stage(StrEnum):
     INCOMPLETE = "incomplete"
     PROTECTED = "protected"
     SUPERSEDED = "superseded"
+    UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,7 @@ class Protection:
         unsigned: the task of having an operator sign the journal of either run, or of having an
             owner name the new HSM in the kit, while it is open.
         began_with_signature: `first` has the time of that signature, which came later.
+        unreadable_run: a newer run that can't be read, and may have changed the state.
     """
 
     recovery: RunId
@@ -72,6 +74,14 @@ class Protection:
     superseded_by: str = ""
     unsigned: MissingFacts | None = None
     began_with_signature: bool = False
+    unreadable_run: str = ""
+
+    def outdated_by(self, unreadable_run: str, run_class: str) -> Protection:
+        """Return the state as unknown because of a newer run. Another follow-up finds it out."""
+        if not unreadable_run or self.superseded_by:
+            return self
+        again = self.command or protect_command(self.recovery, run_class)
+        return replace(self, stage=Stage.UNKNOWN, command=again, unreadable_run=unreadable_run)
 
     @property
     def lacks_only_signature(self) -> bool:
@@ -89,6 +99,10 @@ class Protection:
         if self.superseded_by:
             what = f"superseded by run {self.superseded_by}, a later recovery of the same HSM"
             return (MissingFacts(str(self.stage), what, self.command),)
+        if self.unreadable_run:
+            what = f"the result of the newer run {self.unreadable_run}, which can't be read"
+            last_known = self.found.missing if self.found else ()
+            return (MissingFacts(str(self.stage), what, self.command), *last_known)
         if self.found is not None:
             return self.found.missing
         if self.stage is Stage.UNDER_WAY:
@@ -105,6 +119,8 @@ class Protection:
         """The state as it follows a run's verdict."""
         if self.superseded_by:
             return f"superseded by run {self.superseded_by}"
+        if self.unreadable_run:
+            return "protection unknown"
         return "protected" if self.is_protected else "not protected"
 
     @property
@@ -115,6 +131,8 @@ class Protection:
 
     def lines(self) -> list[str]:
         """Return the state, what is missing, and what was not checked."""
+        if self.unreadable_run:
+            return [f"The protection is unknown without {self.missing[0].what}."]
         lines = []
         if self.found is not None:
             run, found = self.first or (self.run, self.found)

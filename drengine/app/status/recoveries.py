@@ -59,6 +59,7 @@ class KnownRun:
             `known_runs` sets this and the attributes that follow, for `recover`.
         late: for each lost HSM, the inputs that switch the instances found during the run.
         accepted: the ids of the items that a follow-up leaves out, unless that was rejected.
+        unreadable_run: a newer run that can't be read, so that `is_protected` may be outdated.
     """
 
     run: RunId
@@ -80,6 +81,7 @@ class KnownRun:
     is_here: bool = True
     has_moved: bool = False
     is_protected: bool = False
+    unreadable_run: str = ""
     is_unsigned: bool = False
     late: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     accepted: frozenset[str] = frozenset()

@@ -78,7 +78,7 @@ class Ended(NamedTuple):
         outcome: for a recovery, the consumers without a key, the counts, the losses and the gaps.
         reservation: with a good verdict, that something is lost or still open; otherwise empty.
         results: of a recovery or its follow-up, when the estate was recovered and protected.
-        protection: `protected`, `not protected` or `superseded by run …`; empty for other runs.
+        protection: as in `Protection.word`, such as `not protected`; empty for other runs.
         as_of: when the estate was last found protected.
         is_followed_up: a later run has compared the estate, so that the outcome is out of date.
         recovered_ms: the recovery time; for a follow-up, that of its recovery.
@@ -213,7 +213,7 @@ def _with_protection(
             runs = [row.run for row in store.runs(now.recovery)]
             recovery = read_facts(store, now.recovery, runs)
     results = [recovered_sentence(recovery)] if recovery else []
-    is_out_of_date = now.run != view.root_run or bool(now.superseded_by)
+    is_out_of_date = now.run != view.root_run or bool(now.superseded_by or now.unreadable_run)
     if is_out_of_date:
         results += now.lines()
     elif now.unsigned:  # the run's own evidence doesn't know of this

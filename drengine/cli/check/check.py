@@ -12,6 +12,7 @@ import click
 from drengine.app.check.daily import check_estate
 from drengine.app.check.run import Job
 from drengine.app.estate_tenant import follow_hsm
+from drengine.app.incident.index import find_lost_runs
 from drengine.app.kit.history import accept
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
@@ -138,7 +139,8 @@ def _accept(
 ) -> int:
     home = person.home
     with open_kit(home, options, sign_in, Use.CHANGE, Terminal(home)) as kit:
-        found = accept(kit, serving_hsm(kit), names, note.strip(), person.signer(person.joined()))
+        signer = person.signer(person.joined())
+        found = accept(kit, serving_hsm(kit), names, note.strip(), signer, find_lost_runs(kit))
     document = {"accepted": [finding.to_json() for finding in found]}
     lines = (f"✓ Accepted: {finding.message}" for finding in found)
     return output.result(output_format, "drengine/check-accepted/v1", document, *lines)

@@ -255,10 +255,14 @@ class TerminalOperator:
                 return code
             if not session.runs:
                 return 0
-            view = read_run(store, RunId(session.runs[0].run))
+            recovery = session.runs[0]
+            view = read_run(store, RunId(recovery.run))
+            view.protection = view.protection and view.protection.outdated_by(
+                recovery.unreadable_run, recovery.run_class
+            )
             ended = exit_of_evidence(store, view)
         result = Result(view, None, (), ended)
-        report = final_report(self.home, session.request.kit, session.runs[0], session.reporter)
+        report = final_report(self.home, session.request.kit, recovery, session.reporter)
         if self._is_text:
             brief.show_end(session, result, report, verbose=self.verbose, has_failed=has_failed)
         else:

@@ -145,7 +145,7 @@ def _one(
         )
     found, now_ms = find_run(store, run), home.clock().now_ms()
     is_elsewhere = index is not None and index.is_elsewhere(found)
-    view = index.view(found) if index and is_elsewhere else read_run(store, found, home.clock())
+    view = index.view(found, home.clock()) if index else read_run(store, found, home.clock())
     ended = verdict_of(store, view) if view.root.status is RunStatus.FINISHED else None
     incidents = open_incidents(own, besides=view.root_run) if own else []
     hold = hold_of(home, view.root_run)

@@ -17,7 +17,8 @@ from drengine.app.check import estate_status
 from drengine.app.decisions.waiting import open_gates
 from drengine.app.home import Home
 from drengine.app.incident import summary
-from drengine.app.incident.index import State, open_index
+from drengine.app.incident.index import State, find_lost_runs, open_index
+from drengine.app.incident.known_runs import known_runs
 from drengine.app.incident.unlocked_key import UnlockedKey
 from drengine.app.incident.watch import IncidentWatch, find_open_run
 from drengine.app.kit import remote
@@ -27,6 +28,7 @@ from drengine.app.kit.messages import queue_call
 from drengine.app.kit.open import Use
 from drengine.app.kit.results import record_result
 from drengine.app.kit.storage import Folder
+from drengine.app.recover.next_action import Action, Health, next_action
 from drengine.app.status.protection import protection_of
 from drengine.cli import output
 from drengine.cli.main import run
@@ -245,6 +247,47 @@ def test_an_incident_is_not_protected_if_the_copy_of_a_later_follow_up_is_gone(
     assert printed.startswith(f"Incident {recovery.run}: unknown")
     assert f"drengine journal copy {later.run}" in printed
     assert f"⚠ {OLD} is not protected since the recovery {recovery.run}" in printed
+
+
+@pytest.fixture
+def lost_run(night):
+    """A recovery and its follow-up that found it protected, and a later one whose copy is gone."""
+    recovery = night.publish(night.estate.recover(**UNDELETE))
+    follow_up = night.publish(night.estate.follow_up(recovery, hsm=OLD))
+    later = night.publish(night.estate.follow_up(recovery, hsm=OLD))
+    shutil.rmtree(night.site.root / "journals" / later.run)
+    return recovery, follow_up, later
+
+
+def test_status_of_a_run_does_not_say_protected_if_a_newer_run_is_unreadable(lost_run, status):
+    recovery, follow_up, later = lost_run
+    for story in (recovery, follow_up):
+        assert "protection unknown" in status("owner", story.run).out
+        (missing,) = json.loads(status("owner", story.run, "-o", "json").out)["protection"]
+        assert missing["what"] == f"the result of the newer run {later.run}, which can't be read"
+
+
+def test_recover_follows_up_again_days_after_a_newer_run_became_unreadable(night, lost_run):
+    with night.site.open("owner", Use.READ, words=night.site.words) as kit:
+        in_lab = replace(kit.home, lab=night.site.folder)  # as the stories' runs are
+        runs = [replace(known, is_here=True) for known in known_runs(in_lab, kit, "incident")]
+    assert [known.unreadable_run for known in runs] == [lost_run[-1].run] * 2
+    next_week_ms = runs[-1].created_ms + 7 * DAY_MS
+    assert next_action(runs, OLD, Health.SERVES, next_week_ms) is Action.REPORT
+
+
+def test_accepting_a_lost_journal_ends_its_warning_and_only_a_new_run_shows_protection(
+    night, lost_run, status
+):
+    recovery, _, later = lost_run
+    assert f"drengine check --accept journal-{later.run}" in status("owner").out
+    with night.site.open("owner", words=night.site.words) as kit:
+        names, signer = [f"journal-{later.run}"], kits.signer("olga")
+        accept(kit, OLD, names, "its machine is lost", signer, find_lost_runs(kit))
+    assert "are unknown" not in status("owner").out
+    assert states(night.site, "owner") == [State.UNKNOWN]
+    night.publish(night.estate.follow_up(recovery, hsm=OLD))
+    assert states(night.site, "owner") == [State.PROTECTED]
 
 
 def test_an_older_follow_up_whose_copy_is_gone_leaves_the_result_as_it_is(night):
