@@ -8,21 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from drengine.errors import InputFileError
 from drengine.installation import runbook_folder
-from drengine.model.canonical import sha256_hex
 from drengine.model.catalogue import Catalogue
 from drengine.model.ids import STEP_ID
-from drengine.model.plan import DerivedStep, PlanPart
+from drengine.model.plan import PlanPart
 from drengine.model.runbook import Runbook
 from drengine.runbook.loader import load_planned, load_runbook
 from drengine.runbook.suggest import did_you_mean
 
 MAX_RUNBOOK_BYTES: Final = 256 * 1024
 _SUFFIXES: Final = (".yaml", ".yml")
+_MOST_CACHED: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,8 +118,17 @@ def _read(path: Path) -> Document:
     return Document(str(path), text)
 
 
+# One daily check asks for the same few runbooks hundreds of times.
+@lru_cache(maxsize=_MOST_CACHED)
+def _load(text: bytes, file: str, known: Catalogue) -> Runbook:
+    return load_runbook(text, file, known, Library(known).shipped)
+
+
+_load_planned = lru_cache(maxsize=_MOST_CACHED)(load_planned)
+
+
 class Library:
-    """Loads runbooks, and caches them by their text."""
+    """Loads runbooks, and finds their children."""
 
     def __init__(
         self,
@@ -130,8 +140,6 @@ class Library:
         self._renamed: dict[str, Runbook] = {}
         self._catalogue = known
         self._beside = beside
-        self._loaded: dict[str, Runbook] = {}
-        self._planned: dict[tuple[str, tuple[DerivedStep, ...]], Runbook] = {}
 
     def load(self, document: Document) -> Runbook:
         """Return the runbook in `document`.
@@ -139,12 +147,7 @@ class Library:
         Raises:
             RunbookError: it is invalid; the error has line and column.
         """
-        key = sha256_hex(document.text)
-        if key not in self._loaded:
-            self._loaded[key] = load_runbook(
-                document.text, document.file, self._catalogue, self.shipped
-            )
-        return self._loaded[key]
+        return _load(document.text, document.file, self._catalogue)
 
     def shipped(self, name: str) -> Runbook:
         """Return a shipped runbook, never a file of the same name.
@@ -156,10 +159,7 @@ class Library:
 
     def from_part(self, part: PlanPart) -> Runbook:
         """Return the runbook of a part of a plan, as it was approved."""
-        key = (part.runbook_text, part.derived)
-        if key not in self._planned:
-            self._planned[key] = load_planned(*key, self._catalogue)
-        return self._planned[key]
+        return _load_planned(part.runbook_text, part.derived, self._catalogue)
 
     def by_name(self, name: str) -> Runbook:
         """Return a child runbook by its name.

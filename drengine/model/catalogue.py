@@ -262,7 +262,7 @@ class ActionSpec:
         return self.repeat is not Repeat.READ
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)  # hashed by identity, as part of a cache's key
 class Catalogue:
     """Everything a runbook may name.
 
