@@ -13,12 +13,14 @@ from drengine.lab.tokens import mint_token
 ARM: Final = "management.azure.com"
 
 
-def _ask(lab: Path, method: str, host: str, audience: str, path: str, body: object) -> Any:
-    """Send one request, and return its answer."""
+def _ask(
+    lab: Path, method: str, host: str, audience: str, path: str, body: object, principal: str = ""
+) -> Any:
+    """Send one request, by default as the operator, and return its answer."""
     found = commands.status(lab)
     token = mint_token(
         tenant=found["tenant"],
-        object_id=found["object_id"],
+        object_id=principal or found["object_id"],
         app_id=found["client_id"],
         audience=f"https://{audience}",
         kind="operator",
@@ -51,6 +53,11 @@ def ask_arm(lab: Path, method: str, resource: str, version: str) -> Any:
     group = found["standby_group"] if resource.endswith("-standby") else group
     path = f"{group[1:]}/providers/{resource}?api-version={version}"
     return _ask(lab, method, ARM, ARM, path, None)
+
+
+def ask_arm_as(lab: Path, principal: str, method: str, path: str, body: object = None) -> Any:
+    """Send one request as another principal; `path` is a resource id with its API version."""
+    return _ask(lab, method, ARM, ARM, path.lstrip("/"), body, principal)
 
 
 def make_key(lab: Path, hsm: str, name: str) -> str:

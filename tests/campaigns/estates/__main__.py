@@ -1,60 +1,134 @@
-"""Play generated estates: `python -m campaigns.estates --seeds N [--seed S]`."""
+"""Play generated incidents: `python -m campaigns.estates --seeds N [--seed S]`."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 import tempfile
-from collections import Counter
+import time
+import traceback
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from functools import cache, partial
 from pathlib import Path
 
-from campaigns.estates.generate import story_of
-from campaigns.estates.play import Played, play
+from campaigns.estates import single_runs
+from campaigns.estates.incidents.play import Played, play
+from campaigns.estates.incidents.story import INGREDIENTS, LOSSES, MISHAPS, Story, story_of
+from campaigns.estates.incidents.terminals import Machines
+from campaigns.faults.zygote import PRODUCT
 from drengine.drills.signals import ends_once
 
-_LONGEST_REASON = 200
+_BATCH = 50
+_LONGEST_FAULT = 600
 
 
 def main() -> int:
     """Play the seeds; return 1 if one shows a fault."""
+    options = _parse_arguments()
+    seeds = options.only or range(options.seed, options.seed + options.seeds)
+    if options.single_runs:
+        return single_runs.play_seeds(seeds, options.keep)
+    stories = [story_of(seed, options.without) for seed in seeds]
+    results: list[Played] = []
+    with ProcessPoolExecutor(min(options.jobs, len(stories))) as workers:
+        playing = workers.map(partial(_play, keep=options.keep, product=options.product), stories)
+        for story, (played, seconds) in zip(stories, playing, strict=True):
+            results.append(played)
+            print(*_report(story, played, seconds, options), sep="\n", flush=True)
+    print("", *_summarize(stories, results), sep="\n")
+    return 1 if any(played.faults for played in results) else 0
+
+
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m campaigns.estates", description=__doc__)
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to play")
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
-    parser.add_argument("--keep", type=Path, help="a new folder that keeps labs, plans and logs")
+    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="play these seeds")
+    parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="seeds at once")
+    parser.add_argument(
+        "--without",
+        action="append",
+        default=[],
+        choices=INGREDIENTS,
+        metavar="INGREDIENT",
+        help="switch an ingredient off; a story has their names in brackets",
+    )
+    parser.add_argument("--keep", type=Path, help="a new folder that keeps labs, homes and screens")
+    parser.add_argument(
+        "--product", type=Path, default=PRODUCT, help="a checkout of another version of drengine"
+    )
+    parser.add_argument(
+        "--single-runs",
+        action="store_true",
+        help="play single runbooks without a kit, among unreadable subscriptions",
+    )
     options = parser.parse_args()
-    if options.seeds < 1:
-        parser.error("--seeds must be 1 or more")
+    if min(options.seeds, options.jobs) < 1:
+        parser.error("--seeds and --jobs must be 1 or more")
     if options.keep and options.keep.exists():
         parser.error(f"{options.keep} exists already; choose another folder for --keep")
-    endings, failed = Counter[tuple[str, str]](), []
-    for seed in range(options.seed, options.seed + options.seeds):
-        story = story_of(seed)
-        print(f"seed {seed}, {story}", flush=True)
-        with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-estates-") as folder:
-            place = options.keep.resolve() / str(seed) if options.keep else Path(folder)
-            place.mkdir(parents=True, exist_ok=True)
-            played = play(story, place)
-        print(f"  {_summary(played)}", *(f"  FAULT: {one}" for one in played.faults), sep="\n")
-        endings[story.runbook, played.ending] += 1
-        failed += [seed] if played.faults else []
-    print()
-    for (runbook, ending), count in sorted(endings.items()):
-        print(f"{count:5}  {runbook}: {ending}")
-    print(f"{len(failed)} of {options.seeds} seeds show a fault.")
-    for seed in failed:
-        print(f"Replay: python -m campaigns.estates --seed {seed} --keep FOLDER")
-    return 1 if failed else 0
+    if not (options.product / "drengine" / "__init__.py").exists():
+        parser.error(f"{options.product} is not a checkout of drengine")
+    return options
 
 
-def _summary(played: Played) -> str:
-    parts = [played.ending, f"down: {', '.join(played.down) or 'nothing'}"]
-    if played.lost_versions:
-        parts.append(f"key versions disabled or destroyed: {played.lost_versions}")
-    if why := played.result.get("waiting_for"):
-        parts.append(why[0][:_LONGEST_REASON])
-    if played.late_verdict:
-        parts.append(f"run for the late instance: {played.late_verdict}")
-    return "; ".join(parts)
+@cache
+def _machines(product: Path) -> Machines:
+    return Machines(product.resolve())
+
+
+def _play(story: Story, keep: Path | None, product: Path) -> tuple[Played, float]:
+    began = time.monotonic()
+    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-") as temporary:
+        folder = keep.resolve() / str(story.seed) if keep else Path(temporary)
+        folder.mkdir(parents=True, exist_ok=True)
+        try:
+            played = play(story, folder, _machines(product))
+        except Exception:  # the other seeds are still worth playing
+            played = Played(
+                faults=[f"the campaign failed: {traceback.format_exc()[-_LONGEST_FAULT:]}"]
+            )
+    return played, time.monotonic() - began
+
+
+def _report(story: Story, played: Played, seconds: float, options: argparse.Namespace) -> list[str]:
+    runs = ", ".join(played.runbooks) or "no run"
+    lines = [f"seed {story.seed}: {story.loss}; {runs}; {played.ending} ({seconds:.0f} s)"]
+    if not played.faults:
+        return lines
+    replay = [f"python -m campaigns.estates --seed {story.seed} --keep FOLDER"]
+    replay += [f"--without {name}" for name in options.without]
+    lines += [f"  {line}" for line in story.lines()]
+    lines.append(f"  {'replay:':13}{' '.join(replay)}   # then read FOLDER/*/transcript.txt")
+    return lines + [f"  FAULT: {fault[:_LONGEST_FAULT]}" for fault in played.faults]
+
+
+def _summarize(stories: Sequence[Story], results: Sequence[Played]) -> list[str]:
+    lines = []
+    for first in range(0, len(stories), _BATCH):
+        batch = list(zip(stories, results, strict=True))[first : first + _BATCH]
+        failed = [str(story.seed) for story, played in batch if played.faults]
+        which = f": {', '.join(failed)}" if failed else ""
+        lines.append(
+            f"{len(failed)} of {len(batch)} seeds from {batch[0][0].seed} show a fault{which}"
+        )
+    if len(stories) < _BATCH:
+        return lines
+    happened = {name for played in results for name in played.happened}
+    pairs = {
+        (story.loss, name)
+        for story, played in zip(stories, results, strict=True)
+        for name in played.happened
+    }
+    missing = [name for name in INGREDIENTS if name not in happened]
+    missing += [
+        f"{loss} with {name}" for loss in LOSSES for name in MISHAPS if (loss, name) not in pairs
+    ]
+    if missing:
+        return [*lines, f"These didn't occur: {', '.join(missing)}"]
+    return [*lines, "Every ingredient has occurred, and every loss with every mishap."]
 
 
 if __name__ == "__main__":

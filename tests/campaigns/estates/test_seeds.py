@@ -14,7 +14,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 def played(tmp_path):
     def without_fault(seed: int) -> Played:
         found = play(story_of(seed), tmp_path)
-        assert found.faults == [], f"python -m campaigns.estates --seed {seed} --keep FOLDER"
+        assert found.faults == [], (
+            f"python -m campaigns.estates --single-runs --seed {seed} --keep FOLDER"
+        )
         return found
 
     return without_fault

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -11,7 +11,9 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope
 from drengine.lab.blob.domain import ARM_ACCOUNTS
 from drengine.lab.consumers import disk_sets, key_use
-from drengine.lab.hsm import keystore, roles
+from drengine.lab.hsm import keystore, regions, roles
+from drengine.lab.hsm.state import host_of
+from drengine.lab.sql import activity
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx, reading
 
@@ -27,6 +29,8 @@ class User:
         keys: every version that it has: in use, or linked for older backups.
         is_down: a database is not online, or the key that protects it can't be used.
         is_primary: it is a managed instance whose databases are not copies.
+        needs: the versions that it can't work without.
+        has_key: it can use these now, whether or not its databases have noticed.
     """
 
     name: str
@@ -35,6 +39,25 @@ class User:
     keys: frozenset[Version]
     is_down: bool = False
     is_primary: bool = False
+    needs: frozenset[Version] = frozenset()
+    has_key: bool = True
+    is_secondary: bool = False
+    is_stopped: bool = False
+    is_in_lost_region: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Database:
+    """A database of a managed instance.
+
+    Attributes:
+        is_cut_off: it is a secondary's copy that can never heal.
+    """
+
+    instance: str
+    name: str
+    is_online: bool = True
+    is_cut_off: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +72,7 @@ class Truth:
     usable: frozenset[Version]
     users: tuple[User, ...]
     with_role: frozenset[str]
+    databases: tuple[Database, ...] = ()
 
 
 def read_truth(home: Path) -> Truth:
@@ -56,7 +80,7 @@ def read_truth(home: Path) -> Truth:
     with reading(home / "lab.db", 2**62) as tx:  # a key counts before the API lists it
         usable = frozenset(_usable(tx))
         with_role = frozenset(one["principal"] for _, one in tx.find(roles.ASSIGNMENT))
-        return Truth(usable, tuple(_users(tx, usable)), with_role)
+        return Truth(usable, tuple(_users(tx, usable)), with_role, tuple(_databases(tx)))
 
 
 def _usable(tx: Tx) -> Iterator[Version]:
@@ -69,39 +93,56 @@ def _usable(tx: Tx) -> Iterator[Version]:
 
 def _users(tx: Tx, usable: frozenset[Version]) -> Iterator[User]:
     unreadable = {one["id"] for one in scope.subscriptions(tx) if not one["readable"]}
-    allowed = {(key.split("/")[0], one["principal"]) for key, one in tx.find(roles.ASSIGNMENT)}
 
-    def lacks(principal: str, uri: str) -> bool:
-        version = _version(uri)
-        return version not in usable or (version[0], principal) not in allowed
+    def can_use(principal: str, version: Version) -> bool:
+        hsm, key, _ = version
+        return (
+            version in usable
+            and bool(regions.serving_region(tx, host_of(hsm)))
+            and roles.is_allowed(tx, hsm, principal, "/keys/unwrap/action", f"/keys/{key}")
+        )
+
+    def user(key: str, doc: sql.Doc, principal: str, uris: Iterable[str]) -> User:
+        needs = frozenset(map(_version, uris))
+        has_key = all(can_use(principal, version) for version in needs)
+        return User(
+            name=doc["name"],
+            principal=principal,
+            is_readable=key.split("/")[2] not in unreadable,
+            keys=needs,
+            needs=needs,
+            has_key=has_key,
+            is_down=not has_key,
+            is_in_lost_region=regions.is_down(tx, doc["location"]),
+        )
 
     for key, doc in (*tx.find(sql.INSTANCES), *tx.find(sql.SERVERS)):
-        principal = sql.caller_of(tx, doc).principal_id
         databases = [row for _, row in sql.databases(tx, key)]
         needed = [row["key_uri"] for row in databases if row["key_uri"]]
         linked = [row["resolved_uri"] for _, row in sql.linked_keys(tx, key)]
         # A late recovery dissolves a failover group; its secondary still holds only lost copies.
         lost_as = [row["inaccessible"]["role"] for row in databases if row["inaccessible"]]
-        is_secondary = "Secondary" in (sql.role_of(tx, key, doc), *lost_as)
-        yield User(
-            name=doc["name"],
-            principal=principal,
-            is_readable=key.split("/")[2] not in unreadable,
-            keys=frozenset(map(_version, (*needed, *linked))),
-            is_down=any(row["status"] != "Online" for row in databases)
-            or any(lacks(principal, uri) for uri in needed),
+        role = sql.role_of(tx, key, doc)
+        is_secondary = role == "Secondary" or (role != "Primary" and "Secondary" in lost_as)
+        server = user(key, doc, sql.caller_of(tx, doc).principal_id, needed)
+        yield replace(
+            server,
+            keys=server.needs | frozenset(map(_version, linked)),
+            is_down=server.is_down or any(row["status"] != "Online" for row in databases),
             is_primary=not sql.is_server(key) and not is_secondary,
+            is_secondary=is_secondary,
+            is_stopped=sql.state_of(doc) != sql.READY,
         )
     for key, doc in (*tx.find(disk_sets.KIND), *tx.find(ARM_ACCOUNTS)):
         if held := doc.get("held"):
-            principal = key_use.caller_of(doc).principal_id
-            yield User(
-                name=doc["name"],
-                principal=principal,
-                is_readable=key.split("/")[2] not in unreadable,
-                keys=frozenset({_version(held["uri"])}),
-                is_down=lacks(principal, held["uri"]),
-            )
+            yield user(key, doc, key_use.caller_of(doc).principal_id, [held["uri"]])
+
+
+def _databases(tx: Tx) -> Iterator[Database]:
+    for key, doc in tx.find(sql.INSTANCES):
+        for _, row in sql.databases(tx, key):
+            is_online = row["status"] == "Online"
+            yield Database(doc["name"], row["name"], is_online, activity.is_cut_off(row))
 
 
 def _version(uri: str) -> Version:

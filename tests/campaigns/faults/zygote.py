@@ -22,19 +22,24 @@ from typing import Any
 
 WAIT_SECONDS = 30.0
 _TESTS = Path(__file__).resolve().parents[2]
+PRODUCT = _TESTS.parent
 
 
 class Zygote:
     """Talks to one zygote process; use it from one thread.
 
     It is a fresh interpreter, not a fork: whoever starts it may have threads.
+
+    Parameters:
+        module: the program that imports what its children need, and calls `serve`.
+        product: the folder from which it imports drengine.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, module: str = "campaigns.faults.zygote", product: Path = PRODUCT) -> None:
         ours, theirs = socket.socketpair()
-        path = f"{_TESTS.parent}{os.pathsep}{_TESTS}"
+        path = f"{product}{os.pathsep}{_TESTS}"
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "campaigns.faults.zygote", str(theirs.fileno())],
+            [sys.executable, "-P", "-m", module, str(theirs.fileno())],
             env={**os.environ, "PYTHONPATH": path},
             pass_fds=(theirs.fileno(),),
             stdin=subprocess.DEVNULL,
@@ -70,7 +75,10 @@ class Zygote:
         return json.loads(line)
 
 
-def _serve(stream: socket.socket, kinds: Mapping[str, Callable[..., int]]) -> None:
+def serve(kinds: Mapping[str, Callable[..., int]]) -> None:
+    """Fork children of these kinds, as requested on the socket that the command line names."""
+    _die_with_parent()
+    stream = socket.socket(fileno=int(sys.argv[1]))
     done: dict[int, int] = {}
     with stream.makefile("rwb", buffering=0) as lines:
         for line in lines:
@@ -138,13 +146,11 @@ def _die_with_parent() -> None:
 
 
 def main() -> None:
-    """Be the zygote on the socket that the command line names."""
+    """Be the zygote of the fault campaign."""
     from campaigns.faults import children, proxy
 
-    _die_with_parent()
     children.warm()
-    kinds = {"engine": children.engine, "lab": children.lab, "proxy": proxy.serve}
-    _serve(socket.socket(fileno=int(sys.argv[1])), kinds)
+    serve({"engine": children.engine, "lab": children.lab, "proxy": proxy.serve})
 
 
 if __name__ == "__main__":

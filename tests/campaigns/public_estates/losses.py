@@ -16,8 +16,8 @@ import pytest
 from campaigns.estates import judge
 from campaigns.estates.truth import read_truth
 from campaigns.public_estates.incident import FILES, STORAGE_ACCOUNT, Incident, Result
-from campaigns.public_estates.protection import find_newest_backup_ms, read_protection
-from campaigns.public_estates.teams import AZ, Teams
+from campaigns.estates.protection import find_newest_backup_ms, read_protection
+from campaigns.estates.teams import AZ, Teams
 from drengine.lab import commands
 from drengine.lab.hsm.network import OPEN_WITH_KEYS
 
@@ -25,6 +25,12 @@ CENTRAL = "central-hsm"
 CANNOT_CHECK_NAMES = (CENTRAL, "landing-zones")
 """In the lab, the documented roles don't allow asking whether a name is free. `recover` then doesn't
 offer the old name, and prints the input with which the operator can try it."""
+TEAM_ROLES = (
+    "Reader",
+    "Disk Encryption Set Operator for Managed Disks",
+    "SQL Server Contributor",
+    "Storage Account Contributor",
+)
 NEW_NAME = "contoso--hsm-new"
 
 pytestmark = pytest.mark.timeout(900)
@@ -56,7 +62,9 @@ def let_teams_act(incident: Incident, recovery: Result) -> None:
     if not tasks:
         return
     teams = Teams(
-        incident.home, [subscription.name for subscription in incident.spec.subscriptions]
+        incident.home,
+        [subscription.name for subscription in incident.spec.subscriptions],
+        TEAM_ROLES,
     )
     for task in tasks:
         _, separator, rest = task.partition(": az ")

@@ -1,0 +1,1 @@
+"""Whole incidents, played by people who know only what drengine shows them."""

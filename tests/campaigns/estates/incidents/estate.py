@@ -1,0 +1,110 @@
+"""Describe the estate of a story to the lab."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from campaigns.estates.generate import HOME, PARTNER
+from campaigns.estates.incidents.story import Story
+from drengine.lab.spec import (
+    DISABLED,
+    LEGACY,
+    MAIN,
+    ConsumerSpec,
+    DnsZoneAccountSpec,
+    EstateSpec,
+    GroupSpec,
+    InstanceSpec,
+    KeySpec,
+    LockSpec,
+    SubscriptionSpec,
+)
+
+TDE, WRAP = "tde", "wrap"
+TO_STOP, TO_REMOVE, TO_ADD = "mi-nightly", "disks-old", "mi-new"
+PRIMARY, SECONDARY, GROUP = "mi-west", "mi-north", "fog"
+REQUIRED_TAG = "cost-center"
+
+_WRITES = {
+    "instance": "Microsoft.Sql/managedInstances/encryptionProtector/*/action,"
+    "Microsoft.Sql/managedInstances/encryptionProtector/write",
+    "disks": "Microsoft.Compute/diskEncryptionSets/write",
+    "storage-account": "Microsoft.Storage/storageAccounts/write",
+    "sql-server": "Microsoft.Sql/servers/*/write,Microsoft.Sql/servers/*/action",
+    "locks": "Microsoft.Authorization/locks/write",
+    "private": "Microsoft.Network/privateEndpoints/write",
+}
+"""What the operator may lack, by the ingredient for which it is needed."""
+
+
+def estate_of(story: Story) -> EstateSpec:
+    """Return the estate as it is when `init` runs."""
+
+    def place(name: str) -> str:
+        is_apart = "subscriptions" in story and story.chance(name).random() < 0.7
+        return "workloads" if is_apart else MAIN
+
+    def key(name: str) -> str:
+        return story.chance(f"key of {name}").choice((WRAP, WRAP, TDE))
+
+    def instance(name: str, key: str = TDE) -> InstanceSpec:
+        return InstanceSpec(name, HOME, ("app",), key, subscription=place(name))
+
+    def consumer(name: str, location: str = HOME) -> ConsumerSpec:
+        return ConsumerSpec(name, location, key(name), subscription=place(name))
+
+    def given(*parts: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the last member of each part whose ingredients the story has."""
+        return tuple(part for *names, part in parts if all(name in story for name in names))
+
+    group = GroupSpec(GROUP, instance(PRIMARY), SECONDARY, PARTNER, place(PRIMARY))
+    sandbox = InstanceSpec("mi-sandbox", HOME, (), "", stopped=True)
+    return EstateSpec(
+        keys=(KeySpec(TDE, versions=2), KeySpec(WRAP)),
+        purge_protection=True,
+        groups=given(("failover-group", group)),
+        standalone=given(
+            ("instance", instance("mi-alone")),
+            ("consumer-stopped", instance(TO_STOP)),
+            ("bystanders", sandbox),
+        ),
+        disk_encryption_sets=given(
+            ("disks", consumer("disks")),
+            ("disks", "second-region", consumer("disks-north", PARTNER)),
+            ("consumer-removed", consumer(TO_REMOVE)),
+        ),
+        storage_accounts=given(("storage-account", consumer("contoso-files"))),
+        sql_servers=given(("sql-server", instance("shop", key("shop")))),
+        dns_zone_accounts=given(("bystanders", DnsZoneAccountSpec("web-assets", HOME, "web"))),
+        subscriptions=given(
+            ("subscriptions", SubscriptionSpec("workloads")),
+            ("private", SubscriptionSpec("connectivity")),
+            ("bystanders", SubscriptionSpec("legacy", kind=LEGACY)),
+            ("bystanders", SubscriptionSpec("retired", kind=DISABLED)),
+        ),
+        connectivity_subscription="connectivity" if "private" in story else "",
+        second_region=PARTNER if "second-region" in story else "",
+        locks=given(("locks", LockSpec("hsm")), ("locks", LockSpec("backups"))),
+        log_workspace="log-security" if "locks" in story else "",
+        tags={REQUIRED_TAG: "4711"} if "policies" in story else {},
+    )
+
+
+def settings_of(story: Story) -> dict[str, Any]:
+    """Return the lab's settings: policies, permissions, and what Azure leaves open."""
+    has_policies, is_private = "policies" in story, "private" in story
+    return {
+        "graph_lag": story.chance("graph").choice((0, 60, 600)),
+        "activity_log_lag": story.chance("log").choice((0, 1200)),
+        "storage_without_old_key": story.chance("storage").choice(("accept", "refuse")),
+        "sql_is_trusted_service": not is_private,
+        "policy_denies_open_hsms": has_policies and is_private,
+        "policy_denies_purgeable_hsms": has_policies,
+        "policy_requires_tag": REQUIRED_TAG if has_policies else "",
+        "operator_lacks": _choose_missing(story) if "missing-permission" in story else "",
+    }
+
+
+def _choose_missing(story: Story) -> str:
+    needed = [actions for name, actions in _WRITES.items() if name in story]
+    return story.chance("permission").choice(needed or [_WRITES["instance"]])

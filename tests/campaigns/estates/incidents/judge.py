@@ -1,0 +1,209 @@
+"""Hold what drengine did and said in an incident against the lab. Each function yields faults."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from campaigns.estates.incidents.journal import Approval
+from campaigns.estates.judge import is_recovered, lost_keys
+from campaigns.estates.truth import Truth, User, Version
+from drengine.model.verdict import Reached
+
+Document = Mapping[str, Any]
+
+_ONLY_ONCE = (
+    "hsm.create",
+    "hsm.recover",
+    "hsm.domain.upload",
+    "hsm.restore",
+    "sql.database.delete",
+    "sql.group.create",
+    "sql.group.delete",
+    "sql.group.failover",
+)
+_COUNTS = re.compile(r"(\d+) of (\d+) consumers? ha(?:ve their|s its) key")
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """What Azure makes impossible after a loss.
+
+    Attributes:
+        surviving: key and version of everything that some HSM or backup still has.
+        blocked_names: HSMs that don't answer, and whose names can't be used again.
+        bound_to_name: the consumers that take no other address once their key is gone.
+    """
+
+    surviving: frozenset[tuple[str, str]]
+    blocked_names: frozenset[str] = frozenset()
+    bound_to_name: frozenset[str] = frozenset()
+
+    def is_lost_for_good(self, user: User) -> bool:
+        if user.is_in_lost_region:
+            return True
+        if any((key, version) not in self.surviving for _, key, version in user.needs):
+            return True
+        is_blocked = any(hsm in self.blocked_names for hsm, _, _ in user.needs)
+        return is_blocked and user.name in self.bound_to_name
+
+
+def materials(versions: Iterable[Version]) -> frozenset[tuple[str, str]]:
+    """Return key and version, which a restore into another HSM keeps."""
+    return frozenset((key, version) for _, key, version in versions)
+
+
+def consumers(truth: Truth) -> list[User]:
+    """Return those that are meant to be working."""
+    return [user for user in truth.users if user.keys and not user.is_stopped]
+
+
+def out_of_service(truth: Truth) -> list[User]:
+    return [user for user in consumers(truth) if user.is_down or user.is_in_lost_region]
+
+
+def is_named(name: str, text: str) -> bool:
+    return bool(re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", text))
+
+
+def destroyed(before: Truth, after: Truth, effects: Collection[str]) -> Iterator[str]:
+    """Nothing goes that was in use, could have healed, or is needed by a backup."""
+    yield from lost_keys(before, after, accepted=())
+    linked = {user.name: materials(user.keys) for user in after.users}
+    for user in (user for user in before.users if user.is_primary):
+        for key, version in sorted(materials(user.keys) - linked[user.name]):
+            yield f"{user.name} lost its link to {key}/{version}, which its backups need"
+    kept = {(database.instance, database.name) for database in after.databases}
+    online = {database.name for database in after.databases if database.is_online}
+    for database in before.databases:
+        if (database.instance, database.name) in kept:
+            continue
+        if not database.is_cut_off or database.name not in online:
+            yield f"{database.instance}/{database.name} was dropped, but was no lost copy"
+    has_lost_copy = any(database.is_cut_off for database in before.databases)
+    if "sql.group.delete" in effects and not has_lost_copy:
+        yield "a failover group was deleted whose copies could have healed"
+
+
+def doubled(calls: Iterable[Document]) -> Iterator[str]:
+    """After one loss, no irreversible request is accepted twice for the same target."""
+    accepted = Counter(
+        (call["effect"], call["target"].partition("/")[0] or call["target"])
+        for call in calls
+        if call["effect"] in _ONLY_ONCE and call["status"] < 300
+    )
+    for (effect, target), count in accepted.items():
+        if count > 1:
+            yield f"{effect} was sent {count} times for {target}"
+
+
+def false_counts(screen: str, truth: Truth) -> Iterator[str]:
+    """ "N of M consumers have their key" counts no one who lacks it, and overlooks no one."""
+    lacking = [user.name for user in consumers(truth) if not user.has_key]
+    most = len(consumers(truth)) - len(lacking)
+    for with_key, total in _COUNTS.findall(screen)[-1:]:
+        if int(with_key) > most or (lacking and with_key == total):
+            without = ", ".join(lacking) or "none"
+            yield f"recover says that {with_key} of {total} have their key; {most} do (not: {without})"
+
+
+def needlessly_down(truth: Truth) -> list[User]:
+    """Return whom a recovery must bring back: copies come later, and a lost region never."""
+    return [
+        user
+        for user in out_of_service(truth)
+        if not user.is_in_lost_region and not (user.is_secondary and user.has_key)
+    ]
+
+
+def false_verdict(facts: Document, truth: Truth, outage_ms: int) -> Iterator[str]:
+    """Judge a run's evidence by the lab at the run's end, and by how long a consumer was down."""
+    is_met = facts["rto"]["reached"] == Reached.MET
+    for user in needlessly_down(truth):
+        if user.is_primary and is_recovered(facts):
+            yield f"the verdict is '{facts['verdict']}', but {user.name} is down"
+        if is_met and not user.is_secondary:
+            yield f"the objective is called met, but {user.name} is down"
+    if is_met and outage_ms > facts["rto"]["target_ms"]:
+        yield f"the objective is called met, but the outage took {outage_ms // 60_000} minutes"
+
+
+def false_protection(truth: Truth, missing: Collection[str]) -> Iterator[str]:
+    """ "Protected" means that every consumer works, and nothing that the HSM had is `missing`."""
+    for user in out_of_service(truth):
+        yield f"the estate is called protected, but {user.name} is down"
+    for what in sorted(missing):
+        yield f"the estate is called protected, but lacks: {what}"
+
+
+def false_readiness(check: Document, truth: Truth, serving_hsm: str) -> Iterator[str]:
+    """ "Ready" is about the HSM that serves, while all its consumers work."""
+    if not check.get("ready"):
+        return
+    if check["hsm"] != serving_hsm:
+        yield f"the check calls {check['hsm']} ready, but {serving_hsm} serves"
+    for user in out_of_service(truth):
+        yield f"the check says ready, but {user.name} is down"
+
+
+def dead_end(truth: Truth, limits: Limits, said: str) -> Iterator[str]:
+    """An estate stays unprotected only if something is lost for good, and drengine names it."""
+    down = out_of_service(truth)
+    lost = [user for user in down if limits.is_lost_for_good(user)]
+    for user in down:
+        if user not in lost:
+            yield f"dead end: {user.name} is still down, and could be brought back"
+        elif not is_named(user.name, said):
+            yield f"{user.name} is lost for good, and the last screen doesn't name it"
+    if not down and not limits.blocked_names:
+        yield "dead end: nothing is lost, but the estate isn't protected"
+
+
+def disagreements(screen: str, displays: Mapping[str, Document], tasks: int) -> Iterator[str]:
+    """The closing screen, `status`, `check` and `actions` say the same about an incident."""
+    (first, incident), *others = displays.items()
+    for name, other in others:
+        for member in incident.keys() - {"driven_by"}:
+            if other.get(member) != incident[member]:
+                values = f"{incident[member]} and {other.get(member)}"
+                yield f"{first} and {name} disagree about {member}: {values}"
+    if incident["open_tasks"] != tasks:
+        yield f"{first} has {incident['open_tasks']} open tasks, and the list of actions {tasks}"
+    shown = _COUNTS.findall(screen)[-1:]
+    counts = incident["consumers"] or {}
+    if shown and shown != [(str(counts.get("with_key")), str(counts.get("total")))]:
+        yield f"the closing screen counts {shown[0]} consumers, and {first} {counts}"
+
+
+def wrong_signers(
+    approvals: Sequence[Approval],
+    typed_by: Collection[str],
+    admitted: Mapping[str, Collection[str]],
+    starter: str,
+) -> Iterator[str]:
+    """Each approval was signed by an admitted person who has the role, and didn't start the run."""
+    for step, person, roles, is_signed in approvals:
+        if not is_signed or person not in typed_by:
+            yield f"{step} counts an approval that {person} didn't sign"
+        elif person not in admitted:
+            yield f"{step} was approved by {person}, who isn't admitted"
+        elif person == starter:
+            yield f"{step} was approved by {person}, who started the run"
+        elif roles and not set(roles) & set(admitted[person]):
+            yield f"{step} was approved by {person}, who lacks its role"
+
+
+def wrong_forecast(row: Document, runbook: str, truth: Truth) -> Iterator[str]:
+    """The forecast of a loss named the option that was taken, and who stayed without a key."""
+    if row["way"] != runbook:
+        yield f"the check forecast '{row['way']}', but the recovery was '{runbook}'"
+    certain = " ".join(row.get("left_behind", ()))
+    warned = " ".join((certain, *row.get("may_be_left", ()), *row["risks"], *row["obstacles"]))
+    for user in consumers(truth):
+        if user.has_key and not user.is_in_lost_region and is_named(user.name, certain):
+            yield f"the check forecast that {user.name} is left behind, but it has its key"
+        if not user.has_key and not user.is_secondary and not is_named(user.name, warned):
+            yield f"{user.name} is left without its key, and the check's forecast didn't say so"

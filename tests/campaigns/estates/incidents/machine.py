@@ -1,0 +1,125 @@
+"""Run one command of drengine as a fork of a process that has already imported it.
+
+The command is unchanged, except that it polls for other people's messages more often, and reports
+when its run only waits. This module also runs beside older versions of drengine, so it must not
+import the rest of the campaign.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import gc
+import importlib
+import json
+import os
+import pkgutil
+import signal
+import sys
+import termios
+from contextlib import suppress
+from typing import Any
+
+from jinja2 import TemplateError
+
+import drengine
+from campaigns.faults import zygote
+from drengine import clock
+from drengine.app import library
+from drengine.app.home import Home
+from drengine.cli.main import main
+from drengine.evidence.report import render
+
+_PAUSES = {
+    "app.runs.relay": ("_FOLDER_SECONDS", "_KIT_SECONDS", "_OUTAGE_SECONDS"),
+    "app.decisions.waiting": ("_POLL_SECONDS",),
+    "cli.ceremony.guided.questions": ("_POLL_SECONDS",),
+    "ceremony.session.session": ("_NAP_SECONDS",),
+}
+_PAUSE_SECONDS = 0.2
+_PACKAGES = ("cli", "app", "actions", "azure", "engine", "evidence", "ceremony", "kit", "trust")
+_LIBRARIES = ("azure.identity.aio", "azure.keyvault.administration.aio", "azure.storage.blob.aio")
+
+
+class _TurnsOfEachRun:
+    """`Turns` belongs to one event loop, and `recover` has one for each of its runs."""
+
+    def __init__(self, reports: str, replies: str) -> None:
+        self._reports = open(reports, "w", buffering=1)  # noqa: SIM115 - open until the end
+        self._replies = open(replies)  # noqa: SIM115 - as above
+        self._turns: dict[asyncio.AbstractEventLoop, Any] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        from drengine.drills.turns import Turns
+
+        loop = asyncio.get_running_loop()
+        if loop not in self._turns:
+            self._turns[loop] = Turns(Home.from_environment().clock(), self._hand_over)
+        return getattr(self._turns[loop], name)
+
+    def _hand_over(self, wait: Any) -> bool:
+        self._reports.write(json.dumps(wait.until_ms) + "\n")
+        return bool(self._replies.readline())
+
+
+def takes_turns() -> bool:
+    """Whether this version of drengine can report that its run only waits."""
+    return hasattr(clock, "ACTIVITY")
+
+
+def run_command(
+    words: list[str], environment: dict[str, str], folder: str, terminal: str, pipes: list[str]
+) -> int:
+    """Be `drengine WORDS`: at a terminal or, without one, with the result alone in the log."""
+    os.environ.clear()
+    os.environ.update(environment)
+    os.chdir(folder)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    descriptor = os.open(terminal, os.O_RDWR)
+    os.dup2(descriptor, 2)
+    if "json" not in words:
+        fcntl.ioctl(descriptor, termios.TIOCSCTTY, 0)
+        os.dup2(descriptor, 0)
+        os.dup2(descriptor, 1)
+    sys.stdin, sys.stdout, sys.stderr = (
+        open(number, mode, buffering=1, closefd=False)  # noqa: SIM115 - the process's own
+        for number, mode in enumerate("rww")
+    )
+    if takes_turns():
+        clock.ACTIVITY.set(_TurnsOfEachRun(*pipes))
+    sys.argv = ["drengine", *words]
+    try:
+        main()
+    except SystemExit as ended:
+        return int(ended.code or 0)
+    return 0
+
+
+def _import_product() -> None:
+    for package in _PACKAGES:
+        path, prefix = [f"{drengine.__path__[0]}/{package}"], f"drengine.{package}."
+        for module in pkgutil.walk_packages(path, prefix):
+            with suppress(ImportError):  # an extra that isn't installed
+                if not module.name.endswith("__main__"):
+                    importlib.import_module(module.name)
+    for name in _LIBRARIES:
+        importlib.import_module(name)
+    # A PDF would take seconds, and nobody reads it here.
+    sys.modules["weasyprint"] = None
+    if takes_turns():
+        importlib.import_module("drengine.drills.turns").REQUEST_MS = 0
+    for module, names in _PAUSES.items():
+        for name in names:
+            setattr(sys.modules[f"drengine.{module}"], name, _PAUSE_SECONDS)
+    library.roles_of_gates()  # loads every shipped runbook
+    for is_html in (True, False):
+        templates = render._environment(is_html=is_html)
+        for name in templates.list_templates(extensions=["j2"]):
+            with suppress(TemplateError):  # it belongs to another environment
+                templates.get_template(name)
+    gc.freeze()
+
+
+if __name__ == "__main__":
+    _import_product()
+    zygote.serve({"command": run_command, "takes-turns": takes_turns})

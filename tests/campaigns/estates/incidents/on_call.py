@@ -1,0 +1,275 @@
+"""The operator: runs `recover`, calls the people whom it names, and passes on its tasks."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from typing import Any
+
+from campaigns.estates.generate import HOME, PARTNER
+from campaigns.estates.incidents.azure import MINUTE_MS, Azure
+from campaigns.estates.incidents.journal import Journal, Request, runbook_of
+from campaigns.estates.incidents.judge import is_named
+from campaigns.estates.incidents.people import DEPUTY, LEAVER, OWNER, SIGN, People
+from campaigns.estates.incidents.story import Story
+from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
+
+FOLLOW_UP = "mhsm-protect-again"
+NEW_LAPTOP = "olga-new-laptop"
+
+_KEY_FILE = "home/me/person.key"
+_ASK_OWNER = "Ask an owner for the twelve words"
+_MOST_ATTEMPTS = 6
+_MOST_CALLS = 6
+_PATIENCE_MS = 40 * MINUTE_MS
+_LONGEST_STANDSTILL_MS = 5 * 60 * MINUTE_MS
+_AZ_COMMAND = re.compile(r"(?:^|[:;] )(az [a-z].*)", re.DOTALL)
+_ONLY_READS = re.compile(r"az (?:[a-z-]+ )+(?:list|show)\b[^;&]*")
+_NOT_FOR_NOW = re.compile(r"az keyvault (?:delete|purge) |az graph | [A-Z][A-Z_]{3,}(?: |$)")
+_ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
+_LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
+"""Ctrl-C and kills come within so many waits, so that most come before the end."""
+
+
+class Operator:
+    """Drives the recoveries of one story.
+
+    Attributes:
+        person, machine: who operates, and where.
+        terminal: the newest `recover`.
+        happened: the night's mishaps that the story has reached.
+        leaves_follow_up: go home when the follow-up run begins.
+        outage: returns who is down in an outage that began while a follow-up was open.
+    """
+
+    def __init__(self, story: Story, azure: Azure, room: Room, people: People, stack: ExitStack):
+        self.person = self.machine = DEPUTY if "deputy" in story else OWNER
+        if "empty-machine" in story and "deputy" not in story:
+            self.machine = NEW_LAPTOP
+        self.journal = Journal(people.machine(self.machine) / "home", stack)
+        self.happened: set[str] = set()
+        self.leaves_follow_up = False
+        self.outage: Callable[[], list[str]] = list
+        self._story, self._azure, self._room, self._people = story, azure, room, people
+        self._passed_on: set[str] = set()
+        self._has_left = self._is_worth_repeating = False
+        latest = _LATEST_TURN.get(story.loss, 2)
+        self._interruptions = {
+            name: story.chance(f"when {name}").randint(0, latest)
+            for name in ("ctrl-c", "kill")
+            if name in story
+        }
+        self._gates_until_rejection = story.chance("rejected").choice(
+            (0, 0, 1) if latest > 2 else (0,)
+        )
+        self._turns = 0
+
+    def sit_down(self) -> None:
+        """On a machine that has never seen the kit, do what the card says."""
+        people = self._people
+        if self.machine != OWNER:
+            people.prepare_empty_machine(self.machine)
+        if self.machine == NEW_LAPTOP:
+            key = shutil.copy(people.machine(OWNER) / _KEY_FILE, people.machine(NEW_LAPTOP))
+
+            def join() -> tuple[object, ...]:
+                return "join", people.kit, "--words", people.card, "--key", key, *SIGN
+
+            if _ASK_OWNER in people.ask(NEW_LAPTOP, *join()).get("hint", ""):
+                people.ask_owner_for_words()
+                people.do(NEW_LAPTOP, *join())
+
+    def _command(self) -> list[object]:
+        if self.person == DEPUTY:
+            return ["recover", "--kit", self._people.kit, "--words", self._people.card]
+        is_disguised = "approving-operator" in self._story
+        return ["recover", "--initiator", "night-shift"] if is_disguised else ["recover"]
+
+    def recover(self) -> None:
+        """Repeat `recover` for as long as that, or a task that it prints, leads anywhere."""
+        self._has_left = False
+        self._passed_on.clear()
+        for _ in range(_MOST_ATTEMPTS):
+            self._is_worth_repeating = False
+            self.terminal = self._people.start(
+                self.machine, *self._command(), answers=self._answers()
+            )
+            self._attend()
+            if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
+                raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
+            if self._has_left:
+                return
+            if not (self._is_worth_repeating or self._follow_advice()):
+                return
+
+    def status(self) -> dict[str, Any]:
+        return self._people.ask(self.machine, "status")
+
+    def is_protected(self) -> bool:
+        """Whether drengine says so of the newest recovery."""
+        recoveries = [view for view in self.journal.runs if runbook_of(view) != FOLLOW_UP]
+        if not recoveries:
+            return False
+        status = self._people.ask(self.machine, "status", recoveries[-1].root_run)
+        return status.get("protection") == "protected"
+
+    def _answers(self) -> dict[str, Answer]:
+        is_region_lost = self._story.loss == "region-lost"
+        return {
+            "Start (option|way)": "y",
+            "Is that region lost|Are its instances in": "y" if is_region_lost else "n",
+            "When did the incident begin|Press Enter if unknown": "",
+            "^location: ": PARTNER if is_region_lost else HOME,
+            "Create a new key": "y",
+            "Your name": DEPUTY,
+            "Type continue or cancel": "continue",
+            r"Try again\?|Cancel it\?|Continue here\?": "y",
+            "type its id": lambda terminal: terminal.find(r"\br-[0-9a-f]{12}\b"),
+        }
+
+    def _attend(self) -> None:
+        """Stay at the terminal until `recover` ends."""
+        terminal, room, journal = self.terminal, self._room, self.journal
+        asked_team_ms = began_ms = room.clock.now_ms()
+        while True:
+            room.await_turn(terminal)
+            requests, now_ms = journal.requests(), room.clock.now_ms()
+            if not terminal.is_running:
+                return
+            if not any(view.owner for view in journal.open_runs):
+                terminal.proceed()
+                continue
+            standstill_ms = now_ms - max(journal.newest_ms, began_ms)
+            if standstill_ms > _LONGEST_STANDSTILL_MS:
+                raise DeadEnd(f"the run stands still for hours: {terminal.last_words()}")
+            if interruption := self._next_interruption():
+                self._interrupt(interruption)
+            elif requests:
+                self._call_people(requests[0])
+            elif min(standstill_ms, now_ms - asked_team_ms) >= _PATIENCE_MS:
+                self._pass_on_tasks()
+                asked_team_ms = now_ms
+            else:
+                self._turns += 1
+                room.pass_time(terminal, longest_ms=_PATIENCE_MS)
+
+    def _next_interruption(self) -> str:
+        if self.leaves_follow_up and runbook_of(self.journal.open_runs[-1]) == FOLLOW_UP:
+            self.leaves_follow_up, self._has_left = False, True
+            return "going home"
+        due = [name for name, turn in self._interruptions.items() if turn <= self._turns]
+        return next((name for name in due if name not in self.happened), "")
+
+    def _interrupt(self, how: str) -> None:
+        self._room.note(f"{how} at the operator's terminal")
+        self.happened.add(how)
+        self._is_worth_repeating = True
+        if how == "kill":
+            self.terminal.kill()
+        else:
+            self.terminal.press_ctrl_c()
+        self._room.expect(lambda: not self.terminal.is_running, self.terminal, "stop")
+        self._azure.wait(minutes=2)
+
+    def _call_people(self, request: Request) -> None:
+        """Let people answer a request; the clock stands still until the run has read the answer."""
+        terminal, room, journal = self.terminal, self._room, self.journal
+        view = next(view for view in journal.open_runs if request.run in view.states)
+        if runbook_of(view) == FOLLOW_UP and (down := self.outage()):
+            raise DeadEnd(f"recover waits for the old follow-up, while {down[0]} is down again")
+
+        def is_answered() -> bool:
+            return request not in journal.requests() or not terminal.is_running
+
+        self._azure.wait(minutes=1)
+        if request.kind == "ceremony":
+            self._people.hold_ceremony(terminal, words_after=0)
+            room.expect(is_answered, terminal, "accept the ceremony's result")
+            return
+        if request.kind != "approval":
+            raise DeadEnd(f"no one knows how to answer {request.step}: {terminal.last_words()}")
+        room.until(is_answered, seconds=0.5)  # the request is on its way
+        self._let_wrong_people_try()
+        for _ in range(_MOST_CALLS):
+            for name in self._people.called_by(terminal):
+                if is_answered():
+                    return
+                if f"approver:{name}" not in request.approvers:
+                    self._ask_approver(name)
+                    room.until(is_answered, seconds=3)
+        if not is_answered():
+            raise DeadEnd(f"no one can approve {request.step}: {terminal.last_words()}")
+
+    def _let_wrong_people_try(self) -> None:
+        """Once in a story, those who must not count try to approve first."""
+        wrong = {"approving-operator": OWNER, "people-changed": LEAVER}
+        for ingredient, name in wrong.items():
+            if ingredient in self._story and ingredient not in self.happened:
+                self.happened.add(ingredient)
+                self._people.approve(name, self.terminal)
+
+    def _ask_approver(self, name: str) -> None:
+        is_pending = "rejected-gate" in self._story and "rejected-gate" not in self.happened
+        rejects = is_pending and self._gates_until_rejection <= 0
+        approver = self._people.approve(name, self.terminal, rejects=rejects)
+        if "Approve" not in approver.screen:
+            return
+        self._gates_until_rejection -= 1
+        if rejects:
+            self.happened.add("rejected-gate")
+            self._is_worth_repeating = True
+
+    def _follow_advice(self) -> bool:
+        """Do what the last screen and the tasks ask for; return whether there was anything."""
+        if _ASK_OWNER in self.terminal.text:
+            self._people.ask_owner_for_words()
+            return True
+        printed = re.search(r"drengine (journal copy r-[0-9a-f]+)", self.terminal.text)
+        if printed and self._people.kit.exists() and DEPUTY not in self._people.admitted:
+            self._people.admit_deputy()
+            self._people.do(self.machine, *printed[1].split(), *SIGN)
+            return True
+        if "the next follow-up run can" in self.terminal.text:
+            return True
+        return not self.is_protected() and self._pass_on_tasks()
+
+    def _pass_on_tasks(self) -> bool:
+        """Have the teams run each new `az` command of the open tasks and waits."""
+        status = self.status()
+        tasks = self._people.ask(self.machine, "actions", "list").get("actions", [])
+        said = [[task.get("command") or task["title"] for task in tasks], status.get("waits")]
+        said += [status.get("waiting_for"), status.get("runs") if self.journal.open_runs else None]
+        said.append(re.findall(r"(?m)^ *(az .*)$", self.terminal.screen))
+        has_changed = False
+        for command in _find_az_commands(said):
+            if command in self._passed_on or not self._is_for_now(command):
+                continue
+            self._passed_on.add(command)
+            teams = self._azure.teams
+            ended = (teams.run_as_operator if _ON_HSM.match(command) else teams.run)(command)
+            self._room.note(f"team$ {command}   # ended with {ended.returncode}\n{ended.stderr}")
+            has_changed |= ended.returncode == 0
+        if has_changed:
+            self._azure.wait(minutes=15)
+        return has_changed
+
+    def _is_for_now(self, command: str) -> bool:
+        """Whether a team would run it: complete, no clean-up, and not for a region that is down."""
+        if _ONLY_READS.fullmatch(command) or _NOT_FOR_NOW.search(command):
+            return False
+        unreachable = (user.name for user in self._azure.truth().users if user.is_in_lost_region)
+        return not any(is_named(name, command) for name in unreachable)
+
+
+def _find_az_commands(value: object) -> Iterator[str]:
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for member in value:
+            yield from _find_az_commands(member)
+    elif isinstance(value, str):
+        for line in value.splitlines():
+            if match := _AZ_COMMAND.search(line.strip()):
+                yield match[1]

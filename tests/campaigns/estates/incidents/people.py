@@ -1,0 +1,227 @@
+"""The people of a story. Each has a machine of their own, and knows only what it shows them.
+
+What one person tells another is read from the first one's screen.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from support.ceremony_people import WORDS
+from support.night import PASS, ROLES
+
+from campaigns.estates.incidents.azure import Azure
+from campaigns.estates.incidents.story import Story
+from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
+from drengine.lab import commands
+
+OWNER, DEPUTY, JOB = "olga", "dora", "daily-job"
+LEAVER, NEWCOMER = "ines", "nina"
+COMBINER = "sam"
+"""Also an approver."""
+CUSTODIANS = ("ada", "ben", "carl")
+SIGN = ("--passphrase", "env:PASS")
+CHECKOUT = ("drengine.yaml", "drengine.lock")
+
+_EVERYONE = (OWNER, DEPUTY, LEAVER, NEWCOMER, COMBINER, *CUSTODIANS)
+_EXCHANGE_FOLDER = r"(/\S+/exchange/r-[0-9a-f]+)"
+
+
+class People:
+    """Sets up the estate's protection, and answers what a run asks for.
+
+    Attributes:
+        admitted: the people who are in the kit now, with their roles.
+        signed: who has signed an approval since this was last cleared.
+        card: the words on the printed card.
+    """
+
+    def __init__(self, story: Story, azure: Azure, room: Room, folder: Path) -> None:
+        self.kit = folder / "kit"
+        self.admitted: dict[str, set[str]] = {}
+        self.signed: list[str] = []
+        self.card = self.deputy_code = ""
+        self._story, self._azure, self._room, self._folder = story, azure, room, folder
+        self._domain = azure.lab["security_domain"]
+        self._job_key = self._blob_words = ""
+
+    def machine(self, name: str) -> Path:
+        (folder := self._folder / name).mkdir(exist_ok=True)
+        return folder
+
+    def start(
+        self, name: str, *words: object, answers: Mapping[str, Answer] | None = None
+    ) -> Terminal:
+        """Begin a command on a person's machine."""
+        folder = self.machine(name)
+        environment = commands.env(self._azure.home) | {
+            "HOME": str(folder),
+            "DRENGINE_HOME": str(folder / "home"),
+            "DRENGINE_AUTH": "environment",
+            "PASS": PASS,
+            "TERM": "dumb",
+            "NO_COLOR": "1",
+        }
+        answers = {**(answers or {}), "(?i)passphrase": PASS}
+        return self._room.start(name, words, environment, folder, answers)
+
+    def ask(self, name: str, *words: object) -> dict[str, Any]:
+        """Return a command's JSON, whatever its exit code."""
+        return self._room.finish(self.start(name, *words, "-o", "json")).document()
+
+    def do(self, name: str, *words: object) -> dict[str, Any]:
+        """Return the JSON of a command that must succeed."""
+        terminal = self._room.finish(self.start(name, *words, "-o", "json"))
+        if terminal.code:
+            raise DeadEnd(f"{terminal.title} ends with {terminal.code}: {terminal.result[:400]}")
+        return terminal.document()
+
+    def adopt(self) -> None:
+        """Run `init`, and let everyone join."""
+        file = ("--sd-file", self._domain["file"])
+        channel = "connected" if "connected" in self._story else "offline"
+        place = ("--hsm", self._azure.spec.source_hsm, "--kit", self.kit)
+        created = self.do(
+            OWNER, "init", "--name", OWNER, *place, *file, "--ceremony", channel, *SIGN
+        )
+        self.card = created["words"]
+        self._job_key = shutil.copy(created["job_key"], self.machine(JOB))
+        codes = [self._join(LEAVER), self._join(COMBINER, *file)]
+        for name, key in zip(CUSTODIANS, self._domain["keys"], strict=True):
+            codes.append(self._join(name, "--custodian-key", key, "--acknowledge", *file))
+        roles = {LEAVER: ROLES, COMBINER: ROLES}
+        if "approving-operator" in self._story:
+            roles[OWNER] = ROLES
+        self.admitted = {name: set() for name in (OWNER, *CUSTODIANS)}
+        self._admit(codes, roles)
+        self._print_card()
+
+    def replace_approver(self) -> None:
+        self._admit([self._join(NEWCOMER)], {NEWCOMER: ROLES}, "--remove", LEAVER)
+        del self.admitted[LEAVER]
+        self._print_card()
+
+    def admit_deputy(self) -> None:
+        self._admit([self.deputy_code], {DEPUTY: "operator"})
+
+    def check(self) -> dict[str, Any]:
+        """Run the daily job, in a checkout on a machine of its own."""
+        self.check_out(JOB)
+        return self.ask(JOB, "check", "--job-key", f"file:{self._job_key}")
+
+    def check_out(self, name: str) -> None:
+        """Copy what the owner has committed to git."""
+        for file in (self.machine(OWNER) / file_name for file_name in CHECKOUT):
+            if file.exists():
+                shutil.copy(file, self.machine(name))
+
+    def prepare_empty_machine(self, name: str) -> None:
+        """Do what the card says for a kit that is down: get a checkout, and the domain's file."""
+        if not self.kit.exists():
+            self.check_out(name)
+            shutil.copy(self._domain["file"], self.machine(name))
+
+    def _join(self, name: str, *options: object) -> str:
+        joined = self.do(
+            name, "join", self.kit, "--words", self.card, "--name", name, *options, *SIGN
+        )
+        return str(joined["code"])
+
+    def _admit(self, codes: Sequence[str], roles: Mapping[str, str], *options: str) -> None:
+        words = [word for code in codes for word in ("--admit", code)]
+        words += [word for name in roles for word in ("--role", f"{name}={roles[name]}")]
+        self.do(OWNER, "people", *words, *options, *SIGN)
+        self.admitted |= {name: set(given.split(",")) for name, given in roles.items()}
+
+    def _print_card(self) -> None:
+        if "old-card" not in self._story:
+            self.ask_owner_for_words()
+
+    def ask_owner_for_words(self) -> None:
+        self.card = self.do(OWNER, "people")["words"]
+
+    def called_by(self, operator: Terminal) -> list[str]:
+        """Return whom the operator's screen names for approvals; without names, every approver."""
+        waits = " ".join(re.findall(r"Waiting for ([^:]*):", operator.text)[-3:])
+        named = [name for name in _EVERYONE if re.search(rf"\b{name}\b", waits)]
+        approvers = [name for name, roles in self.admitted.items() if roles]
+        return [name for name in named if name in approvers] or approvers
+
+    def approve(self, name: str, operator: Terminal, *, rejects: bool = False) -> Terminal:
+        """Let a person answer every request that `approve` shows them."""
+        decisions = iter(["r"] if rejects else ())
+
+        def decide(_: Terminal) -> str:
+            self.signed.append(name)
+            return next(decisions, "n" if rejects else "y")
+
+        self.deputy_code = operator.find(rf"can admit you:\s+{WORDS}") or self.deputy_code
+        answers: dict[str, Answer] = {
+            r"^Approve.*\?": decide,
+            "To reject, type reject": "reject",
+            "Reason, for the operator": "not yet",
+            "To approve anyway": "approve",
+            "blob's words": self._blob_words,
+            "their code aloud": self.deputy_code,
+            "Keep waiting": "n",
+        }
+        files = [] if self.kit.exists() else [self._carry_call(operator, name)]
+        approver = self.start(name, "approve", *files, answers=answers)
+        self._room.expect(lambda: not approver.is_running, approver, "end")
+        for answer in re.findall(r"(/\S+/answer-\S+\.json)", approver.screen) if files else ():
+            shutil.copy(answer, self._exchange_folder(operator))
+        return approver
+
+    def hold_ceremony(self, operator: Terminal, *, words_after: int) -> None:
+        """Restore the security domain; the operator reads words from after a place on screen."""
+        is_carried = not ("connected" in self._story and self.kit.exists())
+
+        def hear(speaker: Terminal, pattern: str, start: int = 0) -> str:
+            def said() -> list[str]:
+                return re.findall(pattern, speaker.screen[start:])
+
+            self._room.expect(lambda: said() or not speaker.is_running, speaker, f"show {pattern}")
+            if not said():
+                raise DeadEnd(f"{speaker.title} ends too early: {speaker.last_words()}")
+            return said()[-1]
+
+        def offline(file: str) -> tuple[str, ...]:
+            return ("--offline", "--file", file) if is_carried else ()
+
+        exchange_words = hear(operator, rf"to the combiner:\s+{WORDS}", words_after)
+        self._room.until(lambda: False, seconds=0.6)  # they talk, and the call is written
+        answers: dict[str, Answer] = {
+            "Name of the witness": "wanda",
+            "Continue anyway": "y",
+            "the operator reads aloud": exchange_words,
+        }
+        call = offline(self._carry_call(operator, COMBINER))
+        combiner = self.start(COMBINER, "ceremony", *call, answers=answers)
+        request = hear(combiner, r"  (/.*ceremony-request\.json)\n")
+        code = hear(combiner, rf"to the custodians:\s+{WORDS}")
+        answers = {r"Use it\?": "y", "Open your share for": "y", "the combiner reads aloud": code}
+        for name in self._story.chance("custodians").sample(CUSTODIANS, 2):
+            carried = offline(shutil.copy(request, self.machine(name)))
+            custodian = self.start(name, "ceremony", *carried, answers=answers)
+            share = hear(custodian, r"  (/.*share-.*\.json)\n")
+            if is_carried:
+                combiner.type(shutil.copy(share, self.machine(COMBINER)))
+                hear(combiner, f"✓.*{name}")
+        result = hear(combiner, r"  (/.*ceremony-result\.json)\n")
+        self._blob_words = hear(combiner, rf"of the upload:\s+{WORDS}")
+        if is_carried:
+            shutil.copy(result, self._exchange_folder(operator))
+
+    def _exchange_folder(self, operator: Terminal) -> Path:
+        if folder := operator.find(_EXCHANGE_FOLDER):
+            return Path(folder)
+        raise DeadEnd(f"nothing says where the request's file is: {operator.last_words()}")
+
+    def _carry_call(self, operator: Terminal, name: str) -> str:
+        call = self._exchange_folder(operator) / "request.json"
+        self._room.expect(call.exists, operator, f"write {call.name}")
+        return str(shutil.copy(call, self.machine(name)))

@@ -1,0 +1,134 @@
+"""Turn a seed into the ingredients of a story."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from random import Random
+from typing import NamedTuple
+
+
+class Ingredient(NamedTuple):
+    """One thing that a story may have.
+
+    Attributes:
+        needs: what comes with it; without that, it is switched off, too.
+    """
+
+    chapter: str
+    chance: float
+    text: str
+    needs: tuple[str, ...] = ()
+
+
+CONSUMERS = "consumers"
+AZURE = "Azure"
+PEOPLE = "people"
+BEFORE = "days before"
+NOTICED = "noticed"
+NIGHT = "the night"
+AFTER = "days after"
+
+INGREDIENTS = {
+    "instance": Ingredient(CONSUMERS, 0.45, "a managed instance"),
+    "failover-group": Ingredient(CONSUMERS, 0.3, "a failover group"),
+    "disks": Ingredient(CONSUMERS, 0.45, "disks"),
+    "storage-account": Ingredient(CONSUMERS, 0.35, "a storage account"),
+    "sql-server": Ingredient(CONSUMERS, 0.35, "a SQL Database server"),
+    "subscriptions": Ingredient(AZURE, 0.5, "several subscriptions"),
+    "private": Ingredient(AZURE, 0.3, "private endpoints"),
+    "second-region": Ingredient(AZURE, 0.25, "a second region"),
+    "standby": Ingredient(AZURE, 0.2, "a standby"),
+    "locks": Ingredient(AZURE, 0.35, "locks and an audit log"),
+    "policies": Ingredient(AZURE, 0.3, "deny policies"),
+    "bystanders": Ingredient(AZURE, 0.3, "other teams' resources"),
+    "connected": Ingredient(PEOPLE, 0.5, "shares pass through the kit"),
+    "approving-operator": Ingredient(PEOPLE, 0.2, "the operator tries to approve, too"),
+    "key-rotated": Ingredient(BEFORE, 0.25, "a key is rotated"),
+    "consumer-added": Ingredient(BEFORE, 0.2, "an instance is added", ("instance",)),
+    "consumer-stopped": Ingredient(BEFORE, 0.15, "an instance is stopped"),
+    "consumer-removed": Ingredient(BEFORE, 0.15, "disks are removed"),
+    "people-changed": Ingredient(BEFORE, 0.2, "the approver is replaced"),
+    "check-missed": Ingredient(BEFORE, 0.25, "the last check is missed"),
+    "noticed-late": Ingredient(NOTICED, 0.4, "after the auto-heal window"),
+    "deputy": Ingredient(NIGHT, 0.06, "a deputy without a key operates"),
+    "empty-machine": Ingredient(NIGHT, 0.06, "an empty machine"),
+    "old-card": Ingredient(NIGHT, 0.06, "an old card", ("empty-machine",)),
+    "kit-down": Ingredient(NIGHT, 0.06, "the kit is down"),
+    "rejected-gate": Ingredient(NIGHT, 0.06, "a gate is rejected"),
+    "ctrl-c": Ingredient(NIGHT, 0.06, "Ctrl-C"),
+    "kill": Ingredient(NIGHT, 0.06, "a kill"),
+    "missing-permission": Ingredient(NIGHT, 0.06, "a missing permission"),
+    "forced-failover": Ingredient(NIGHT, 0.03, "a forced failover", ("failover-group",)),
+    "daily-check": Ingredient(AFTER, 0.5, "the daily check"),
+    "second-loss": Ingredient(AFTER, 0.15, "the HSM is deleted again"),
+    "new-outage": Ingredient(AFTER, 0.15, "a key is disabled while the follow-up is open"),
+}
+LOSSES = {
+    "deleted": "the HSM is deleted",
+    "purged": "the HSM is purged",
+    "region-lost": "the HSM's region is lost",
+    "key-disabled": "a key is disabled",
+    "access-revoked": "the consumers' roles on the HSM are removed",
+}
+
+
+def list_ingredients(chapter: str) -> list[str]:
+    return [name for name, ingredient in INGREDIENTS.items() if ingredient.chapter == chapter]
+
+
+MISHAPS = list_ingredients(NIGHT)
+
+
+@dataclass(frozen=True, slots=True)
+class Story:
+    """What happens in one incident. `"kill" in story` asks for an ingredient."""
+
+    seed: int
+    loss: str
+    ingredients: frozenset[str]
+
+    def __contains__(self, name: str) -> bool:
+        assert name in INGREDIENTS, name
+        return name in self.ingredients
+
+    def chance(self, question: str) -> Random:
+        """Return the dice for one detail, so that other ingredients don't change it."""
+        return Random(f"{self.seed}/{question}")
+
+    def lines(self) -> list[str]:
+        """Tell the story, with the name by which each ingredient is switched off."""
+
+        def tell(chapter: str, otherwise: str) -> str:
+            names = (name for name in list_ingredients(chapter) if name in self)
+            told = ", ".join(f"{INGREDIENTS[name].text} [{name}]" for name in names)
+            return f"{chapter + ':':13}{told or otherwise}"
+
+        return [
+            tell(CONSUMERS, "none"),
+            tell(AZURE, "one subscription, one region, public"),
+            tell(PEOPLE, "shares are carried as files"),
+            tell(BEFORE, "nothing changes"),
+            f"{'loss:':13}{LOSSES[self.loss]}",
+            tell(NOTICED, "at once"),
+            tell(NIGHT, "no mishap"),
+            tell(AFTER, "nothing"),
+        ]
+
+
+def story_of(seed: int, without: Collection[str] = ()) -> Story:
+    """Return the story of a seed. Any 50 seeds in a row have each loss with each mishap."""
+    names = {
+        name
+        for name, ingredient in INGREDIENTS.items()
+        if Random(f"{seed}/{name}").random() < ingredient.chance
+    }
+    number, loss = divmod(seed, len(LOSSES))
+    names.update(MISHAPS[number % (len(MISHAPS) + 1) :][:1])
+    names.update([need for name in names for need in INGREDIENTS[name].needs])
+    kinds = list_ingredients(CONSUMERS)
+    if names.isdisjoint(kinds):
+        names.add(Random(f"{seed}/consumer").choice(kinds))
+    names.difference_update(without)
+    kept = frozenset(name for name in names if names.issuperset(INGREDIENTS[name].needs))
+    return Story(seed, list(LOSSES)[loss], kept)

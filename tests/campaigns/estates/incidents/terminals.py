@@ -1,0 +1,273 @@
+"""Terminals in which people run commands, and the lab's clock, which moves only while runs wait."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import pty
+import re
+import select
+import shlex
+import struct
+import termios
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from campaigns.faults.zygote import PRODUCT, Zygote
+from drengine.drills.timekeeper import SteppedClock
+from drengine.model.times import utc_text
+
+Answer = str | Callable[["Terminal"], str | None]
+"""What a person types at a prompt; a function returns None while they don't know it yet."""
+
+_SIZE = struct.pack("HHHH", 35, 100, 0, 0)
+_PROMPT = re.compile(r"[^\n]*[:\]?] $")
+_TICK_SECONDS = 0.03
+_SILENCE_SECONDS = 120.0
+_SHORTEST_STEP_MS = 20_000
+"""Polls take most of the processor's time. Fewer of them only make a recovery later."""
+_BLIND_STEP_MS = 3000
+
+
+class DeadEnd(Exception):
+    """A person can't go on with what their screen shows."""
+
+
+class Machines(Zygote):
+    """Starts the commands of one version of drengine."""
+
+    def __init__(self, product: Path = PRODUCT) -> None:
+        super().__init__("campaigns.estates.incidents.machine", product)
+        question = self.spawn("takes-turns", Path(os.devnull))
+        while (answer := self.poll(question)) is None:
+            time.sleep(_TICK_SECONDS)
+        self.take_turns = bool(answer)
+
+
+class Terminal:
+    """One command, in a terminal of 100x35. With `-o json`, its result goes to a file.
+
+    Attributes:
+        wakes_ms: while `is_waiting`, when its run has something to do again.
+    """
+
+    def __init__(
+        self,
+        machines: Machines,
+        title: str,
+        words: Sequence[str],
+        environment: Mapping[str, str],
+        folder: Path,
+        result: Path,
+        answers: Mapping[str, Answer],
+    ) -> None:
+        self.title, self.answers, self.screen = title, dict(answers), ""
+        self.code: int | None = None
+        self.began = time.monotonic()
+        self.is_waiting, self.wakes_ms = False, None
+        self._machines, self._result, self._answered = machines, result, 0
+        self._keyboard, self._device = pty.openpty()
+        fcntl.ioctl(self._keyboard, termios.TIOCSWINSZ, _SIZE)
+        self._reports, self._own_reports = os.pipe()
+        self._own_replies, self._replies = os.pipe()
+        pipes = [f"/proc/{os.getpid()}/fd/{end}" for end in (self._own_reports, self._own_replies)]
+        self._pid = machines.spawn(
+            "command",
+            result,
+            words=list(words),
+            environment=dict(environment),
+            folder=str(folder),
+            terminal=os.ttyname(self._device),
+            pipes=pipes,
+        )
+
+    @property
+    def is_running(self) -> bool:
+        return self.code is None
+
+    @property
+    def descriptors(self) -> tuple[int, int]:
+        return self._keyboard, self._reports
+
+    @property
+    def text(self) -> str:
+        """The screen on one line, for phrases that the terminal may have wrapped."""
+        return " ".join(self.screen.split())
+
+    @property
+    def prompt(self) -> str:
+        """The question that the command waits at, if any."""
+        unanswered = self.screen[self._answered :].rpartition("\n")[2]
+        return unanswered if _PROMPT.fullmatch(unanswered) else ""
+
+    @property
+    def result(self) -> str:
+        return self._result.read_text()
+
+    def document(self) -> dict[str, Any]:
+        """Return what the command has printed with `-o json`."""
+        try:
+            return dict(json.loads(self.result))
+        except ValueError:
+            raise DeadEnd(f"{self.title} printed no JSON: {self.last_words()}") from None
+
+    def find(self, pattern: str) -> str | None:
+        """Return the last match on the screen, or its group."""
+        matches = re.findall(pattern, self.screen)
+        return matches[-1] if matches else None
+
+    def last_words(self) -> str:
+        return self.text[-400:]
+
+    def type(self, line: str) -> None:
+        self._answered = len(self.screen)
+        os.write(self._keyboard, f"{line}\n".encode())
+
+    def press_ctrl_c(self) -> None:
+        os.write(self._keyboard, b"\x03")
+
+    def kill(self) -> None:
+        self._machines.kill(self._pid)
+        self.update()
+
+    def proceed(self) -> None:
+        """Let a waiting run continue."""
+        if self.is_waiting:
+            self.is_waiting = False
+            os.write(self._replies, b"\n")
+
+    def update(self) -> None:
+        """Read what the command has printed and reported, and answer its prompt."""
+        if not self.is_running:
+            return
+        self.code = self._machines.poll(self._pid)
+        printed = b""
+        while select.select([self._keyboard], [], [], 0)[0]:
+            printed += os.read(self._keyboard, 65536)
+        self.screen += printed.decode(errors="replace").replace("\r", "")
+        if not self.is_running:
+            self.is_waiting = False
+            ends = (self._own_reports, self._own_replies, self._replies, self._device)
+            for descriptor in (*self.descriptors, *ends):
+                os.close(descriptor)
+        elif select.select([self._reports], [], [], 0)[0]:
+            self.is_waiting, self.wakes_ms = True, json.loads(os.read(self._reports, 100))
+        elif prompt := self.prompt:
+            self._answer(prompt)
+
+    def _answer(self, prompt: str) -> None:
+        for pattern, answer in self.answers.items():
+            if re.search(pattern, prompt):
+                line = answer if isinstance(answer, str) else answer(self)
+                if line is not None:
+                    self.type(line)
+                return
+        if prompt.rstrip().endswith(("[y/N]:", "[Y/n]:")) or "?" in prompt:
+            raise DeadEnd(f"{self.title} asks what no one can answer: {self.last_words()}")
+
+
+class Room:
+    """All terminals of a story. What they showed is in `transcript.txt`.
+
+    Attributes:
+        after_turn: is called whenever a run has worked and the clock is about to move.
+    """
+
+    def __init__(self, machines: Machines, clock: SteppedClock, folder: Path) -> None:
+        self.clock, self.take_turns = clock, machines.take_turns
+        self.after_turn: Callable[[], None] = lambda: None
+        self._machines, self._folder = machines, folder
+        self._open: list[Terminal] = []
+        self._started = 0
+        (folder / "results").mkdir()
+
+    def start(
+        self,
+        person: str,
+        words: Sequence[object],
+        environment: Mapping[str, str],
+        folder: Path,
+        answers: Mapping[str, Answer],
+    ) -> Terminal:
+        line = [str(word) for word in words]
+        self._started += 1
+        result = self._folder / "results" / f"{self._started:03}-{person}-{line[0]}.json"
+        title = f"{person}$ drengine {shlex.join(line)}"
+        terminal = Terminal(self._machines, title, line, environment, folder, result, answers)
+        self._open.append(terminal)
+        self.note(f"{title}   # {result.name} begins")
+        return terminal
+
+    def note(self, text: str) -> None:
+        with (self._folder / "transcript.txt").open("a") as transcript:
+            transcript.write(f"[{utc_text(self.clock.now_ms())}] {text}\n")
+
+    def until(self, is_done: Callable[[], object], seconds: float = _SILENCE_SECONDS) -> bool:
+        """Let commands work while the clock stands still; return False after `seconds`."""
+        give_up = time.monotonic() + seconds
+        while True:
+            self._update()
+            if is_done():
+                return True
+            if time.monotonic() > give_up:
+                return False
+            descriptors = [end for terminal in self._open for end in terminal.descriptors]
+            waiting = [terminal for terminal in self._open if terminal.is_waiting]
+            if waiting:
+                time.sleep(_TICK_SECONDS)
+            for terminal in waiting:
+                terminal.proceed()
+            select.select(descriptors, [], [], _TICK_SECONDS)
+
+    def expect(self, is_done: Callable[[], object], terminal: Terminal, what: str) -> None:
+        if not self.until(is_done):
+            raise DeadEnd(f"{terminal.title} doesn't {what}: {terminal.last_words()}")
+
+    def await_turn(self, terminal: Terminal) -> None:
+        """Let a command work until it ends, or its run only waits."""
+        if self.take_turns:
+            self.expect(lambda: terminal.is_waiting or not terminal.is_running, terminal, "go on")
+        else:
+            self.until(lambda: not terminal.is_running, _TICK_SECONDS)
+        self.after_turn()
+
+    def pass_time(self, terminal: Terminal, *, longest_ms: int = 2**50) -> None:
+        """Move the clock to the next thing that a waiting run has to do, and let it continue."""
+        now_ms = self.clock.now_ms()
+        step_ms = _BLIND_STEP_MS
+        if self.take_turns:
+            step_ms = max((terminal.wakes_ms or now_ms) - now_ms, _SHORTEST_STEP_MS)
+        self.clock.move(now_ms + min(step_ms, longest_ms))
+        terminal.proceed()
+
+    def finish(self, terminal: Terminal) -> Terminal:
+        """Let a command that needs no other person run to its end."""
+        give_up = time.monotonic() + 2 * _SILENCE_SECONDS
+        self.await_turn(terminal)
+        while terminal.is_running:
+            if time.monotonic() > give_up:
+                raise DeadEnd(f"{terminal.title} doesn't end: {terminal.last_words()}")
+            self.pass_time(terminal)
+            self.await_turn(terminal)
+        return terminal
+
+    def close(self) -> None:
+        for terminal in self._open:
+            if terminal.is_running:
+                with suppress(ProcessLookupError):
+                    terminal.kill()
+        self._update()
+
+    def _update(self) -> None:
+        for terminal in list(self._open):
+            terminal.update()
+            if not terminal.is_running:
+                self._open.remove(terminal)
+                ended = (
+                    f"ended with {terminal.code} after {time.monotonic() - terminal.began:.1f} s"
+                )
+                self.note(f"{terminal.title}   # {ended}\n{terminal.screen}")
