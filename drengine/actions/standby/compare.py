@@ -6,6 +6,7 @@ Here the serving HSM is the run's target, and the lost one its source.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -66,6 +67,19 @@ def _as_refresh(ctx: StepContext, hsm: HsmResource) -> StepContext:
 
 def _recorded(ctx: StepContext) -> dict[str, Mapping[str, Any]]:
     return recorded_standbys(inventory_if_any(ctx))
+
+
+async def _list_hsms(ctx: StepContext) -> Sequence[HsmResource]:
+    """List the HSMs, including the subscriptions that hold nothing but a standby.
+
+    A session lists only the subscriptions that it was told about. So each comparison locates the
+    standbys itself: a plan must see the same ones as the end of its run.
+    """
+    recorded_ids = [str(standby.get("id") or "") for standby in _recorded(ctx).values()]
+    for name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
+        with suppress(AzureError):  # during an outage, a standby is reported as unreadable
+            await ctx.cloud.hsms.locate((), recorded_ids, standbys_of=name)
+    return await ctx.cloud.hsms.all()
 
 
 def _predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> set[str]:
@@ -254,7 +268,7 @@ def _title(ctx: StepContext, one: _Old) -> str:
 
 async def standby_changes(ctx: StepContext) -> list[Change]:
     """Return a change for each standby that the estate had, unless a new one has replaced it."""
-    hsms = await ctx.cloud.hsms.all()
+    hsms = await _list_hsms(ctx)
     found = await _standbys(ctx, hsms)
     changes: list[Change] = []
     missing = [
@@ -291,7 +305,7 @@ async def discover_old_standby(ctx: StepContext) -> dict[str, Any]:
     """Find the standby that the run attaches and refreshes; its `name` is empty without one."""
     values: Any = ctx.values
     here = replace(ctx, inputs=KnownValues(values["inputs"]), plan={"recovery": values["recovery"]})
-    for one in await _standbys(here, await ctx.cloud.hsms.all()):
+    for one in await _standbys(here, await _list_hsms(here)):
         if one.next is Next.PUT and (tags := standby_of(one.hsm)):
             place = {"name": one.hsm.name, "resource_group": one.hsm.resource_group}
             return {**place, "of": tags.source, "state": tags.state, "gaps": list(one.gaps)}
@@ -318,7 +332,7 @@ class NameLeftOver(ReadAction):
     """List the old HSM and the old standbys that still exist, and protect nothing any more."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsms = await ctx.cloud.hsms.all()
+        hsms = await _list_hsms(ctx)
         # A standby that can be attached, once people have removed an obstacle, is still needed.
         left = [
             one.hsm

@@ -27,7 +27,7 @@ from drengine.model.known import SignedEstate
 from drengine.model.lineage import LINEAGE, Since
 from drengine.model.resources import Change, Next, one_line
 from drengine.model.run import WORK_LEFT
-from drengine.model.standby import Standby
+from drengine.model.standby import OF_TAG, Standby
 from drengine.rules.regions import EXCLUDED_REGIONS
 
 EARLIER, INCIDENT, LATER = (f"2026-11-{day}T10:00:00Z" for day in (16, 17, 18))
@@ -63,6 +63,7 @@ class Estate:
     consumers: tuple[Consumer, ...] = ()
     unreachable: str = ""
     unlisted: HsmTrace = field(default_factory=HsmTrace)
+    in_other_subscriptions: tuple[HsmResource, ...] = ()
 
     def _data(self, uri: str) -> Any:
         name = uri.split("/")[2].partition(".")[0]
@@ -86,8 +87,15 @@ class Estate:
         )
 
     def context(self, inventory: Any = RECORDED, **more: Any) -> Any:
+        located: dict[str, HsmResource] = {}
+
         async def every() -> list[HsmResource]:
-            return self.hsms
+            return [*self.hsms, *located.values()]
+
+        async def locate(_: object, ids: list[str], *, standbys_of: str) -> None:
+            for other in self.in_other_subscriptions:
+                if other.id in ids or other.tags.get(OF_TAG) == standbys_of:
+                    located[other.id] = other
 
         async def get(_: str, name: str) -> HsmResource | None:
             return next((one for one in self.hsms if one.name == name), None)
@@ -105,6 +113,7 @@ class Estate:
             hsm=self._data,
             hsms=SimpleNamespace(
                 all=every,
+                locate=locate,
                 get=get,
                 regions=regions,
                 deleted=none,
@@ -123,6 +132,13 @@ class Estate:
     def left_over(self) -> Any:
         action = REGISTRY.actions["hsm.name_left_over"]
         return asyncio.run(action.verify(self.context())).outputs[WORK_LEFT]
+
+
+@pytest.mark.parametrize("inventory", [RECORDED, {}], ids=["recorded", "only tagged"])
+def test_a_standby_in_a_subscription_of_its_own_is_attached(inventory):
+    estate = Estate([SERVING], in_other_subscriptions=(SPARE,))
+    changes = estate.changes(inventory, inputs={"container_url": "https://x/y"})
+    assert [(change.id, change.next) for change in changes] == [(SPARE.id, Next.PUT)]
 
 
 @pytest.mark.parametrize(
