@@ -125,6 +125,14 @@ class PhaseLines(RunLines):
             self.offer()
         elif record.type is R.RUN_OPENED and self._is_resumed():
             super().show(state, record, None)  # a new run's deadline was shown before its start
+        elif record.type is R.GATE_REJECTED:  # the result says what to do
+            title = view.title(state, str(record.body["step"]))
+            name, reason = record.actor.removeprefix("approver:"), record.body.get("reason")
+            self._say(
+                state, record, f"✗ {title}: rejected by {name}: {reason or 'no reason given'}"
+            )
+        elif record.type is R.RUN_STOPPED and record.run == view.root_run:
+            return  # the result follows, and says why
         elif event and event.symbol not in "●✓":
             super().show(state, record, event)
 

@@ -350,6 +350,11 @@ class StepState:
         return self.status in (StepStatus.FAILED, StepStatus.REFUSED) and not self.is_in_flight
 
     @property
+    def is_rejected(self) -> bool:
+        """Whether it is a gate that a person has rejected, and that hasn't asked again."""
+        return self.status is StepStatus.FAILED and (self.error or {}).get("code") == REJECTED
+
+    @property
     def is_talked_through(self) -> bool:
         """Whether the step was only simulated in a tabletop exercise, and sent nothing."""
         return WOULD_SEND in self.outputs

@@ -18,7 +18,7 @@ from drengine.app.status.phases import phases_of
 from drengine.app.status.view import Follower, read_run
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.cli.output import say, unstyled, wrapped
-from drengine.cli.progress import RunLines
+from drengine.cli.progress import PhaseLines, RunLines
 from drengine.cli.screen import screen
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import RecordType as R
@@ -130,3 +130,27 @@ def test_a_phase_names_the_custodians_and_not_their_certificates(run):
     step = replace(view.root.steps["the-blob"], outputs={"sha256": "blob"}, transcripts=made)
     view.states[run.run] = replace(view.root, steps={**view.root.steps, "the-blob": step})
     assert phases_of(view)[1].people == ("ada",)
+
+
+@pytest.fixture
+def rejected(with_kit):
+    error = {"code": "DR-G020", "message": "gate declare was rejected", "hint": "drengine resume"}
+    return with_kit.tell(
+        (R.GATE_REJECTED, {"step": "declare", "reason": "not yet", "error": error}),
+        (R.RUN_STOPPED, {"why": "failed", "for": [error["message"]]}),
+    )
+
+
+def test_after_a_rejection_no_custodian_is_called_and_a_resume_asks_again(rejected, command):
+    shown = command("status").out
+    assert "Custodians" not in shown
+    assert f"drengine resume {rejected.run}   # asks for the approval again." in shown
+
+
+def test_the_progress_of_recover_has_one_line_for_a_rejection(rejected, capsys):
+    view = view_of(rejected)
+    lines = PhaseLines(view, None, stays=True, verbose=False)
+    for record in list(rejected.store.read(rejected.run))[-2:]:
+        lines.listen(view.root, record)
+    (line,) = capsys.readouterr().out.splitlines()
+    assert line.endswith("✗ Declare the loss: rejected by engine: not yet")

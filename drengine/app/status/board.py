@@ -25,7 +25,6 @@ from drengine.model.incident import DAILY_CHECK
 from drengine.model.run import (
     LEFT_OUT,
     NOT_NEEDED,
-    REJECTED,
     WORK_LEFT,
     WOULD_SEND,
     RunState,
@@ -96,13 +95,9 @@ def why_check_failed(view: RunView) -> tuple[str, ...]:
     return tuple(dict.fromkeys(str(error.get("message", "")) for _, _, error in stuck(view)))
 
 
-def _is_rejected(step: StepState) -> bool:
-    return step.status is S.FAILED and (step.error or {}).get("code") == REJECTED
-
-
 def symbol_of(step: StepState) -> tuple[str, str, str]:
     """Return the symbol, word and colour of a step; a gate that people rejected has not failed."""
-    if _is_rejected(step):
+    if step.is_rejected:
         return "✗", "rejected", "red"
     if step.status is S.SUCCEEDED and step.outputs.get(NOT_NEEDED) and not step.sends:
         return "○", "not needed", ""
@@ -111,7 +106,7 @@ def symbol_of(step: StepState) -> tuple[str, str, str]:
 
 def is_abandoned(view: RunView) -> bool:
     """Return whether people rejected or ended the recovery, so that no objective applies."""
-    is_refused = any(map(_is_rejected, view.root.steps.values()))
+    is_refused = any(step.is_rejected for step in view.root.steps.values())
     return view.rolls_back or view.root.status in ABANDONED or is_refused
 
 

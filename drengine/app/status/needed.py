@@ -101,9 +101,11 @@ def _if_too_few_approvers(view: RunView, wait: Wait) -> list[str]:
 
 def _other_ceremonies(view: RunView) -> Iterator[tuple[str, ...]]:
     how = [who_types(CEREMONY)] if view.exchange_folder else []
+    # After a rejection, nobody should be called until the gate asks again.
+    is_rejected = any(step.is_rejected for _, step in view.open_steps)
     for ceremony in ceremonies_of(view.plan, view) if view.plan else ():
         is_asked = ceremony.run in view.states and view.asks(ceremony.run, ceremony.step)
-        if not (ceremony.rejected or is_asked):
+        if not (ceremony.rejected or is_asked or is_rejected):
             yield ("⏸ Custodians are needed soon: call them now.", *how)
         elif ceremony.rejected and how:
             text = "⏸ To replace the rejected blob, call the custodians before you continue."

@@ -24,7 +24,7 @@ from drengine.installation import runbook_folder
 from drengine.model.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.model.ids import RunId
 from drengine.model.recorded_text import is_fail_back
-from drengine.model.run import REJECTED, TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
+from drengine.model.run import TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
 from drengine.shell import NextCommand, command, next_command, recorded_command
@@ -278,12 +278,16 @@ def _before_resume(view: RunView) -> str:
     if view.rolls_back:
         refused = any(step.undo is UndoStatus.REFUSED for step in steps)
         return "after you correct the cause, it continues the rollback" if refused else ""
+    # A step that runs another runbook is stuck only because a step of that one is.
+    causes = [step for step in steps if _is_stuck(step) and not step.children]
+    is_rejected = bool(causes) and all(step.is_rejected for step in causes)
+    remedy = "asks for the approval again" if is_rejected else "after you correct the cause"
     if any(_skipping(view)) or any(_finishing_without_consumers(view)):
-        return "after you correct the cause"
+        return remedy
     if any(_excluding_members(view)):
         return "all others continue; this one, once you have corrected the cause"
     if any(_is_stuck(step) and not outage_of(step) for step in steps):
-        return f"after you correct the cause. {_wrong_input(view)}"
+        return f"{remedy}. {_wrong_input(view)}"
     return ""
 
 
@@ -397,7 +401,7 @@ def _delivering(view: RunView, run: RunId, step: str) -> Iterator[NextCommand]:
 
 def rejected_file(view: RunView, run: RunId, gate: StepState) -> str:
     """Return the delivery that a rejected gate asked about; empty if it asked about none."""
-    if gate.status is not S.FAILED or (gate.error or {}).get("code") != REJECTED:
+    if not gate.is_rejected:
         return ""
     names = [*view.states[run].steps]
     before = names[max(names.index(gate.id) - 1, 0)]
