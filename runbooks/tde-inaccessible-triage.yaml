@@ -101,6 +101,15 @@ steps:
       watch_ms: "${inputs.soak}"
     expected: {duration: 10m, source: "one key-check cycle of ten minutes"}
 
+  - id: prove-users
+    title: Check all subscriptions for users without their key
+    needs: [prove-databases]
+    action: proof.users
+    with:
+      hsm: "${inputs.hsm}"
+      groups: "${plan.groups}"
+    expected: {duration: 30s, source: "planning value; grows with the number of subscriptions"}
+
   - id: lost-settings
     title: List what the databases have lost
     needs: [prove-databases]

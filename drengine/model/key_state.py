@@ -18,6 +18,10 @@ from drengine.model.stopped import is_stopped
 
 _INACCESSIBLE: Final = "inaccessible"
 
+DISABLED: Final = "is disabled"
+EXPIRED: Final = "has expired"
+NOT_VALID_YET: Final = "is not valid yet"
+
 
 class HasKey(StrEnum):
     """Whether a consumer can use its key. Unknown never counts as yes."""
@@ -70,11 +74,17 @@ class KeyState:
     Attributes:
         reason: a clause about the consumer, such as "it still uses the HSM contoso".
         key_uri: the key that it uses now; empty if that is not known.
+        key_problem: why that key can't be used, such as "is disabled"; else empty.
+        key_version: the version with that problem, even if `key_uri` names none.
+        has_inaccessible: whether it has inaccessible databases, whatever the cause is.
     """
 
     cause: Cause
     reason: str
     key_uri: str = ""
+    key_problem: str = ""
+    key_version: str = ""
+    has_inaccessible: bool = False
 
     @property
     def answer(self) -> HasKey:
@@ -137,6 +147,7 @@ class ConsumerReading:
             kind whose health Azure doesn't show.
         key_problem: why the production HSM can't serve that key version, such as "is disabled";
             empty if it can.
+        key_version: the version that was checked.
         has_role: whether its identity has a role on the production HSM that allows using the key.
         unproved: why `key_problem` or `has_role` is not known.
         missing_region: its region, if it needs the production HSM there and the HSM isn't there.
@@ -151,6 +162,7 @@ class ConsumerReading:
     is_forbidden: bool = False
     inaccessible: tuple[str, ...] | None = None
     key_problem: str | None = None
+    key_version: str = ""
     has_role: bool | None = None
     unproved: str = ""
     missing_region: str = ""
@@ -161,7 +173,14 @@ class ConsumerReading:
 def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
     """Return whether a consumer has its key."""
     cause, reason = _decide_by_address(reading, homes) or _decide_on_production(reading)
-    return KeyState(cause, reason, reading.key_uri)
+    return KeyState(
+        cause,
+        reason,
+        reading.key_uri,
+        key_problem=reading.key_problem or "",
+        key_version=reading.key_version,
+        has_inaccessible=bool(reading.inaccessible),
+    )
 
 
 def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause, str] | None:
@@ -185,7 +204,16 @@ def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause
 
 
 def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
-    """Decide by the health that Azure shows; without that, by the key version and the role."""
+    """Decide by a known obstacle, else by the health that Azure shows, else by what is proved.
+
+    An obstacle comes first. Databases stay online for some minutes with a cached key, and no
+    revalidation helps until the obstacle is removed.
+    """
+    if reading.key_problem:
+        return Cause.KEY_UNUSABLE, f"its key {reading.key_uri} {reading.key_problem}"
+    if reading.has_role is False:
+        return Cause.NO_ROLE, "its identity has no role on the HSM that allows using the key"
+
     if reading.state.lower() == _INACCESSIBLE:
         return Cause.INACCESSIBLE, "Azure reports it as inaccessible"
     if reading.inaccessible:
@@ -194,10 +222,6 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     if reading.inaccessible is not None:
         return Cause.HEALTHY, "Azure shows no database that is inaccessible for lack of the key"
 
-    if reading.key_problem:
-        return Cause.KEY_UNUSABLE, f"its key {reading.key_uri} {reading.key_problem}"
-    if reading.has_role is False:
-        return Cause.NO_ROLE, "its identity has no role on the HSM that allows using the key"
     if reading.passes_firewall is False:
         return Cause.FIREWALL, "the HSM's firewall doesn't admit trusted services"
 

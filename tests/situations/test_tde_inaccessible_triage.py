@@ -37,6 +37,7 @@ def test_a_disabled_key_is_enabled_by_one_request(hold, monkeypatch):
     assert (sent.count("hsm.key.update"), sent.count("hsm.role.assign")) == (1, 1)
     facts = json.loads((result.evidence / "facts.json").read_bytes())
     assert {row["status"] for row in facts["databases"]} == {"Online"}
+    assert facts["users"]["without_key"] == [], "the other consumers are checked, too"
     assert "AzureKeyVaultKeyDisabled" in journals(result), "what SQL said is kept"
 
 

@@ -10,9 +10,11 @@ import json
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 from drengine.actions.action import StepContext
 from drengine.actions.common.target import RUN_TAG
+from drengine.errors import NotAuthorized
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import HsmResource
 from drengine.model.ids import RunId
@@ -50,6 +52,12 @@ def target(**changes: Any) -> HsmResource:
 def ours(**changes: Any) -> HsmResource:
     """Return the target HSM with the tag of the run of `context`."""
     return target(**{"tags": {RUN_TAG: str(RUN)}, **changes})
+
+
+def closed_hsm(_uri: str) -> Any:
+    """Return an HSM whose keys and roles the caller may not read."""
+    refuse = AsyncMock(side_effect=NotAuthorized("reading it answered 403", status=403))
+    return SimpleNamespace(versions=refuse, role_assignments=refuse)
 
 
 def context(cloud: Any, *, inventory: Any = None, **more: Any) -> StepContext:

@@ -17,6 +17,7 @@ from drengine.errors import GuardError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import SQL_KEY_BITS, KeyVersion, expiry_text
 from drengine.model.gather import each
+from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET
 from drengine.shell import new_version_command
 
 NOT_THERE: Final = "is not on the target"
@@ -26,10 +27,10 @@ def why_unusable(key: KeyVersion, now_ms: int) -> str:
     """Return why SQL refuses a key version, empty where it does not."""
     now = now_ms // 1000
     if not key.enabled:
-        return "is disabled"
+        return DISABLED
     if key.exp is not None and key.exp <= now:
-        return "has expired"
-    return "is not valid yet" if key.nbf is not None and key.nbf > now else ""
+        return EXPIRED
+    return NOT_VALID_YET if key.nbf is not None and key.nbf > now else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +94,9 @@ class TargetKeys:
         hsm = self.host.partition(".")[0]
         change = f"az keyvault key set-attributes --hsm-name {hsm} -n {name} --version {version}"
         remedies = {
-            "is disabled": f"Enable it: {change} --enabled true",
-            "has expired": f"Give it a later date: {change} --expires UTC",
-            "is not valid yet": f"Let it begin earlier: {change} --not-before UTC",
+            DISABLED: f"Enable it: {change} --enabled true",
+            EXPIRED: f"Give it a later date: {change} --expires UTC",
+            NOT_VALID_YET: f"Let it begin earlier: {change} --not-before UTC",
         }
         return remedies.get(
             self.problem(kid),

@@ -56,8 +56,9 @@ async def _compare_hsm(
     # The comparison of the failover groups lists each inaccessible database, with its remedy.
     if state.has_key or state.cause is Cause.INACCESSIBLE:
         return [change]
-    if state.cause is Cause.STOPPED:
-        consumer = instance_as_consumer(instance, uri)
+    if state.cause in (Cause.STOPPED, Cause.KEY_UNUSABLE, Cause.NO_ROLE):
+        principals = tuple(recorded.get("principals") or ())
+        consumer = replace(instance_as_consumer(instance, uri), principals=principals)
         remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription)
         task = replace(change, next=Next.PEOPLE, why=state.reason, advice=remedy.advice)
         return [replace(task, commands=(remedy.command,))]

@@ -9,6 +9,7 @@ Reading never raises `AzureError`: what can't be read makes the answer unknown.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -16,6 +17,7 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.common.inventory import inventory_of
 from drengine.actions.common.key_users import affects_everything
+from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.actions.common.target_keys import why_unusable
 from drengine.actions.consumers.find import regions_of
 from drengine.actions.consumers.key_role import BeforeLoss, KeyRoles, decide_role
@@ -53,12 +55,14 @@ class _KeyAccess:
     Attributes:
         roles_before: the roles on that key before the loss.
         unread: why `versions` or `roles` is None.
+        errors: those of the reads that failed.
     """
 
     versions: Sequence[KeyVersion] | None
     roles: KeyRoles | None
     roles_before: KeyRoles | None
     unread: str
+    errors: Sequence[AzureError]
 
 
 class KeyStateReader:
@@ -77,6 +81,8 @@ class KeyStateReader:
         now_ms: int,
         no_groups: frozenset[str] = frozenset(),
         before: BeforeLoss | None = None,
+        *,
+        is_hsm_ready: bool = True,
     ) -> None:
         """Keep what every answer needs.
 
@@ -84,6 +90,8 @@ class KeyStateReader:
             no_groups: principals that are known not to be groups, in lower case. Any other one
                 with a role may be a group through which an identity has that role.
             before: what the inventory from before the loss records, if there was a loss.
+            is_hsm_ready: false while the production HSM may still be restored. Then only the status
+                of their databases decides for SQL servers and managed instances.
         """
         self._cloud = cloud
         self._homes = homes
@@ -92,12 +100,18 @@ class KeyStateReader:
         self._no_groups = no_groups | self._before.no_groups
         self._hsms: Sequence[HsmResource] | None = None
         self._access: dict[str, _KeyAccess] = {}
-        self._reading_access = asyncio.Lock()
+        self._is_hsm_ready = is_hsm_ready
+        self._reading_hsms = asyncio.Lock()
+        self._reading_key: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.errors: list[AzureError] = []
 
     @classmethod
     def of_step(
-        cls, ctx: StepContext, *lost: NamedHsm, no_groups: frozenset[str] = frozenset()
+        cls,
+        ctx: StepContext,
+        *lost: NamedHsm,
+        no_groups: frozenset[str] = frozenset(),
+        is_hsm_ready: bool = True,
     ) -> KeyStateReader:
         """Return a reader for a step's target HSM; by default, its source HSM is the lost one."""
         if not lost and ctx.inputs.get("source_hsm"):
@@ -106,7 +120,8 @@ class KeyStateReader:
         # An inventory that this run has taken shows only the present, so it is no evidence.
         before = BeforeLoss.of(inventory_of(ctx)) if ctx.inputs.get("inventory") else None
         homes = KeyHomes(ctx.target, lost)
-        return cls(ctx.cloud, homes, ctx.now_ms, no_groups | {operator}, before)
+        no_groups |= {operator}
+        return cls(ctx.cloud, homes, ctx.now_ms, no_groups, before, is_hsm_ready=is_hsm_ready)
 
     async def read_consumer(self, consumer: Consumer) -> KeyState:
         """Return whether a consumer has its key now.
@@ -178,11 +193,17 @@ class KeyStateReader:
         if not key_uri:
             protector = await sql.protector(instance.id)
             key_uri = protector.uri or protector.with_row(await sql.keys(instance.id)).uri
-        if not self._homes.is_in_production(key_uri):
+        hsm = self._homes.production
+        if hsm is None or not hsm.holds(key_uri):
             return ConsumerReading(key_uri)
         names = [database.name for database in await sql.inaccessible(instance.id)]
         down = tuple(name for name in names if not awaits_reseeding(name))
-        return ConsumerReading(key_uri, inaccessible=down)
+        consumer = replace(
+            instance_as_consumer(instance.id, key_uri), principals=instance.principals
+        )
+        return await self._add_key_and_role(
+            ConsumerReading(key_uri, inaccessible=down), consumer, hsm
+        )
 
     async def _read_consumer(self, known: Consumer) -> ConsumerReading:
         consumer = await self._cloud.consumers.read(known) if known.type in SWITCHED else known
@@ -197,8 +218,9 @@ class KeyStateReader:
         if consumer.type == SQL_SERVER:
             databases = await self._cloud.consumers.databases(consumer.id)
             down = [database.name for database in databases if database.status == _INACCESSIBLE]
-            return replace(reading, inaccessible=tuple(sorted(down)))
-        reading = await self._add_region_and_firewall(reading, consumer, hsm)
+            reading = replace(reading, inaccessible=tuple(sorted(down)))
+        else:
+            reading = await self._add_region_and_firewall(reading, consumer, hsm)
         was_on_lost = self._homes.find_lost(known.key_uri) is not None
         was_switched = was_on_lost and consumer.state.lower() == "succeeded"
         return await self._add_key_and_role(reading, consumer, hsm, was_switched=was_switched)
@@ -206,7 +228,7 @@ class KeyStateReader:
     async def _add_region_and_firewall(
         self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm
     ) -> ConsumerReading:
-        async with self._reading_access:
+        async with self._reading_hsms:
             if self._hsms is None:
                 self._hsms = await self._cloud.hsms.all()
         resource = find_named(self._hsms, hsm.name)
@@ -220,8 +242,16 @@ class KeyStateReader:
         )
 
     async def _add_key_and_role(
-        self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm, *, was_switched: bool
+        self,
+        reading: ConsumerReading,
+        consumer: Consumer,
+        hsm: NamedHsm,
+        *,
+        was_switched: bool = False,
     ) -> ConsumerReading:
+        shows_health = reading.inaccessible is not None
+        if shows_health and not self._is_hsm_ready:
+            return reading
         key, version = key_and_version(consumer.key_uri)
         if not key:
             return replace(reading, unproved="Azure doesn't show which key it uses")
@@ -230,64 +260,70 @@ class KeyStateReader:
             version = used_version  # it follows the newest version, and reports the one in use
 
         access = await self._read_access_once(hsm, key)
+        if not shows_health:  # otherwise, the answer is known without the HSM
+            self.errors += [error for error in access.errors if error not in self.errors]
         has_role, why_unknown = None, ""
         if access.roles is not None:
             roles_before = access.roles_before if self._before.has_unchanged(consumer) else None
             has_role, why_unknown = decide_role(
                 consumer, access.roles, roles_before, self._no_groups, was_switched=was_switched
             )
+        key_problem, version = _find_key_problem(access.versions, version, self._now_ms)
         return replace(
             reading,
-            key_problem=_find_key_problem(access.versions, version, self._now_ms),
+            key_problem=key_problem,
+            key_version=version,
             has_role=has_role,
             unproved=access.unread or why_unknown,
         )
 
     async def _read_access_once(self, hsm: NamedHsm, key: str) -> _KeyAccess:
-        async with self._reading_access:
+        async with self._reading_key[key]:
             if key not in self._access:
                 self._access[key] = await self._read_access(self._cloud.hsm(hsm.uri), key)
             return self._access[key]
 
     async def _read_access(self, hsm: HsmData, key: str) -> _KeyAccess:
-        versions, unread = None, ""
+        versions, errors = None, []
         try:
             versions = await hsm.versions(key)
         except AzureError as error:
-            unread = self._describe_unread(error)
+            errors.append(error)
         try:
             assignments = await hsm.role_assignments(key)
         except AzureError as error:
-            return _KeyAccess(versions, None, None, unread or self._describe_unread(error))
+            errors.append(error)
+            return _KeyAccess(versions, None, None, _describe_unread(errors[0]), errors)
+        unread = _describe_unread(errors[0]) if errors else ""
 
         definitions: Mapping[str, frozenset[str]] = {}
         if any(assignment.role.lower() not in BUILT_IN for assignment in assignments):
             try:
                 definitions = await hsm.key_operations()
             except AzureError as error:
-                self.errors.append(error)
+                errors.append(error)
         roles = KeyRoles.of(assignments, key, definitions)
         roles_before = KeyRoles.of(self._before.assignments, key, definitions)
-        return _KeyAccess(versions, roles, roles_before, unread)
+        return _KeyAccess(versions, roles, roles_before, unread, errors)
 
-    def _describe_unread(self, error: AzureError) -> str:
-        self.errors.append(error)
-        if isinstance(error, NotAuthorized):
-            return f"a permission is missing: {gap_text(error)}"
-        return gap_text(error)
+
+def _describe_unread(error: AzureError) -> str:
+    if isinstance(error, NotAuthorized):
+        return f"a permission is missing: {gap_text(error)}"
+    return gap_text(error)
 
 
 def _find_key_problem(
     versions: Sequence[KeyVersion] | None, version: str, now_ms: int
-) -> str | None:
-    """Return why a version of a key can't be used; without a version, why the newest can't."""
+) -> tuple[str | None, str]:
+    """Return why a version of a key can't be used, and that version; by default, the newest."""
     if versions is None:
-        return None
+        return None, version
     candidates = [key for key in versions if not version or key.version.lower() == version]
     if not candidates:
-        return _NOT_THERE
+        return _NOT_THERE, version
     newest = max(reversed(candidates), key=lambda key: key.created or 0)
-    return why_unusable(newest, now_ms)
+    return why_unusable(newest, now_ms), newest.version
 
 
 def _passes_firewall(consumer: Consumer, hsm: HsmResource) -> bool | None:

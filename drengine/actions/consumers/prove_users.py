@@ -81,7 +81,7 @@ class _Search:
     async def run_early(self, *, only_likely: bool) -> _Result:
         """Ask those that a search finds. The target HSM may not exist yet, so it is not read."""
         search = await self._find(only_likely=only_likely)
-        reader = KeyStateReader.of_step(self._ctx, self._lost)
+        reader = KeyStateReader.of_step(self._ctx, self._lost, is_hsm_ready=False)
         consumers = list(search.consumers)
         if self._lost.host == self._ctx.target.host:
             consumers = [consumer for consumer in consumers if consumer.type == SQL_SERVER]

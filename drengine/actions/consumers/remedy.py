@@ -6,7 +6,10 @@ from collections.abc import Collection
 from typing import Final
 
 from drengine.actions.common.instances import short_name
-from drengine.actions.common.stopped_instances import remedy_for_stopped
+from drengine.actions.common.stopped_instances import (
+    remedy_for_stopped,
+    revalidate_instance_command,
+)
 from drengine.actions.consumers.find import ADD_REGION, advise_region, key_on
 from drengine.actions.hsm.grants import grant_command
 from drengine.model.addresses import NamedHsm
@@ -25,7 +28,7 @@ from drengine.model.consumers import (
 )
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.ids import group_of
-from drengine.model.key_state import Cause, KeyState
+from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET, Cause, KeyState
 from drengine.model.key_users import key_and_version
 from drengine.model.remedy import Remedy
 from drengine.shell import command
@@ -44,6 +47,12 @@ _IF_INACCESSIBLE: Final = {
     POSTGRES_SERVER: "check its key, its role and the firewall, and allow an hour for it to heal",
 }
 
+_KEY_CHANGES: Final = {
+    DISABLED: ("enable that key version", "--enabled true"),
+    EXPIRED: ("extend that key version", "--expires UTC"),
+    NOT_VALID_YET: ("make that key version valid from now on", "--not-before UTC"),
+}
+
 
 def find_remedy(
     consumer: Consumer,
@@ -59,6 +68,19 @@ def find_remedy(
         subscription: the one that az uses by default.
         regions: those of the production HSM; empty if they are not known.
     """
+    remedy = _remove_cause(consumer, state, hsm, subscription, regions)
+    if not state.has_inaccessible or state.cause not in (Cause.KEY_UNUSABLE, Cause.NO_ROLE):
+        return remedy
+    # After the auto-heal window, databases stay inaccessible although the key is back.
+    revalidate = revalidate_command(consumer)
+    if consumer.type == MANAGED_INSTANCE:
+        revalidate = revalidate_instance_command(consumer.id, state.key_uri)
+    return Remedy(f"{remedy.advice}, then revalidate its key", f"{remedy.command} && {revalidate}")
+
+
+def _remove_cause(
+    consumer: Consumer, state: KeyState, hsm: NamedHsm, subscription: str, regions: Collection[str]
+) -> Remedy:
     key_uri = state.key_uri or consumer.key_uri
     key, _ = key_and_version(key_uri)
     show = command("az resource show --ids {}", consumer.id)
@@ -87,7 +109,7 @@ def find_remedy(
         admit = command("az keyvault update-hsm --hsm-name {} --bypass AzureServices", hsm.name)
         return Remedy("let trusted services through the HSM's firewall", admit)
     if state.cause is Cause.KEY_UNUSABLE:
-        return Remedy("enable or extend that key version, or restore it", list_versions)
+        return _make_key_usable(hsm, key, state)
     if state.cause is Cause.KEY_NOT_PROVED and key:
         return Remedy("check that the key version exists and is enabled", list_versions)
     lacks_role = state.cause in (Cause.NO_ROLE, Cause.ROLE_NOT_PROVED)
@@ -102,6 +124,18 @@ def find_remedy(
         grant = grant_command(hsm.name, consumer.principals[0], f"/keys/{key}")
         return Remedy("assign its identity a role on the key", grant)
     return Remedy("check that it can read its data", show)
+
+
+def _make_key_usable(hsm: NamedHsm, key: str, state: KeyState) -> Remedy:
+    if state.key_problem not in _KEY_CHANGES:
+        recover = command("az keyvault key recover --hsm-name {} -n {}", hsm.name, key)
+        return Remedy("restore a backup that has that version, or recover a deleted key", recover)
+    advice, option = _KEY_CHANGES[state.key_problem]
+    change = command(
+        "az keyvault key set-attributes --hsm-name {} -n {} --version {}",
+        *(hsm.name, key, state.key_version),
+    )
+    return Remedy(advice, f"{change} {option}")
 
 
 def _advise_switch(consumer: Consumer, hsm: NamedHsm) -> str:

@@ -330,16 +330,16 @@ def _list_task(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
     if state.cause is Cause.INACCESSIBLE:
         return list_failed_switch(ctx, consumer, problem, REVALIDATE.manual(ctx))
 
-    if state.cause in (Cause.FIREWALL, Cause.NO_REGION):
+    if (
+        state.cause in (Cause.FIREWALL, Cause.NO_REGION, Cause.KEY_UNUSABLE)
+        or state.has_inaccessible
+    ):
         fix = find_remedy(consumer, state, ctx.target, ctx.where.subscription)
         remedy = f"To give it its key, {fix.advice}: {fix.command}"
     elif state.cause in (Cause.NO_ROLE, Cause.ROLE_NOT_PROVED) and consumer.principals:
         scope = f"/keys/{key_and_version(state.key_uri)[0]}"
         grant = grant_command(ctx.target.name, consumer.principals[0], scope)
         remedy = f"If its identity lacks the role, an HSM administrator grants it: {grant}"
-    elif state.cause is Cause.KEY_UNUSABLE:
-        show = command("az keyvault key show --id {}", state.key_uri)
-        remedy = f"Make that key version usable, or restore a backup that has it: {show}"
     else:
         remedy = f"Check it with an account that may read it and its key: {PROVE.manual(ctx)}"
     task = f"owner of {consumer.name}: {problem}. {remedy}"

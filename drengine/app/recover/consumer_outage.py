@@ -1,11 +1,13 @@
-"""Find the disks, storage accounts and SQL servers that lack their key although the HSM works."""
+"""Find the consumers that lack their key although the HSM works."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
+from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.actions.consumers.has_key import KeyStateReader
+from drengine.actions.consumers.key_role import BeforeLoss
 from drengine.app.recover.ways import AzureState
 from drengine.azure.ports import Cloud
 from drengine.model.addresses import NamedHsm
@@ -13,6 +15,7 @@ from drengine.model.cloud import Consumer, find_named
 from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import each
 from drengine.model.key_state import KeyHomes, KeyState
+from drengine.model.key_users import InstanceWithKeys
 from drengine.model.lineage import lineage_of
 
 _AT_ONCE = 16
@@ -24,6 +27,8 @@ async def read_key_states(
     """Return whether each consumer of a working HSM has its key, for the kinds that runs switch.
 
     The inventory adds those that the search has missed, or that are back on a lost predecessor.
+    Managed instances are judged by their key version and role. Their inaccessible databases are
+    read separately, with the dates that tell a new outage from an earlier one.
     """
     suffix = azure.where.hsm_suffix
     predecessors = lineage_of(inventory).names(name)[1:]
@@ -32,6 +37,14 @@ async def read_key_states(
     recorded = map(as_consumer, inventory.get("consumers") or ())
     by_id = {consumer.id.lower(): consumer for consumer in (*recorded, *azure.users.consumers)}
     consumers = [consumer for consumer in by_id.values() if consumer.type in SWITCHED]
-    reader = KeyStateReader(cloud, homes, now_ms, azure.users.principals)
+    no_groups = azure.users.principals | {azure.where.principal.lower()}
+    reader = KeyStateReader(cloud, homes, now_ms, no_groups, BeforeLoss.of(inventory))
+
+    async def read_instance(seen: InstanceWithKeys) -> tuple[Consumer, KeyState]:
+        state = await reader.read_instance(seen.instance, seen.protector.uri, lambda _: True)
+        return instance_as_consumer(seen.instance.id, seen.protector.uri), state
+
     states = await each(reader.read_consumer, consumers, at_once=_AT_ONCE)
-    return list(zip(consumers, states, strict=True))
+    instances = azure.users.protected_by_hsm().instances
+    of_instances = await each(read_instance, instances, at_once=_AT_ONCE)
+    return [*zip(consumers, states, strict=True), *of_instances]

@@ -120,7 +120,7 @@ class Proposal:
 
 def fill_existing_hsm(proposal: Proposal, documents: Documents) -> None:
     """Fill in the inputs for an HSM that Azure still has: its name is enough."""
-    how = "its databases miss their key" if proposal.lost.locked_out else "the lost HSM"
+    how = "its databases miss their key" if proposal.lost.needs_triage else "the lost HSM"
     proposal.add("hsm", proposal.lost.name, how)
     _add_inventory(proposal, documents, proposal.began_ms)
     if proposal.lost.deleted:  # for the backup at the end of the run

@@ -13,6 +13,7 @@ from drengine.app.recover.backups import Backup
 from drengine.app.recover.coverage import Coverage, refine_by_standby
 from drengine.app.recover.stranded import Stranded
 from drengine.model.cloud import Consumer, DeletedHsm, HsmDeletion, HsmResource, find_named
+from drengine.model.consumers import MANAGED_INSTANCE
 from drengine.model.findings import counted, named
 from drengine.model.ids import region_key
 from drengine.model.key_state import HasKey, KeyState
@@ -61,8 +62,7 @@ class AzureState:
         users: the result of the search for the users of the named HSM.
         relatives: the HSMs that share key material with it.
         is_name_available: Azure's response for the named HSM's name; None if it gave none.
-        key_states: if that HSM responds, whether its disks, storage accounts and SQL servers have
-            their key.
+        key_states: if that HSM responds, whether its consumers have their key.
         is_recorded: an inventory shows that the named HSM has existed.
         stranded: who is still on each lost predecessor of the named HSM.
     """
@@ -112,6 +112,8 @@ class LostHsm:
         local_instances: instances that use its keys and are in its region.
         next_region: the region in the same geography with most of the other instances, if any.
         locked_out: instances with inaccessible databases, although the HSM responds.
+        refused: instances whose key version is unusable, or whose role is missing. Their databases
+            may still be online, until SQL next checks the key.
         standby: the HSM that holds a copy of its keys.
         why_unknown: why it is not known whether it still exists; empty if that is known.
         is_recorded: an inventory shows that it has existed.
@@ -129,6 +131,12 @@ class LostHsm:
     standby: HsmResource | None = None
     why_unknown: str = ""
     is_recorded: bool = False
+    refused: tuple[str, ...] = ()
+
+    @property
+    def needs_triage(self) -> bool:
+        """Whether managed instances lack their key, although the HSM responds."""
+        return bool(self.locked_out or self.refused)
 
     @property
     def resource_id(self) -> str:
@@ -189,6 +197,8 @@ class LostHsm:
             return (
                 f"{state}, and answers, but databases are inaccessible on {named(self.locked_out)}"
             )
+        if self.refused:
+            return f"{state}, and answers, but {named(self.refused)} can no longer use the key"
         return f"{state}, and answers"
 
 
@@ -252,6 +262,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
         ),
         why_unknown=azure.why_unknown,
         is_recorded=azure.is_recorded,
+        refused=tuple(user.name for user, _ in azure.without_key if user.type == MANAGED_INSTANCE),
     )
 
 
@@ -322,7 +333,7 @@ def ways_back(
         is_written_off: the user confirmed that it is lost, although Azure lists it.
         is_region_lost: the user confirmed that the instances in its region are lost, too.
     """
-    if lost.locked_out and not lost.is_being_deleted:
+    if lost.needs_triage and not lost.is_being_deleted:
         return (Way(TRIAGE, "find out why its databases miss their key, and give it back"),)
     rebuild = _rebuild(lost, is_written_off=is_written_off)
     first = (_undelete(lost), *_take_over(lost, rebuild))

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.fake_reads import context
+from support.fake_reads import closed_hsm, context
 
 from drengine.actions.consumers.compare_instances import serving_key_changes
 from drengine.actions.estate.plan_reseed import group_changes
@@ -51,6 +51,6 @@ def test_an_added_instance_is_compared_if_it_uses_one_of_the_hsms(hsm, databases
         databases=down,
     )
     others = SimpleNamespace(using=returning(KeyUsers((), ())), subscriptions=returning([]))
-    ctx = context(SimpleNamespace(sql=sql, consumers=others), plan=PLAN)
+    ctx = context(SimpleNamespace(sql=sql, consumers=others, hsm=closed_hsm), plan=PLAN)
     assert [one.next for one in asyncio.run(group_changes(ctx))] == [Next.PEOPLE] * databases
     assert [one.next for one in asyncio.run(serving_key_changes(ctx))] == protectors

@@ -153,7 +153,46 @@ def test_an_account_that_follows_the_newest_version_needs_the_one_that_it_report
 )
 def test_a_sql_server_is_judged_by_its_databases(status, cause):
     server = replace(DISKS, type=SQL_SERVER)
-    assert Azure(server, statuses=("Online", status), roles=[]).cause() is cause
+    assert Azure(server, statuses=("Online", status), errors={"roles": FORBIDDEN}).cause() is cause
+
+
+@pytest.mark.parametrize("kind", [SQL_SERVER, MANAGED_INSTANCE])
+def test_sql_lacks_a_disabled_key_or_a_removed_role_before_a_database_is_inaccessible(kind):
+    consumer = replace(DISKS, type=kind)
+    assert Azure(consumer, keys=[version("1", enabled=False)]).cause() is Cause.KEY_UNUSABLE
+    assert Azure(consumer, roles=[]).cause() is Cause.NO_ROLE
+
+
+def test_an_hsm_that_cannot_be_read_from_here_does_not_put_a_healthy_instance_in_doubt():
+    reader = Azure(errors={"versions": AzureError("no route")}).reader()
+    assert asyncio.run(reader.read_instance(INSTANCE)).cause is Cause.HEALTHY
+    assert reader.errors == []
+
+
+def remedy_command(azure: Azure) -> str:
+    state = asyncio.run(azure.reader().read_consumer(azure.consumer))
+    hsm = NamedHsm("target", "managedhsm.azure.net")
+    return find_remedy(azure.consumer, state, hsm, "s").command
+
+
+@pytest.mark.parametrize(
+    ("key_uri", "used_uri", "enabled"),
+    [(f"{KEY}/1", "", "1"), (KEY, f"{KEY}/1", "1"), (KEY, "", "2")],
+)
+def test_the_remedy_for_a_disabled_key_enables_the_version_in_use(key_uri, used_uri, enabled):
+    account = replace(DISKS, type=STORAGE_ACCOUNT, key_uri=key_uri, used_uri=used_uri)
+    azure = Azure(account, keys=[version("1", enabled=False), version("2", enabled=False)])
+    assert remedy_command(azure) == (
+        f"az keyvault key set-attributes --hsm-name target -n data --version {enabled}"
+        " --enabled true"
+    )
+
+
+def test_a_sql_server_gets_its_role_back_before_it_is_revalidated():
+    azure = Azure(replace(DISKS, type=SQL_SERVER), statuses=("Inaccessible",), roles=[])
+    grant, revalidate = remedy_command(azure).split(" && ")
+    assert grant.startswith("az keyvault role assignment create --hsm-name target")
+    assert revalidate.startswith("az sql server tde-key revalidate")
 
 
 @pytest.mark.parametrize(

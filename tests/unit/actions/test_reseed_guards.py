@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 import pytest
-from support.fake_reads import context
+from support.fake_reads import closed_hsm, context
 
 from drengine.actions.action import PastRun
 from drengine.actions.consumers.compare_instances import serving_key_changes
@@ -139,11 +139,13 @@ def test_a_protector_of_the_lost_hsm_must_be_on_the_serving_one(before, now, due
 
     sql = SimpleNamespace(
         protector=protector,
-        get=AsyncMock(return_value=SimpleNamespace(id=B, state="Ready", is_stopped=False)),
+        get=AsyncMock(
+            return_value=SimpleNamespace(id=B, state="Ready", is_stopped=False, principals=())
+        ),
         keys=AsyncMock(return_value=[]),
         inaccessible=AsyncMock(return_value=[]),
     )
-    cloud = SimpleNamespace(sql=sql)
+    cloud = SimpleNamespace(sql=sql, hsm=closed_hsm)
     ctx = context(cloud, inventory={"instances": [{"id": B, "protector": {"uri": before}}]})
     with patch("drengine.actions.consumers.compare_instances.added_instances", return_value=[]):
         found = asyncio.run(serving_key_changes(ctx))

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
 from drengine.app.recover.documents import Domain, choose_domain
@@ -24,6 +25,7 @@ from drengine.app.recover.ways import (
     ways_back,
 )
 from drengine.model.cloud import DeletedHsm, HsmDeletion, HsmResource
+from drengine.model.key_state import Cause, KeyState
 from drengine.model.outage import InaccessibleDatabase
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
@@ -84,6 +86,13 @@ def test_why_databases_miss_the_key_of_a_living_hsm_is_found_out():
     seen = AzureState(WHERE, live=[LIVE], locked_out={"prod": ["sql-a"]})
     assert open_ways(seen) == [TRIAGE]
     assert candidates(seen) == {"prod": "answers, but databases are inaccessible on sql-a"}
+
+
+def test_the_triage_is_offered_before_a_database_is_inaccessible():
+    instance = instance_as_consumer("/managedInstances/sql-a", "")
+    seen = AzureState(WHERE, live=[LIVE], key_states=[(instance, KeyState(Cause.NO_ROLE, ""))])
+    assert open_ways(seen) == [TRIAGE]
+    assert lost_hsm(seen, "prod").state.endswith("but sql-a can no longer use the key")
 
 
 def test_an_hsm_that_is_being_deleted_can_be_undeleted_only_later():
