@@ -71,11 +71,13 @@ class PastRun:
 
     Attributes:
         by_action: as in `StepContext`; `plan`: its frozen discovery.
+        incident_at: when its incident began, as UTC text; empty if no one has named that time.
     """
 
     state: RunState
     by_action: Mapping[str, StepState]
     plan: JsonObject
+    incident_at: str = ""
 
 
 def _no_journals(run: str) -> PastRun:

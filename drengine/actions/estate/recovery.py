@@ -24,7 +24,6 @@ from drengine.model.follow_up import (
 from drengine.model.gather import each
 from drengine.model.known_inputs import KnownValues, as_names
 from drengine.model.resources import Change, Next
-from drengine.model.times import utc_text
 from drengine.runbook.suggest import did_you_mean
 from drengine.shell import command
 
@@ -55,7 +54,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
     outputs = backup.outputs if backup else {}
     return {
         "run": str(run),
-        "incident_at": given.get("incident_at") or utc_text(past.state.created_ms),
+        "incident_at": past.incident_at,
         "earlier": [_loss(ctx, one) for one in as_names(ctx.values.get("earlier"))],
         "hsm_id": hsm.id,
         "removed_tags": [key for key, value in (given.get("tags") or {}).items() if value is None],

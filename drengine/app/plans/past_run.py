@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -17,6 +17,9 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import Lineage
 from drengine.model.plan import Plan
+from drengine.model.records import Record
+from drengine.model.records import RecordType as R
+from drengine.model.times import instant_ms
 
 
 def past_run(store: JournalStore, run: RunId) -> PastRun:
@@ -25,7 +28,8 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     Raises:
         InputError: this version can't read its plan.
     """
-    state = fold(store.read(run))
+    records = list(store.read(run))
+    state = fold(records)
     if (runbook := runbook_of(store, state)) is None:
         raise InputError(
             f"the plan of run {state.run} can't be read; nothing was sent",
@@ -33,7 +37,17 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
         )
     plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
     found = plan.part(tuple(state.first_record["path"])).discovery
-    return PastRun(state, by_action(runbook, state), KnownValues(found))
+    incident_at = _find_incident_time(records, plan)
+    return PastRun(state, by_action(runbook, state), KnownValues(found), incident_at)
+
+
+def _find_incident_time(records: Sequence[Record], plan: Plan) -> str:
+    """Return the time of the incident that a person has named last; empty if no one has."""
+    planned = plan.root.inputs.get("incident_at")
+    # If no one names a time, the input is that of the plan.
+    times = [planned] if instant_ms(planned) != instant_ms(plan.created_at) else []
+    times += [record.body.get("incident_at") for record in records if record.type is R.NOTE]
+    return next((str(time) for time in reversed(times) if time), "")
 
 
 def past_lineage(store: JournalStore, hsm: str) -> Lineage:
