@@ -391,6 +391,8 @@ def _follows_gate(entry: _Entry) -> bool:
 def _time_warnings(root: Branch, entries: list[_Entry], legs: list[Leg]) -> Iterator[str]:
     for entry in entries:
         step = entry.step
+        if entry.parent is not None:
+            continue  # the user has chosen the runbook, not its children
         if step.foreach and not step.foreach.found_by and not entry.branch.items[step.id]:
             yield f"step '{entry.path}' has no items; it starts no child run"
     unknown = [
