@@ -506,6 +506,7 @@ class EvidenceFacts:
         losses: what Azure removed from databases that were without their key for too long.
         lost_listeners: those of the failover groups that the run found gone.
         missing_instances: instances of the inventory that are neither in the plan nor written off.
+        without_partner: instances that were lost with their region, and had no partner elsewhere.
         protection: None unless the run compares the estate with its inventory after a recovery.
     """
 
@@ -560,6 +561,7 @@ class EvidenceFacts:
     missing_instances: tuple[str, ...] = ()
     protection: ProtectionFacts | None = None
     lost_listeners: tuple[LostListener, ...] = ()
+    without_partner: tuple[str, ...] = ()
 
     @property
     def steps(self) -> list[StepFacts]:

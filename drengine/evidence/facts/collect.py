@@ -172,6 +172,7 @@ class FactCollector:
             custody=custody_of(self._plan, traces),
             database_looks=looks_of(traces),
             source_location=source_location_of(self._plan),
+            without_partner=texts(mapping(self._plan.root.discovery.get("lost")).get("alone")),
             measure=measure,
             incident=incident,
             left_behind=left_by(traces),

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.evidence.facts.json_fields import mapping, objects, text, texts
+from drengine.evidence.facts.json_fields import mapping, objects, text
 from drengine.evidence.facts.proofs import CONSUMERS
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.model.catalogue import WORK_ACTION
@@ -104,8 +104,7 @@ def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
     """Return what people gave up in a run that continued: instances, and groups of them."""
     cancelled = [each.item for each in facts.runs if each.item and each.status == "cancelled"]
     lost = as_names(facts.inputs.get("written_off_instances"))
-    alone = texts(mapping(shown_of(facts).get("lost-region")).get("without_partner"))
-    return (*cancelled, *(name.rpartition("/")[2] for name in lost), *alone)
+    return (*cancelled, *(name.rpartition("/")[2] for name in lost), *facts.without_partner)
 
 
 def forced_failovers(facts: EvidenceFacts) -> list[str]:

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.evidence.report.charts import chart_of, database_groups, database_rows
+from drengine.evidence.report.outcome import reservation
 from drengine.evidence.report.people import people_of
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
 from drengine.evidence.report.summary import happened, not_proved, summary_of
@@ -419,17 +420,20 @@ def test_the_limit_on_the_custodians_keys_says_what_is_known_of_them(found, form
 
 
 def test_a_failover_names_the_instances_and_the_data_that_did_not_come_along(found):
-    shown = {
-        "lost-region": {"without_partner": ["sqlmi-c"]},
-        "failovers": [{"group": "fog-a", "data_loss": True}, {"group": "fog-b"}],
-    }
+    shown = {"failovers": [{"group": "fog-a", "data_loss": True}, {"group": "fog-b"}]}
     first, *others = found.gates
-    failover = replace(found, gates=(replace(first, facts=shown), *others))
+    gates = (replace(first, facts=shown), *others)
+    failover = replace(found, gates=gates, without_partner=("sqlmi-c",))
     told = summary_of(failover)
     assert "not recovered: sqlmi-c." in told
     assert "database is Online again, without sqlmi-c<" in render_executive(failover)
     assert "had not yet sent when its region was lost is gone: fog-a." in told
     assert "gone" not in summary_of(found)
+
+
+def test_an_instance_that_is_lost_with_its_region_is_a_loss_even_if_no_gate_showed_it(found):
+    assert "losses" not in reservation(found)
+    assert reservation(replace(found, without_partner=("sqlmi-c",))) == "with losses and open tasks"
 
 
 def test_databases_that_had_lost_their_key_are_said_to_use_it_again(found):
