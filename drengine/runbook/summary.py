@@ -355,6 +355,7 @@ def _digests(branch: Branch) -> Iterator[tuple[str, str]]:
 
 
 FOR_PEOPLE: Final = "of waiting for people"
+NO_CHILD_RUN: Final = "it starts no child run"
 SIMULATED: Final = "this incident is simulated in the lab; nothing changes in Azure"
 
 _MORE: Final = 4
@@ -394,7 +395,7 @@ def _time_warnings(root: Branch, entries: list[_Entry], legs: list[Leg]) -> Iter
         if entry.parent is not None:
             continue  # the user has chosen the runbook, not its children
         if step.foreach and not step.foreach.found_by and not entry.branch.items[step.id]:
-            yield f"step '{entry.path}' has no items; it starts no child run"
+            yield f"step '{entry.path}' has no items; {NO_CHILD_RUN}"
     unknown = [
         entry.path
         for entry in entries

@@ -28,7 +28,7 @@ from drengine.rules.consumers import NEW_ADDRESS
 from drengine.rules.sql import KEEP_CACHED_KEY
 from drengine.runbook.durations import format_duration
 from drengine.runbook.production import PRODUCTION, production_warning
-from drengine.runbook.summary import FOR_PEOPLE, SIMULATED
+from drengine.runbook.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
 from drengine.shell import command
 from drengine.text import one_line, shorten, spell_ms
 
@@ -124,7 +124,7 @@ def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[s
         yield f"⚠ {warning} Use --class tabletop to change nothing."
     yield from _time_warnings(planned, now_ms, in_full=in_full)
     for warning in summary["warnings"]:
-        if in_full or not warning.endswith((FOR_PEOPLE, SIMULATED)):
+        if in_full or not warning.endswith((FOR_PEOPLE, NO_CHILD_RUN, SIMULATED)):
             yield f"⚠ {warning}"
     yield from (f"⚠ {line}" for line in summarize_marks(marks_in(summary)))
     marked = {

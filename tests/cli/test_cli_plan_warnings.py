@@ -1,0 +1,29 @@
+"""The screen of `recover` leaves out the warnings that are about the runbook, not the estate."""
+
+from __future__ import annotations
+
+from drengine.app.library import catalogue
+from drengine.app.plans.make_plan import Planned
+from drengine.cli.runs.show_plan import plan_warnings
+from drengine.model.plan import CloudIdentity, Plan, PlanPart
+from drengine.model.runbook import RunClass
+from drengine.runbook.loader import load_planned
+
+TEXT = """
+apiVersion: drengine/v1
+kind: Runbook
+name: small
+title: Small
+steps:
+  - {id: declare, gate: {ask: "Lost?"}}
+"""
+
+
+def test_a_step_without_items_is_named_only_in_the_full_plan():
+    warning = "step 'databases' has no items; it starts no child run"
+    cloud, part = CloudIdentity("AzureCloud", "t", "s", "p"), PlanPart("small", TEXT, "0", {})
+    summary = {"warnings": [warning], "objectives": {}}
+    plan = Plan(RunClass.INCIDENT, "2026-12-01T09:58:00.000Z", "0", cloud, part, summary)
+    planned = Planned(plan, load_planned(TEXT, (), catalogue()), {}, False, [])
+    assert list(plan_warnings(planned, 0, in_full=True)) == [f"⚠ {warning}"]
+    assert list(plan_warnings(planned, 0, in_full=False)) == []
