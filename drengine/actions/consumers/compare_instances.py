@@ -12,6 +12,7 @@ from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.actions.common.target import kid_on
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.estate.plan_reseed import is_still_written_off
 from drengine.actions.sql.compare_rotation import (
     PROTECTOR_PATH,
     group_members,
@@ -26,7 +27,7 @@ from drengine.actions.sql.compare_settings import (
 )
 from drengine.actions.sql.lost_copies import link_command
 from drengine.model.ids import is_same_id
-from drengine.model.key_state import Cause
+from drengine.model.key_state import Cause, KeyState
 from drengine.model.resources import Change, ConsumerChange, Next
 
 
@@ -47,11 +48,16 @@ async def _compare_hsm(
     if not any(hsm.holds(uri) for hsm in (*lost_hsms(ctx), ctx.target)):
         return []
     instance = str(recorded["id"])
+    title = f"the TDE protector of {short_name(instance)}"
+    if await is_still_written_off(ctx, instance):
+        # No command reaches it, and Azure shows only its last known state. The comparison of the
+        # failover groups lists the instance itself, with its remedy.
+        lost = KeyState(Cause.ON_LOST_HSM, "the recovery wrote the instance off")
+        return [ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=lost)]
     groups = [group for group in recorded_groups(ctx, instance) if group.get("role") != SECONDARY]
     was_secondary = any(is_same_id(str(group.get("secondary")), instance) for group in groups)
     state = await reader.read_instance_by_id(instance, lambda _database: was_secondary)
 
-    title = f"the TDE protector of {short_name(instance)}"
     change = ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=state)
     # The comparison of the failover groups lists each inaccessible database, with its remedy.
     if state.has_key or state.cause is Cause.INACCESSIBLE:

@@ -397,24 +397,36 @@ def _lost(ctx: StepContext) -> list[str]:
     return as_names(ctx.plan["reseed"]["written_off"])
 
 
+async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
+    """Return whether a recovery wrote an instance off, and nothing shows that it is back.
+
+    Azure lists the last known state of a lost region's instances. Only a failover group that is in
+    sync shows that one is back.
+    """
+    plan = given_object(ctx.plan, "reseed")
+    if not is_among(instance, as_names(plan.get("written_off"))):
+        return False
+    for pair in map(Pair.from_json, ctx.plan["reseed"]["recorded"]):
+        is_member = any(is_same_id(instance, member) for member in (pair.primary, pair.secondary))
+        if is_member and (await _group_change(ctx, pair)).next is Next.NOTHING:
+            return False
+    return True
+
+
 async def group_changes(ctx: StepContext) -> list[Change]:
     """Compare each recorded failover group with Azure, and check every database, also new ones."""
     plan: Any = ctx.plan["reseed"]
     pairs = [Pair.from_json(one) for one in plan["recorded"]]
     groups = await each(lambda one: _group_change(ctx, one), pairs)
-    # Azure lists the last known status of a lost region's databases. Only a group that is in sync
-    # shows that an instance which was written off is back.
-    in_sync = [pair for pair, one in zip(pairs, groups, strict=True) if one.next is Next.NOTHING]
-    back = [member for pair in in_sync for member in (pair.primary, pair.secondary)]
-    lost = [name for name in _lost(ctx) if not any(is_among(one, [name]) for one in back)]
     reseeded = {pair.copy_id(name).lower() for pair in _due(ctx) for name in pair.copies}
     instances = [*_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
+    lost = [one["id"] for one in instances if await is_still_written_off(ctx, one["id"])]
     databases = await each(lambda one: _database_changes(ctx, one, lost, reseeded), instances)
     paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
     alone = [
         _lost_instance(one)
         for one in instances
-        if is_among(one["id"], lost) and one["id"].lower() not in paired
+        if one["id"] in lost and one["id"].lower() not in paired
     ]
     return [*groups, *alone, *(one for some in databases for one in some)]
 

@@ -124,6 +124,14 @@ def test_an_instance_without_a_partner_that_was_written_off_is_missing_though_it
     assert "az sql midb recover" in found[0].why
 
 
+def test_an_instance_that_was_written_off_gets_no_command_and_does_not_count_as_having_its_key():
+    inventory = {"instances": [{"id": B, "protector": {"uri": OLD}}]}
+    ctx = planned(Azure(on_b=SEEDED), inventory, groups=(), written_off_instances=["b"])
+    with patch("drengine.actions.consumers.compare_instances.added_instances", return_value=[]):
+        (change,) = asyncio.run(serving_key_changes(ctx))
+    assert (change.commands, change.state.has_key, change.state.is_counted) == ((), False, True)
+
+
 @pytest.mark.parametrize(
     ("before", "now", "due"),
     [
