@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Any, Final, TypeVar
 
 from drengine.model.canonical import JsonObject
+from drengine.model.ids import region_key
 from drengine.model.stopped import is_stopped
 from drengine.model.times import utc_seconds
 
@@ -126,6 +127,11 @@ class HsmResource(Fact):
     regions: tuple[str, ...] = ()
     private_endpoints: tuple[str, ...] = ()
     created_at: str = ""
+
+    @property
+    def all_regions(self) -> tuple[str, ...]:
+        """The short names of its regions, the primary first."""
+        return tuple(dict.fromkeys((region_key(self.location), *self.regions)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -166,6 +166,8 @@ class LossForecast:
         return f"option {self.other_option} ({self.other_way})"
 
     def _without_key(self) -> str:
+        if self.state == SURVIVES:
+            return "none outside the lost region"
         if self.option:
             option = self.options[self.option - 1]
         else:  # a table that was stored without its options

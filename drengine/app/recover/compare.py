@@ -199,7 +199,7 @@ def compare_ways(
 
 def _needs_backup(loss: Loss, possible: Sequence[Way], wanted: str, on_standby: Coverage) -> bool:
     """Return whether the first way needs a backup, or a way that needs one may be better."""
-    if wanted in KEEPING_HSM:
+    if wanted in KEEPING_HSM or all(way.keeps_hsm for way in possible):
         return False
     if wanted != TAKE_OVER or on_standby.missing or loss.proposal.lost.has_inherited_standby:
         return True
@@ -295,10 +295,11 @@ def outcomes(
 
     def outcome(way: Way) -> Outcome:
         time = time_to_key(way.runbook, replace(conditions, keeps_name=way.keeps_name), runbooks)
+        heals = time.heals(began_ms, now_ms, is_unresponsive=has_cached_key)
         return Outcome(
             way=way,
             key_back_after_ms=time.takes_ms,
-            heals=time.heals(began_ms, now_ms, is_unresponsive=has_cached_key),
+            heals="yes" if way.only_fails_over else heals,  # its HSM has served all the time
             protectors_missing=len(protectors.intersection(way.coverage.missing)),
             at_risk=loss.at_risk(way),
             failovers=compared.failovers if way.uses_standby else (),

@@ -51,6 +51,16 @@ _GROUP: Final[JsonObject] = {
 }
 
 _FAILOVER_GROUP: Final[JsonObject] = {**_GROUP, "failover_group": {"id": _NAME, "name": _NAME}}
+_LOST_REGION: Final[JsonObject] = {
+    "uri": _NAME,
+    "hit": True,
+    "failovers": [{**_FAILOVER_GROUP, "to": _NAME, "data_loss": True}],
+    "forced": [_NAME],
+    "living": [],
+    "instances": [],
+    "alone": [],
+    "copies": [],
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,14 +132,15 @@ def time_to_key(
 
 
 def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeToKey:
-    # The failover of a region restores the key by a rebuild, too.
-    used = runbooks.find(REBUILD if runbook == FAIL_OVER else runbook)
+    # The failover of a region restores the key by a rebuild, unless the HSM survives.
+    rebuilds_first = runbook == FAIL_OVER and not conditions.keeps_name
+    used = runbooks.find(REBUILD if rebuilds_first else runbook)
     plan = _sample_plan(used, conditions)
     quick = _with_durations(used, lambda spec: spec.shortest_ms)
     slow = _with_durations(used, lambda spec: spec.longest_ms)
     quick_plan = _sample_plan(quick, conditions)
     slow_plan = _sample_plan(slow, conditions, is_worst_case=True)
-    path = "critical_path" if runbook == CATCH_UP else "key_path"
+    path = "critical_path" if used.name in (CATCH_UP, FAIL_OVER) else "key_path"
     takes_ms = _length_ms(plan, path)
     quick_ms = min(_length_ms(quick_plan, path), takes_ms)
     slow_ms = max(_length_ms(slow_plan, path), takes_ms)
@@ -141,6 +152,8 @@ def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeT
             quick_ms=quick_ms + takeover.quick_ms,
             slow_ms=slow_ms + takeover.slow_ms,
         )
+    if used.name == FAIL_OVER:  # no database loses its key, so no window applies
+        return TimeToKey(takes_ms, 0, quick_ms, slow_ms)
     window: Any = plan.root.inputs["autoheal_window"]
     return TimeToKey(takes_ms, window, quick_ms, slow_ms)
 
@@ -193,6 +206,8 @@ def _sample_plan(used: InUse, conditions: Conditions, *, is_worst_case: bool = F
     found: dict[str, Any] = {
         "sqlmi.groups": [_FAILOVER_GROUP if is_worst_case else _GROUP],
         "consumers.of": {"switched": []},
+        "region.lost": _LOST_REGION,
+        "sqlmi.stopped": [],
         "hsm.policies": {"purge_protection": conditions.requires_protection},
         "hsm.network": _sample_network(conditions, is_worst_case=is_worst_case),
     }

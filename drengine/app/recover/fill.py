@@ -127,6 +127,18 @@ def fill_existing_hsm(proposal: Proposal, documents: Documents) -> None:
         proposal.add("container_url", documents.container_url, documents.container_source)
 
 
+def fill_surviving_hsm(proposal: Proposal, documents: Documents, hsm: HsmResource) -> None:
+    """Fill in the inputs of `mhsm-region-failover` for an HSM that serves from its other region."""
+    proposal.add("region", proposal.lost.lost_region, "your word")
+    proposal.add("source_hsm", hsm.name, "it serves from its other region")
+    proposal.add("resource_group", hsm.resource_group, "that of the HSM")
+    _add_inventory(proposal, documents, proposal.began_ms)
+    # For the backups that the run takes.
+    proposal.add("container_url", *_known_container(proposal, documents))
+    if proposal.has("container_url") and not hsm.identities:
+        proposal.add("storage_sas", USER_DELEGATION, "the HSM has no managed identity")
+
+
 def fill_takeover(
     proposal: Proposal, documents: Documents, standby: HsmResource, *, leaves_region: bool
 ) -> None:

@@ -39,6 +39,7 @@ from drengine.app.recover.earlier_runs import (
 from drengine.app.recover.fill import Proposal, report_unusable
 from drengine.app.recover.from_kit import add_documents
 from drengine.app.recover.inherited_standby import with_inherited_standby
+from drengine.app.recover.lost_region import confirm_lost_region, read_region_loss
 from drengine.app.recover.questions import Questions, retry_command
 from drengine.app.recover.read_azure import RestoreOptions, read_loss
 from drengine.app.recover.reader import AzureReader
@@ -204,6 +205,7 @@ def find_ways(
     if is_written_off or not (lost.live or lost.deleted):
         proposal.lost = with_inherited_standby(reader, loss)
     ways = ways_back(proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost)
+    ways = _ways_out_of_region(reader, loss, ways, questions)
     _refuse_without_safe_way(loss, ways, request.way)
     proposal.warnings += [f"This run doesn't help {text}" for text in _remedies(azure, lost.name)]
     proposal.note_unread(azure.unread)
@@ -409,6 +411,36 @@ def _is_region_lost(lost: LostHsm, given: JsonObject, questions: Questions) -> b
     return questions.are_lost_too(lost.live.location, lost.local_instances)
 
 
+def _ways_out_of_region(
+    reader: AzureReader, loss: Loss, usual: tuple[Way, ...], questions: Questions
+) -> tuple[Way, ...]:
+    """Return the failover if one of a responding HSM's two regions is lost, else the usual ways.
+
+    Raises:
+        GuardError: the region is lost, but no run can help what is in it.
+    """
+    proposal, lost = loss.proposal, loss.proposal.lost
+    if lost.live is None or lost.is_unresponsive or lost.is_being_deleted:
+        return usual
+    region = confirm_lost_region(loss.azure, lost.live, proposal.text("region"), questions)
+    if not region:
+        return usual
+    proposal.lost = replace(lost, lost_region=region)
+    down = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
+    proposal.warnings += down.describe()
+    if down.ways:
+        return down.ways
+    # A consumer in the other region may lack its key for another reason.
+    if set(lost.locked_out + lost.refused) - set(down.instances):
+        return usual
+    advice = [*down.describe()] or [f"No consumer of its keys was found in {region}"]
+    raise GuardError(
+        f"{lost.name} {proposal.lost.state}. The HSM needs no recovery, and no failover group has"
+        " its primary there; nothing was changed",
+        hint="\n".join((*advice, *_remedies(loss.azure, lost.name))),
+    )
+
+
 def _refuse_without_safe_way(loss: Loss, ways: Sequence[Way], named_way: str) -> None:
     """Stop if no way is possible, or if it is not known whether the HSM can be undeleted.
 
@@ -523,6 +555,13 @@ def _why_no_way(loss: Loss) -> GuardError:
                 )
             ),
         )
+    if len(azure.silent_regions) == 1:
+        region = azure.silent_regions[0]
+        return GuardError(
+            f"{name} {lost.state}, but not in {region}: only a person can say whether that region"
+            " is lost; nothing was changed",
+            hint=f"If it is lost: {proposal.retry('--input', f'region={region}')}",
+        )
     if lost.standby:
         take_over = command(
             "drengine plan {} --class incident --input source_hsm={} --input"
@@ -533,7 +572,10 @@ def _why_no_way(loss: Loss) -> GuardError:
             f"{name} {lost.state}: it is not lost; nothing was changed",
             hint=f"If its keys are wrong or others control it, its standby takes over: {take_over}",
         )
-    if unchecked := list(dict.fromkeys([*azure.unchecked, *azure.users.unread])):
+    unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
+    if azure.silent_regions:
+        unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
+    if unchecked:
         return GuardError(
             f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
             f" changed. Not checked: {named(unchecked)}",

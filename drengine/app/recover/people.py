@@ -62,7 +62,8 @@ def steps_of(situation: Situation, way: Way) -> Iterator[Step]:
     for name in (way.runbook, TAKE_OVER) if way.runbook == CATCH_UP else (way.runbook,):
         used = situation.runbooks.usable(name)
         switches = _switches_consumers(situation, used)
-        for step in used.steps():
+        # Without a rebuild, no child run of a failover needs people.
+        for step in used.runbook.steps if way.only_fails_over else used.steps():
             if step.id == _SWITCH_GATE and not (switches and changes_address):
                 continue
             if step.when == _ONLY_IF_LATE and not switches:

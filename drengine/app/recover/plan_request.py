@@ -20,6 +20,7 @@ from drengine.app.recover.fill import (
     fill_catch_up,
     fill_existing_hsm,
     fill_rebuild,
+    fill_surviving_hsm,
     fill_takeover,
     replace_lost_container,
 )
@@ -86,8 +87,11 @@ def plan_request(
     read_options = reader.restore_options(
         situation.azure, proposal, documents, dict(situation.restore_options)
     )
-    leaves_region = way.runbook == FAIL_OVER
-    if way.keeps_hsm:
+    leaves_region = way.runbook == FAIL_OVER and way.rebuilds
+    if way.only_fails_over and proposal.lost.live:
+        fill_surviving_hsm(proposal, documents, proposal.lost.live)
+        replace_lost_container(proposal, documents, read_options)
+    elif way.keeps_hsm:
         fill_existing_hsm(proposal, documents)
     elif way.runbook == TAKE_OVER and standby:
         fill_takeover(proposal, documents, standby, leaves_region=situation.is_region_lost)

@@ -29,6 +29,9 @@ class Questions(Protocol):
     def is_permanently_lost(self, hsm: HsmResource) -> bool:
         """Ask whether to write off an HSM that Azure lists but that does not respond."""
 
+    def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
+        """Ask whether a region is lost, although the HSM responds from its other region."""
+
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether to write off the instances in the HSM's region, too."""
 

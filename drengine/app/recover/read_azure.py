@@ -132,9 +132,10 @@ async def read_loss(
     azure = replace(
         azure, unresponsive=unresponsive, users=users, regions=regions, relatives=relatives
     )
-    if find_named(azure.live, name) and not unresponsive:
+    if (live := find_named(azure.live, name)) and not unresponsive:
         reading = read_key_states(cloud, azure, name, inventory or {}, now_ms)
-        azure = replace(azure, key_states=await _try_read(reading, [], unread))
+        states, silent = await gather(_try_read(reading, [], unread), _silent_regions(cloud, live))
+        azure = replace(azure, key_states=states, silent_regions=silent)
     using = instances_by_hsm(users, inventory or {}, where.hsm_suffix, written_off)
     its = {hsm: instances for hsm, instances in using.items() if hsm == name.lower()}
     azure = await _with_instances(cloud, azure, its, inventory or {}, now_ms, unread)
@@ -320,8 +321,17 @@ async def _read_outage(
 
 
 async def _unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
-    results = await each(lambda hsm: _responds(cloud, hsm), hsms, at_once=_AT_ONCE)
+    results = await each(lambda hsm: _responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
     return frozenset(hsm.name.lower() for hsm, does in zip(hsms, results, strict=True) if not does)
+
+
+async def _silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
+    """Return the regions of an HSM with two regions that don't respond at their own address."""
+    regions, host = hsm.all_regions, urlsplit(hsm.uri).hostname
+    if len(regions) == 1:
+        return ()
+    results = await each(lambda region: _responds(cloud, f"https://{region}.{host}/"), regions)
+    return tuple(region for region, responds in zip(regions, results, strict=True) if not responds)
 
 
 async def read_versions(
@@ -368,11 +378,11 @@ async def _regions(cloud: Cloud) -> dict[str, str]:
     return {region: geographies.get(region, "") for region in (offer.regions if offer else ())}
 
 
-async def _responds(cloud: Cloud, hsm: HsmResource) -> bool:
+async def _responds(cloud: Cloud, uri: str) -> bool:
     """Return whether an HSM responds at all; a refusal counts as a response."""
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS):
-            await cloud.hsm(hsm.uri).ask()
+            await cloud.hsm(uri).ask()
     except AzureError as error:
         return bool(error.status) and not error.transient
     except TimeoutError:

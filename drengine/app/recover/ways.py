@@ -65,6 +65,7 @@ class AzureState:
         key_states: if that HSM responds, whether its consumers have their key.
         is_recorded: an inventory shows that the named HSM has existed.
         stranded: who is still on each lost predecessor of the named HSM.
+        silent_regions: if that HSM has two regions and responds, those whose own address doesn't.
     """
 
     where: CloudIdentity
@@ -86,6 +87,7 @@ class AzureState:
     is_name_available: bool | None = None
     key_states: Sequence[tuple[Consumer, KeyState]] = ()
     stranded: Sequence[Stranded] = ()
+    silent_regions: Sequence[str] = ()
     is_recorded: bool = False
 
     @property
@@ -114,6 +116,7 @@ class LostHsm:
         locked_out: instances with inaccessible databases, although the HSM responds.
         refused: instances whose key version is unusable, or whose role is missing. Their databases
             may still be online, until SQL next checks the key.
+        lost_region: of its two regions, the one that the user confirmed as lost, if any.
         standby: the HSM that holds a copy of its keys.
         why_unknown: why it is not known whether it still exists; empty if that is known.
         is_recorded: an inventory shows that it has existed.
@@ -132,6 +135,7 @@ class LostHsm:
     why_unknown: str = ""
     is_recorded: bool = False
     refused: tuple[str, ...] = ()
+    lost_region: str = ""
 
     @property
     def needs_triage(self) -> bool:
@@ -193,6 +197,8 @@ class LostHsm:
         state = f"is listed as {self.live.provisioning_state}, {self.live.activation_status}"
         if self.is_unresponsive:
             return f"{state}, and does not answer"
+        if self.lost_region:
+            return f"{state}, and answers, but its region {self.lost_region} is lost"
         if self.locked_out:
             return (
                 f"{state}, and answers, but databases are inaccessible on {named(self.locked_out)}"
@@ -210,7 +216,8 @@ class Way:
         why_not: why it is not possible; empty if it is.
         is_checked: false if it is ruled out only because Azure could not be read.
         coverage: the keys in use that it does not restore.
-        keeps_name: a rebuild gives the new HSM the name of the lost one.
+        keeps_name: a rebuild gives the new HSM the name of the lost one; a region failover keeps
+            the HSM itself.
         is_alternative: a script gets it only if the usual option would strand a consumer.
     """
 
@@ -223,9 +230,14 @@ class Way:
     is_alternative: bool = False
 
     @property
+    def only_fails_over(self) -> bool:
+        """Whether the HSM survives in its second region, so that only failover groups move."""
+        return self.runbook == FAIL_OVER and self.keeps_name
+
+    @property
     def keeps_hsm(self) -> bool:
         """Whether the same HSM serves the keys afterwards."""
-        return self.runbook in KEEPING_HSM
+        return self.runbook in KEEPING_HSM or self.only_fails_over
 
     @property
     def uses_standby(self) -> bool:
@@ -235,7 +247,7 @@ class Way:
     @property
     def rebuilds(self) -> bool:
         """Whether a new HSM is restored from a backup."""
-        return self.runbook in (REBUILD, FAIL_OVER)
+        return self.runbook in (REBUILD, FAIL_OVER) and not self.only_fails_over
 
 
 def lost_hsm(azure: AzureState, name: str) -> LostHsm:
@@ -426,7 +438,8 @@ def with_coverage(
     by_runbook = {TAKE_OVER: on_standby, REBUILD: in_backup, FAIL_OVER: in_backup}
     found: list[Way] = []
     for way in ways:
-        found.append(replace(way, coverage=by_runbook.get(way.runbook, way.coverage)))
+        coverage = way.coverage if way.keeps_hsm else by_runbook.get(way.runbook, way.coverage)
+        found.append(replace(way, coverage=coverage))
         found += catch_up if way.runbook == TAKE_OVER and not way.why_not else ()
     return tuple(found)
 

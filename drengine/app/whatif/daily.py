@@ -90,7 +90,8 @@ def forecast_remarks(found: Forecast) -> Iterator[str]:
 
 def _summary(row: LossForecast) -> str:
     if row.state == SURVIVES:
-        return f"if {row.loss}: {row.title}"
+        failover = f"; its failover groups need {row.way}" if row.way else ""
+        return f"if {row.loss}: {row.title}{failover}"
     if row.state != OPEN:
         what = f"{row.way or 'recovery'} is blocked" if row.state == BLOCKED else "planning failed"
         return f"if {row.loss}: {what}: {'; '.join(row.obstacles)}"

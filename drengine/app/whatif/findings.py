@@ -14,7 +14,7 @@ from drengine.app.recover.ways import FAIL_OVER, KEEPING_HSM, REBUILD
 from drengine.app.reporter import Reporter
 from drengine.errors import InputError
 from drengine.evidence.report.readiness import HsmReadiness, Todo
-from drengine.model.forecast import OPEN, Forecast, LossForecast
+from drengine.model.forecast import OPEN, SURVIVES, Forecast, LossForecast
 
 
 def last_readiness(home: Home, hsm: str, reporter: Reporter) -> HsmReadiness | None:
@@ -38,6 +38,8 @@ def with_findings(table: Forecast, findings: Sequence[Todo]) -> Forecast:
 
 
 def _concerns(finding: Todo, row: LossForecast) -> bool:
+    if row.state == SURVIVES:  # it needs neither custodians nor a standby
+        return finding.rule == "roles"
     if finding.rule in ("custodians", "domain-file", "kit-domain"):
         return row.way in (REBUILD, FAIL_OVER)
     if finding.rule in ("standby", "standby-unread", "no-standby"):

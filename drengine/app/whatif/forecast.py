@@ -14,7 +14,8 @@ from drengine.app.plans.make_plan import Planned, PlanRequest, make_plan
 from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
 from drengine.app.recover.compare import Outcome
 from drengine.app.recover.consumers_at_risk import label_of
-from drengine.app.recover.find_ways import RecoverRequest, Situation, find_ways, named_hsm
+from drengine.app.recover.find_ways import RecoverRequest, Situation, find_ways, named_hsm, read_hsm
+from drengine.app.recover.lost_region import read_region_loss
 from drengine.app.recover.people import people_for
 from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.questions import Questions
@@ -156,10 +157,8 @@ class _Planner:
         hsm = self.assumed.hsm
         inputs: dict[str, Json] = {**request.inputs, "incident_at": "now"}
         if row.loss == REGION_LOST:
-            if others := sorted(set(hsm.regions) - {region_key(hsm.location)}):
-                risk = f"instances in {hsm.location} need mhsm-region-failover, which isn't planned"
-                title = f"the HSM also runs in {named(others)}"
-                return replace(row, state=SURVIVES, title=title, risks=(risk,))
+            if len(hsm.all_regions) > 1:
+                return self._surviving(row, replace(request, hsm=hsm.name))
             inputs["region"] = hsm.location
         request = replace(
             request, hsm=hsm.id, inputs=inputs, is_attended=True, switches_consumers=True
@@ -191,6 +190,23 @@ class _Planner:
                 if self._planned(row, replace(situation, chosen=outcome.way)).state == OPEN:
                     return replace(proposed, other_way=outcome.way.runbook, other_option=number)
         return proposed
+
+    def _surviving(self, row: LossForecast, request: RecoverRequest) -> LossForecast:
+        """Return what `recover` offers and names if the HSM's other region still serves."""
+        hsm, reader = self.assumed.hsm, AzureReader(self.home, self.sign_in, SILENT)
+        primary, *others = hsm.all_regions
+        try:
+            azure = read_hsm(self.home, request, self.sign_in, SILENT)
+            loss = read_region_loss(reader, azure, hsm.name, primary, {})
+        except DrError as error:
+            return self._after_error(row, error)
+        return replace(
+            row,
+            state=SURVIVES,
+            title=f"the HSM also runs in {named(others)}",
+            way=next((way.runbook for way in loss.ways), ""),
+            risks=tuple(loss.describe()),
+        )
 
     def _planned(self, row: LossForecast, situation: Situation) -> LossForecast:
         way, option = situation.chosen, _as_option(situation.expected, situation.consumers)

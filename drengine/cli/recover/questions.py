@@ -59,6 +59,18 @@ class TerminalQuestions:
             err=True,
         )
 
+    def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
+        """Ask whether a region is lost, although the HSM responds from its other region."""
+        if is_known_silent:
+            seen = f"but not in {region}"
+        else:
+            seen = f"but this machine can't tell whether it does in {region}"
+        return self.can_ask and click.confirm(
+            f"{hsm.name} answers, {seen}. Is that region lost for good, or not waited for?",
+            default=False,
+            err=True,
+        )
+
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether to write off the instances in the HSM's region, too."""
         return self.can_ask and click.confirm(

@@ -1,0 +1,95 @@
+"""Find what is down if an HSM has two regions, and one of them is lost. The HSM still serves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from drengine.app.recover.consumers_at_risk import label_of
+from drengine.app.recover.questions import Questions
+from drengine.app.recover.read_azure import read_orphaned_groups
+from drengine.app.recover.reader import AzureReader
+from drengine.app.recover.users import instances_by_hsm
+from drengine.app.recover.ways import FAIL_OVER, AzureState, Way
+from drengine.model.addresses import is_on_host
+from drengine.model.cloud import HsmResource
+from drengine.model.ids import region_key
+
+
+@dataclass(frozen=True, slots=True)
+class RegionLoss:
+    """What is in the lost region of an HSM that also runs in another one.
+
+    Attributes:
+        instances: the managed instances there that use its keys.
+        consumers: the other resources there that use its keys, each with its kind.
+        groups: the failover groups whose primary is there; None if they can't be read.
+    """
+
+    region: str
+    instances: tuple[str, ...] = ()
+    consumers: tuple[str, ...] = ()
+    groups: tuple[str, ...] | None = ()
+
+    @property
+    def ways(self) -> tuple[Way, ...]:
+        """The failover, unless no group is known to have its primary there."""
+        if self.groups == ():
+            return ()
+        title = f"keep the HSM, and move the failover groups out of {self.region}"
+        return (Way(FAIL_OVER, title, keeps_name=True),)
+
+    def describe(self) -> Iterator[str]:
+        """Yield what is down with the region. Every name is listed: each needs its owner."""
+        if self.instances:
+            yield (
+                f"Managed instances in {self.region}: {', '.join(self.instances)}. The databases"
+                " of one without a failover partner need a geo-restore"
+            )
+        if self.consumers:
+            yield (
+                f"Other consumers in {self.region}: {', '.join(self.consumers)}. Their owners must"
+                " fail them over or restore them in another region"
+            )
+
+
+def confirm_lost_region(
+    azure: AzureState, hsm: HsmResource, named_region: str, questions: Questions
+) -> str:
+    """Return the region of a responding HSM that the user confirms as lost; empty if none."""
+    if len(hsm.all_regions) == 1:
+        return ""
+    if region_key(named_region) in hsm.all_regions:
+        return region_key(named_region)
+    # Behind a private endpoint, no region responds at its own address.
+    is_known = len(azure.silent_regions) == 1
+    if not is_known and (azure.locked_out or azure.without_key):
+        return ""  # something else explains the outage
+    for region in azure.silent_regions:
+        if questions.is_one_region_lost(hsm, region, is_known_silent=is_known):
+            return region
+    return ""
+
+
+def read_region_loss(
+    reader: AzureReader, azure: AzureState, hsm: str, region: str, inventory: Mapping[str, Any]
+) -> RegionLoss:
+    """Return the consumers of an HSM in a region, and the failover groups that must leave it."""
+    users = azure.users
+    instances = instances_by_hsm(users, inventory, azure.where.hsm_suffix).get(hsm.lower(), [])
+    local = sorted(
+        instance.name for instance in instances if region_key(instance.location) == region
+    )
+    consumers = sorted(
+        label_of(consumer)
+        for consumer in users.consumers
+        if is_on_host(consumer.key_uri, users.host) and region_key(consumer.location) == region
+    )
+    if not local:
+        return RegionLoss(region, consumers=tuple(consumers))
+    groups = reader.read(
+        hsm, lambda session: read_orphaned_groups(session.cloud, instances, local, [])
+    )
+    names = None if groups is None else tuple(sorted(group.name for group in groups))
+    return RegionLoss(region, tuple(local), tuple(consumers), names)

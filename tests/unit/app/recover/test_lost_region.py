@@ -1,0 +1,69 @@
+"""An HSM with two regions still responds if one is lost, and `recover` finds out which."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from drengine.app.recover.duration import Conditions, time_to_key
+from drengine.app.recover.lost_region import RegionLoss, confirm_lost_region
+from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState
+from drengine.model.plan import CloudIdentity
+
+WEST, NORTH = "westeurope", "northeurope"
+HSM = SimpleNamespace(all_regions=(WEST, NORTH))
+
+
+def confirm(silent, *, lost="", named="", **state):
+    """Return the confirmed region, and the questions that were asked."""
+    asked = []
+
+    def is_one_region_lost(_hsm, region, *, is_known_silent):
+        asked.append((region, is_known_silent))
+        return region == lost
+
+    azure = AzureState(CloudIdentity("AzureCloud", "t", "s", "p"), silent_regions=silent, **state)
+    questions = SimpleNamespace(is_one_region_lost=is_one_region_lost)
+    return confirm_lost_region(azure, HSM, named, questions), asked
+
+
+def test_nothing_is_asked_if_both_regions_respond():
+    assert confirm(()) == ("", [])
+
+
+@pytest.mark.parametrize("lost", ["", NORTH])
+def test_a_silent_region_is_lost_only_if_a_person_says_so(lost):
+    assert confirm((NORTH,), lost=lost) == (lost, [(NORTH, True)])
+
+
+def test_behind_a_private_endpoint_a_person_is_asked_about_both_regions():
+    assert confirm((WEST, NORTH), lost=NORTH) == (NORTH, [(WEST, False), (NORTH, False)])
+
+
+def test_behind_a_private_endpoint_another_cause_is_not_delayed_by_questions():
+    assert confirm((WEST, NORTH), locked_out={"prod": ["mi"]}) == ("", [])
+
+
+def test_the_input_region_replaces_the_question():
+    assert confirm((WEST, NORTH), named="West Europe") == (WEST, [])
+
+
+@pytest.mark.parametrize("groups", [("fog",), None])
+def test_groups_that_may_have_their_primary_there_fail_over_without_a_rebuild(groups):
+    (way,) = RegionLoss(WEST, ("mi",), groups=groups).ways
+    assert (way.runbook, way.keeps_hsm, way.rebuilds) == (FAIL_OVER, True, False)
+
+
+def test_without_such_a_group_nothing_is_offered_and_every_consumer_is_named():
+    loss = RegionLoss(WEST, ("mi-a", "mi-b"), ("disks (disk encryption set)",))
+    assert loss.ways == ()
+    assert [line.partition(". ")[0] for line in loss.describe()] == [
+        "Managed instances in westeurope: mi-a, mi-b",
+        "Other consumers in westeurope: disks (disk encryption set)",
+    ]
+
+
+def test_a_failover_without_a_rebuild_is_estimated_as_quicker_than_any_rebuild():
+    failover = time_to_key(FAIL_OVER, Conditions(keeps_name=True))
+    assert 0 < failover.slow_ms < time_to_key(REBUILD).quick_ms
