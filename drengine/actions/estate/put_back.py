@@ -47,8 +47,8 @@ from drengine.actions.consumers.compare_consumers import (
     rotation_changes,
     send_rotation,
 )
-from drengine.actions.consumers.compare_instances import serving_key_changes
 from drengine.actions.drills.readiness import ended, problem_of
+from drengine.actions.estate.compare_instances import serving_key_changes
 from drengine.actions.estate.plan_reseed import group_changes
 from drengine.actions.hsm.network import firewall_changes
 from drengine.actions.permissions import check_permissions
