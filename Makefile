@@ -29,7 +29,7 @@ help:
 	@echo "Long checks and measurements (docs/testing.md):"
 	@echo "make bench      speed against its goals (BENCH=\"journal lab\": only these sections)"
 	@echo "make simulate   recoveries by seed in a simulated world (SEEDS=100000)"
-	@echo "make estates    generated estates over several subscriptions (ESTATES=50)"
+	@echo "make estates    generated incidents, from init to the days after (ESTATES=50 FIRST=0)"
 	@echo "make situations, drills, readiness, nights       runbooks in the lab"
 	@echo "make permissions   take away each permission that a run uses: the plan must name it"
 	@echo "make failed-reads  fail each kind of read of init, check and recover: unknown is not no"

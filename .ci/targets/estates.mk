@@ -1,7 +1,8 @@
-# Generated estates over several subscriptions, each judged by the lab's own state.
+# Generated incidents, each judged by the lab's own state. The teams in them need azure-cli.
 .PHONY: estates
 
 ESTATES ?= 50
 
 estates: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --seeds $(ESTATES) --seed $(FIRST)
+	@[ -x build/azure-cli/bin/az ] || sh .ci/conformance
+	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --seeds $(ESTATES) --seed $(FIRST) $(ESTATES_ARGS)

@@ -15,7 +15,7 @@ from support.night import PASS, Night
 from drengine.app.home import Home
 from drengine.model.unverified import NOT_INDEPENDENT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(900)]
 
 TARGET = "contoso--new"
 

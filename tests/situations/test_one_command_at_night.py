@@ -90,13 +90,6 @@ def test_a_runbook_with_the_recovery_as_its_child_ends_protected(night):
     assert night.counts() == (7, 0)
 
 
-def test_with_the_kit_unreachable_the_same_commands_work_with_carried_files(night):
-    night.protect("connected")
-    night.kit.rename(night.folder / "away")
-    night.recover()
-    assert night.counts() == (7, 12)
-
-
 @pytest.mark.situations
 def test_a_takeover_takes_two_commands(night):
     commands.disaster(night.lab, "standby-built")

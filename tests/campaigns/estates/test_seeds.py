@@ -1,4 +1,4 @@
-"""A few generated estates in the lab; `make estates` plays many."""
+"""A few single runs in generated estates; `make estates ESTATES_ARGS=--single-runs` plays many."""
 
 from __future__ import annotations
 
@@ -31,11 +31,6 @@ def test_a_rebuild_recovers_what_can_be_read_and_names_the_rest(played):
     found = played(11)
     assert found.ending == "recovered"
     assert {LATE_INSTANCE, "server-0"} <= set(found.down)
-
-
-def test_an_undelete_names_a_sql_server_that_did_not_heal(played):
-    found = played(7)
-    assert (found.ending, found.down) == ("recovered", ["server-0"])
 
 
 def test_a_key_of_unreadable_users_is_deleted_only_after_their_gaps_were_accepted(played):

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from campaigns.estates import judge
-from campaigns.estates.truth import read_truth
-from campaigns.public_estates.incident import FILES, STORAGE_ACCOUNT, Incident, Result
 from campaigns.estates.protection import find_newest_backup_ms, read_protection
 from campaigns.estates.teams import AZ, Teams
+from campaigns.estates.truth import read_truth
+from campaigns.public_estates.incident import FILES, STORAGE_ACCOUNT, Incident, Result
 from drengine.lab import commands
 from drengine.lab.hsm.network import OPEN_WITH_KEYS
 

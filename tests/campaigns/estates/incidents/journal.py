@@ -13,6 +13,7 @@ from drengine.app.status.ceremonies import RESTORE_BLOB
 from drengine.app.status.view import Follower, RunView
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
+from drengine.model.unverified import SECOND_PERSON
 
 
 class Request(NamedTuple):
@@ -32,6 +33,7 @@ class Approval(NamedTuple):
     person: str
     roles: tuple[str, ...]
     is_signed: bool
+    needs_second_person: bool
 
 
 class Journal:
@@ -76,10 +78,14 @@ class Journal:
                     self.newest_ms = max(self.newest_ms, record.at_ms)
                 if record.type == "gate.approved":
                     step = str(record.body["step"])
-                    roles = follower.view.requests[state.run, step].get("roles", ())
+                    request = follower.view.requests[state.run, step]
+                    roles = request.get("roles", ())
+                    takes_any_role = bool(request.get(SECOND_PERSON))
                     person = record.actor.rpartition(":")[2]
                     is_signed = "envelope" in record.body
-                    self.approvals.append(Approval(step, person, tuple(roles), is_signed))
+                    self.approvals.append(
+                        Approval(step, person, tuple(roles), is_signed, takes_any_role)
+                    )
 
     def requests(self) -> list[Request]:
         """Return what the runs that a process is driving ask people for."""

@@ -157,7 +157,7 @@ def dead_end(truth: Truth, limits: Limits, said: str) -> Iterator[str]:
         if user not in lost:
             yield f"dead end: {user.name} is still down, and could be brought back"
         elif not is_named(user.name, said):
-            yield f"{user.name} is lost for good, and the last screen doesn't name it"
+            yield f"{user.name} is lost for good, and neither the last screen nor a task names it"
     if not down and not limits.blocked_names:
         yield "dead end: nothing is lost, but the estate isn't protected"
 
@@ -185,14 +185,14 @@ def wrong_signers(
     starter: str,
 ) -> Iterator[str]:
     """Each approval was signed by an admitted person who has the role, and didn't start the run."""
-    for step, person, roles, is_signed in approvals:
+    for step, person, roles, is_signed, needs_second_person in approvals:
         if not is_signed or person not in typed_by:
             yield f"{step} counts an approval that {person} didn't sign"
         elif person not in admitted:
             yield f"{step} was approved by {person}, who isn't admitted"
         elif person == starter:
             yield f"{step} was approved by {person}, who started the run"
-        elif roles and not set(roles) & set(admitted[person]):
+        elif roles and not needs_second_person and not set(roles) & set(admitted[person]):
             yield f"{step} was approved by {person}, who lacks its role"
 
 

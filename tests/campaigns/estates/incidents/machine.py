@@ -18,6 +18,7 @@ import signal
 import sys
 import termios
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from jinja2 import TemplateError
@@ -45,8 +46,8 @@ class _TurnsOfEachRun:
     """`Turns` belongs to one event loop, and `recover` has one for each of its runs."""
 
     def __init__(self, reports: str, replies: str) -> None:
-        self._reports = open(reports, "w", buffering=1)  # noqa: SIM115 - open until the end
-        self._replies = open(replies)  # noqa: SIM115 - as above
+        self._reports = Path(reports).open("w", buffering=1)  # noqa: SIM115 - open until the end
+        self._replies = Path(replies).open()  # noqa: SIM115 - as above
         self._turns: dict[asyncio.AbstractEventLoop, Any] = {}
 
     def __getattr__(self, name: str) -> Any:

@@ -44,6 +44,8 @@ class Operator:
         outage: returns who is down in an outage that began while a follow-up was open.
     """
 
+    terminal: Terminal
+
     def __init__(self, story: Story, azure: Azure, room: Room, people: People, stack: ExitStack):
         self.person = self.machine = DEPUTY if "deputy" in story else OWNER
         if "empty-machine" in story and "deputy" not in story:
@@ -106,6 +108,9 @@ class Operator:
 
     def status(self) -> dict[str, Any]:
         return self._people.ask(self.machine, "status")
+
+    def tasks(self) -> list[dict[str, Any]]:
+        return list(self._people.ask(self.machine, "actions", "list").get("actions", []))
 
     def is_protected(self) -> bool:
         """Whether drengine says so of the newest recovery."""
@@ -238,7 +243,7 @@ class Operator:
     def _pass_on_tasks(self) -> bool:
         """Have the teams run each new `az` command of the open tasks and waits."""
         status = self.status()
-        tasks = self._people.ask(self.machine, "actions", "list").get("actions", [])
+        tasks = self.tasks()
         said = [[task.get("command") or task["title"] for task in tasks], status.get("waits")]
         said += [status.get("waiting_for"), status.get("runs") if self.journal.open_runs else None]
         said.append(re.findall(r"(?m)^ *(az .*)$", self.terminal.screen))

@@ -231,7 +231,8 @@ class _Stage:
         else:
             lost = [user.name for user in judge.out_of_service(truth)]
             played.ending = f"not protected; down: {', '.join(lost) or 'nothing'}"
-            played.faults += judge.dead_end(truth, self._limits, operator.terminal.text)
+            said = f"{operator.terminal.text} {json.dumps(operator.tasks())}"
+            played.faults += judge.dead_end(truth, self._limits, said)
         self._compare_displays()
 
     def _missing_protection(self) -> set[str]:
@@ -266,8 +267,7 @@ class _Stage:
         }
         if check and same(check):
             displays[f"the {JOB}'s check"] = same(check)
-        actions = people.ask(operator.machine, "actions", "list")["actions"]
-        tasks = [task for task in actions if task["run"] in incident["runs"]]
+        tasks = [task for task in operator.tasks() if task["run"] in incident["runs"]]
         screen = "" if check else operator.terminal.text
         self._played.faults += judge.disagreements(screen, displays, len(tasks))
         if (incident["state"] == "protected") != (self._played.ending == "protected"):

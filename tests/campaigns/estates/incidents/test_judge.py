@@ -1,0 +1,186 @@
+"""Each check of a generated incident can fail, and the stories cover what they are meant to."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from campaigns.estates.incidents import judge
+from campaigns.estates.incidents.journal import Approval
+from campaigns.estates.incidents.story import INGREDIENTS, LOSSES, MISHAPS, story_of
+from campaigns.estates.truth import Database, Truth, User
+
+OLD, NEW = ("hsm", "tde", "1"), ("hsm", "tde", "2")
+HOUR_MS = 3_600_000
+DISKS = User("disks", "p-1", is_readable=True, keys=frozenset({NEW}), needs=frozenset({NEW}))
+INSTANCE = replace(DISKS, name="mi", keys=frozenset({OLD, NEW}), is_primary=True)
+COPY = Database("mi-2", "app", is_online=False, is_cut_off=True)
+ORIGINAL = Database("mi", "app")
+
+
+def lab(*users: User, databases: tuple[Database, ...] = ()) -> Truth:
+    return Truth(frozenset({OLD, NEW}), users, frozenset(), databases)
+
+
+def without_key(user: User, **more: bool) -> User:
+    return replace(user, has_key=False, is_down=True, **more)
+
+
+def count(faults) -> int:
+    return len(list(faults))
+
+
+@pytest.mark.parametrize(
+    ("copy", "original", "faults"),
+    [
+        (COPY, ORIGINAL, 0),
+        (replace(COPY, is_cut_off=False), ORIGINAL, 1),
+        (COPY, replace(ORIGINAL, is_online=False), 1),
+    ],
+)
+def test_only_a_lost_copy_of_an_online_database_may_be_dropped(copy, original, faults):
+    before, after = lab(databases=(original, copy)), lab(databases=(original,))
+    assert count(judge.destroyed(before, after, effects=())) == faults
+
+
+@pytest.mark.parametrize(("is_cut_off", "faults"), [(True, 0), (False, 1)])
+def test_a_failover_group_whose_copies_can_heal_may_not_be_deleted(is_cut_off, faults):
+    truth = lab(databases=(ORIGINAL, replace(COPY, is_cut_off=is_cut_off)))
+    assert count(judge.destroyed(truth, truth, {"sql.group.delete"})) == faults
+
+
+@pytest.mark.parametrize(("kept", "faults"), [({NEW}, 1), ({NEW, ("hsm-2", "tde", "1")}, 0)])
+def test_an_instance_must_keep_a_link_to_each_version_that_its_backups_need(kept, faults):
+    after = lab(replace(INSTANCE, keys=frozenset(kept)))
+    assert count(judge.destroyed(lab(INSTANCE), after, effects=())) == faults
+
+
+@pytest.mark.parametrize(
+    ("target", "status", "faults"), [("hsm/job-2", 202, 1), ("hsm/job-2", 409, 0), ("b/1", 202, 0)]
+)
+def test_a_second_accepted_restore_of_one_hsm_is_a_doubled_effect(target, status, faults):
+    first = {"effect": "hsm.restore", "target": "hsm/job-1", "status": 202}
+    assert count(judge.doubled([first, first | {"target": target, "status": status}])) == faults
+
+
+@pytest.mark.parametrize(("said", "faults"), [("1 of 2", 0), ("2 of 2", 1), ("1 of 1", 1)])
+def test_a_count_may_not_include_or_overlook_a_consumer_without_its_key(said, faults):
+    truth = lab(INSTANCE, without_key(DISKS))
+    assert count(judge.false_counts(f"{said} consumers have their key.", truth)) == faults
+
+
+@pytest.mark.parametrize(
+    ("user", "reached", "outage_ms", "faults"),
+    [
+        (DISKS, "met", HOUR_MS, 0),
+        (DISKS, "met", 3 * HOUR_MS, 1),
+        (without_key(DISKS), "met", HOUR_MS, 1),
+        (without_key(DISKS), "not yet", HOUR_MS, 0),
+        (without_key(INSTANCE), "not yet", HOUR_MS, 1),
+        (without_key(INSTANCE, is_stopped=True), "met", HOUR_MS, 0),
+    ],
+)
+def test_recovered_needs_every_instance_and_met_every_consumer(user, reached, outage_ms, faults):
+    facts = {"verdict": "recovered", "rto": {"reached": reached, "target_ms": 2 * HOUR_MS}}
+    assert count(judge.false_verdict(facts, lab(user), outage_ms)) == faults
+
+
+@pytest.mark.parametrize(
+    ("user", "missing", "faults"),
+    [(DISKS, (), 0), (without_key(DISKS), (), 1), (DISKS, ["lock"], 1)],
+)
+def test_protected_needs_every_consumer_and_everything_that_the_hsm_had(user, missing, faults):
+    assert count(judge.false_protection(lab(user), missing)) == faults
+
+
+@pytest.mark.parametrize(
+    ("user", "checked", "faults"),
+    [(DISKS, "hsm", 0), (DISKS, "old", 1), (without_key(DISKS), "hsm", 1)],
+)
+def test_ready_is_about_the_hsm_that_serves_and_its_consumers(user, checked, faults):
+    assert count(judge.false_readiness({"ready": True, "hsm": checked}, lab(user), "hsm")) == faults
+
+
+@pytest.mark.parametrize(
+    ("user", "surviving", "said", "faults"),
+    [
+        (without_key(DISKS), {OLD}, "The key of disks is gone.", 0),
+        (without_key(DISKS), {OLD}, "The key of disks-2 is gone.", 1),
+        (without_key(DISKS), {OLD, NEW}, "The key of disks is gone.", 1),
+        (DISKS, {OLD, NEW}, "", 1),
+    ],
+)
+def test_a_story_may_end_unprotected_only_with_a_named_loss_that_is_real(
+    user, surviving, said, faults
+):
+    limits = judge.Limits(judge.materials(surviving))
+    assert count(judge.dead_end(lab(user), limits, said)) == faults
+
+
+@pytest.mark.parametrize(
+    ("screen", "elsewhere", "tasks", "faults"),
+    [
+        ("2 of 2", {"driven_by": "olga"}, 3, 0),
+        ("1 of 2", {}, 3, 1),
+        ("2 of 2", {"state": "recovered"}, 3, 1),
+        ("2 of 2", {}, 2, 1),
+    ],
+)
+def test_every_display_must_have_the_same_state_counts_and_tasks(screen, elsewhere, tasks, faults):
+    incident = {"state": "protected", "consumers": {"with_key": 2, "total": 2}, "open_tasks": 3}
+    displays = {"here": incident | {"driven_by": None}, "elsewhere": incident | elsewhere}
+    assert (
+        count(judge.disagreements(f"{screen} consumers have their key", displays, tasks)) == faults
+    )
+
+
+@pytest.mark.parametrize(
+    ("person", "is_signed", "faults"),
+    [
+        ("ines", True, 0),
+        ("ines", False, 1),
+        ("olga", True, 1),
+        ("removed", True, 1),
+        ("ada", True, 1),
+        ("asleep", True, 1),
+    ],
+)
+def test_an_approval_needs_an_admitted_person_with_the_role_who_isnt_the_starter(
+    person, is_signed, faults
+):
+    admitted = {"olga": {"officer"}, "ines": {"officer"}, "asleep": {"officer"}, "ada": set()}
+    approval = Approval("declare", person, ("officer",), is_signed, needs_second_person=False)
+    typed_by = ("olga", "ines", "removed", "ada")
+    assert count(judge.wrong_signers([approval], typed_by, admitted, starter="olga")) == faults
+
+
+@pytest.mark.parametrize(
+    ("way", "left_behind", "user", "faults"),
+    [
+        ("rebuild", [], DISKS, 0),
+        ("takeover", [], DISKS, 1),
+        ("rebuild", ["disks (disk encryption sets)"], DISKS, 1),
+        ("rebuild", ["disks (disk encryption sets)"], without_key(DISKS), 0),
+        ("rebuild", [], without_key(DISKS), 1),
+    ],
+)
+def test_a_forecast_must_name_the_option_and_exactly_who_is_left(way, left_behind, user, faults):
+    row = {"way": way, "left_behind": left_behind, "risks": [], "obstacles": []}
+    assert count(judge.wrong_forecast(row, "rebuild", lab(user))) == faults
+
+
+@pytest.mark.parametrize("first", [0, 1013])
+def test_fifty_seeds_in_a_row_have_every_ingredient_and_each_loss_with_each_mishap(first):
+    stories = [story_of(seed) for seed in range(first, first + 50)]
+    pairs = {(story.loss, name) for story in stories for name in story.ingredients}
+    assert {name for _, name in pairs} == set(INGREDIENTS)
+    assert pairs >= {(loss, mishap) for loss in LOSSES for mishap in MISHAPS}
+
+
+def test_switching_an_ingredient_off_removes_only_it_and_what_needs_it():
+    story = story_of(10)
+    assert {"empty-machine", "old-card"} <= story.ingredients
+    changed = story_of(10, without=["empty-machine"])
+    assert story.ingredients ^ changed.ingredients == {"empty-machine", "old-card"}
+    assert changed.loss == story.loss
