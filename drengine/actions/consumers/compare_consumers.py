@@ -18,7 +18,7 @@ from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDAT
 from drengine.actions.consumers.unknown_predecessors import find_predecessor_gaps
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Consumer, Operation, find_named
+from drengine.model.cloud import Consumer, HsmResource, Operation, find_named
 from drengine.model.consumers import (
     SQL_SERVER,
     SWITCHED,
@@ -27,7 +27,7 @@ from drengine.model.consumers import (
     only_names_hsm,
 )
 from drengine.model.gather import each
-from drengine.model.key_state import Cause
+from drengine.model.key_state import Cause, KeyState
 from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.shell import command
@@ -43,10 +43,15 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     raise_if_passing(search)
     known = await list_known_consumers(ctx, search)
     raise_if_passing(known.search)
-    regions = regions_of(find_named(await ctx.cloud.hsms.all(), ctx.target.name))
+    hsms = await ctx.cloud.hsms.all()
+    regions = regions_of(find_named(hsms, ctx.target.name))
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx), no_groups=search.principals)
 
-    changes: list[Change] = [*await each(partial(_compare, ctx, reader, regions), known.readable)]
+    lost_region = await find_region_still_lost(ctx, find_named(hsms, ctx.source.name))
+    down = [consumer for consumer in known.readable if consumer.location == lost_region]
+    others = [consumer for consumer in known.readable if consumer not in down]
+    changes: list[Change] = [*await each(partial(_compare, ctx, reader, regions), others)]
+    changes += map(_in_lost_region, down)
     reader.raise_if_passing()
     why = f"the search doesn't show it among the users of {ctx.target.name}"
     for consumer in known.unseen:
@@ -65,6 +70,36 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
         Change(f"search/{gap}", title, "HSM administrator", Next.PEOPLE, why=reason)
         for gap, reason in reasons.items()
     ]
+
+
+async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -> str | None:
+    """Return the region that the recovery declared lost, if the HSM there still doesn't respond."""
+    region = given_object(ctx.plan, "recovery").get("lost_region")
+    if source is None or region not in source.all_regions:
+        return None
+    if len(source.all_regions) == 1:
+        return None if await _responds(ctx, ctx.source.host) else str(region)
+    # Behind a private endpoint neither region responds at its own address, which shows nothing.
+    silent = [
+        name for name in source.all_regions if not await _responds(ctx, f"{name}.{ctx.source.host}")
+    ]
+    return str(region) if silent == [region] else None
+
+
+async def _responds(ctx: StepContext, host: str) -> bool:
+    try:
+        await ctx.cloud.hsm(f"https://{host}/").ask()
+    except AzureError as error:
+        return bool(error.status) and not error.transient  # a refusal is a response, too
+    return True
+
+
+def _in_lost_region(consumer: Consumer) -> ConsumerChange:
+    """Return a consumer that no request reaches. Azure shows only its last known state."""
+    state = KeyState(Cause.UNREADABLE, f"its region {consumer.location} is lost")
+    advice = "unless that region returns, fail it over or restore it in another region"
+    parts = (consumer.id, _title(consumer), _owner(consumer), Next.PEOPLE)
+    return ConsumerChange(*parts, why=state.reason, state=state, advice=advice)
 
 
 def _title(consumer: Consumer) -> str:

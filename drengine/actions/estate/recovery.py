@@ -22,7 +22,7 @@ from drengine.model.follow_up import (
     with_item_id,
 )
 from drengine.model.gather import each
-from drengine.model.known_inputs import KnownValues, as_names
+from drengine.model.known_inputs import KnownValues, as_names, given_object
 from drengine.model.resources import Change, Next
 from drengine.runbook.suggest import did_you_mean
 from drengine.shell import command
@@ -57,6 +57,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
         "incident_at": past.incident_at,
         "earlier": [_loss(ctx, one) for one in as_names(ctx.values.get("earlier"))],
         "hsm_id": hsm.id,
+        "lost_region": given_object(past.plan, "lost").get("region") or "",
         "removed_tags": [key for key, value in (given.get("tags") or {}).items() if value is None],
         "sd_file": (given.get("sd_file") or {}).get("path", ""),
         "backup": "" if outputs.get("problem") else str(outputs.get("folder") or ""),

@@ -1,0 +1,43 @@
+"""A follow-up run leaves the consumers of a lost region alone until that region responds."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from drengine.actions.consumers.compare_consumers import find_region_still_lost
+from drengine.errors import AzureError
+
+WEST, NORTH, HOST = "westeurope", "northeurope", "prod.managedhsm.azure.net"
+
+
+@pytest.mark.parametrize(
+    ("declared", "regions", "responding", "expected"),
+    [
+        pytest.param(WEST, (WEST,), (), WEST, id="its only region is silent"),
+        pytest.param(WEST, (WEST,), (HOST,), None, id="its only region is back"),
+        pytest.param("", (WEST,), (), None, id="only the HSM was written off"),
+        pytest.param(WEST, (WEST, NORTH), (f"{NORTH}.{HOST}",), WEST, id="one of two is silent"),
+        pytest.param(WEST, (WEST, NORTH), (HOST,), None, id="a private HSM shows nothing"),
+    ],
+)
+def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
+    declared, regions, responding, expected
+):
+    def data_plane(uri: str) -> SimpleNamespace:
+        async def ask() -> None:
+            if uri not in [f"https://{host}/" for host in responding]:
+                raise AzureError("no response", transient=True)
+
+        return SimpleNamespace(ask=ask)
+
+    ctx: Any = SimpleNamespace(
+        plan={"recovery": {"lost_region": declared}},
+        source=SimpleNamespace(host=HOST),
+        cloud=SimpleNamespace(hsm=data_plane),
+    )
+    source: Any = SimpleNamespace(all_regions=regions)
+    assert asyncio.run(find_region_still_lost(ctx, source)) == expected
