@@ -62,7 +62,7 @@ from drengine.errors import GuardError, InputError
 from drengine.model.addresses import NamedHsm, hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Consumer
-from drengine.model.consumers import MANAGED_INSTANCE, kind_of
+from drengine.model.consumers import kind_of
 from drengine.model.findings import counted, named
 from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.ids import is_same_id, part_of_id, region_key
@@ -466,9 +466,7 @@ def _refuse_without_safe_way(loss: Loss, ways: Sequence[Way], named_way: str) ->
 def _remedies(azure: AzureState, hsm: str) -> list[str]:
     """Return why each consumer of a working HSM lacks its key, and what would restore it."""
     production, lines = NamedHsm(hsm, azure.where.hsm_suffix), []
-    for consumer, state in azure.without_key:
-        if consumer.type == MANAGED_INSTANCE:
-            continue  # the triage restores its access
+    for consumer, state in azure.left_by_triage:
         remedy = find_remedy(consumer, state, production, azure.where.subscription)
         name = f"{kind_of(consumer.type).singular} {consumer.name}"
         lines.append(f"{name}: {state.reason}; {remedy.advice}: {remedy.command}")

@@ -96,6 +96,21 @@ class AzureState:
         return [(user, state) for user, state in self.key_states if state.answer is HasKey.NO]
 
     @property
+    def left_by_triage(self) -> list[tuple[Consumer, KeyState]]:
+        """The consumers that still lack their key once the managed instances have theirs."""
+        repaired_versions = {
+            state.key_version
+            for user, state in self.without_key
+            if user.type == MANAGED_INSTANCE and state.key_problem
+        }
+        return [
+            (user, state)
+            for user, state in self.without_key
+            if user.type != MANAGED_INSTANCE
+            if state.has_inaccessible or state.key_version not in repaired_versions
+        ]
+
+    @property
     def unchecked(self) -> list[str]:
         """What could not be read, and the running consumers for which the answer is unknown."""
         unknown = [

@@ -42,6 +42,7 @@ class Estate:
     errors: dict[str, AzureError] = field(default_factory=dict)
     down: tuple[str, ...] = ()
     stopped: tuple[str, ...] = ()
+    revoked: tuple[str, ...] = ()
     hsms: tuple[Any, ...] = ()
     principals: tuple[str, ...] = ()
     inventory: dict[str, Any] = field(default_factory=dict)
@@ -86,7 +87,10 @@ class Estate:
         return [KeyVersion("tde", "1", NEW, "RSA-HSM", (), enabled=True)]
 
     async def role_assignments(self, *_: str) -> list[RoleAssignment]:
-        return [RoleAssignment(one, "/", CRYPTO_SERVICE_USER, one) for one in self.principals]
+        switched = [name for name, key in self.protectors.items() if key == NEW]
+        of_instances = [f"p-{name}" for name in switched if name not in self.revoked]
+        principals = (*of_instances, *self.principals)
+        return [RoleAssignment(one, "/", CRYPTO_SERVICE_USER, one) for one in principals]
 
     def verified(self, action: str = "proof.users", waited_ms: int = 0, **values: Any) -> Any:
         planned = {"id": f"{MI}/mi-a", "name": "mi-a", "resource_group": "rg", "location": ""}
@@ -107,6 +111,10 @@ def test_an_estate_that_was_switched_leaves_nothing_to_do():
     nothing = {"without_key": [], "stopped": [], "without_primary": [], "gaps": []}
     counts = {"with_key": 2, "total": 2, "subscriptions": 1}
     assert (verified.evidence, verified.outputs) == (nothing | counts, {})
+
+
+def test_an_instance_without_its_role_lacks_its_key_although_its_databases_are_online():
+    assert without_key(Estate({"mi-a": NEW}, revoked=("mi-a",)).verified()) == {"mi-a": True}
 
 
 def counted(verified: Any) -> tuple[int, int]:

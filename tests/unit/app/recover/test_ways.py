@@ -25,6 +25,7 @@ from drengine.app.recover.ways import (
     ways_back,
 )
 from drengine.model.cloud import DeletedHsm, HsmDeletion, HsmResource
+from drengine.model.consumers import DISK_SET
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.outage import InaccessibleDatabase
 from drengine.model.plan import CloudIdentity
@@ -93,6 +94,20 @@ def test_the_triage_is_offered_before_a_database_is_inaccessible():
     seen = AzureState(WHERE, live=[LIVE], key_states=[(instance, KeyState(Cause.NO_ROLE, ""))])
     assert open_ways(seen) == [TRIAGE]
     assert lost_hsm(seen, "prod").state.endswith("but sql-a can no longer use the key")
+
+
+def test_the_triage_also_helps_the_consumers_of_a_key_version_that_it_enables():
+    instance = instance_as_consumer("/managedInstances/sql-a", "")
+    sharing, other = (replace(instance, type=DISK_SET, name=name) for name in ("sharing", "other"))
+    disabled = KeyState(Cause.KEY_UNUSABLE, "", key_problem="is disabled", key_version="1")
+    states = [
+        (instance, disabled),
+        (sharing, disabled),
+        (other, replace(disabled, key_version="2")),
+    ]
+    assert [user.name for user, _ in AzureState(WHERE, key_states=states).left_by_triage] == [
+        "other"
+    ]
 
 
 def test_an_hsm_that_is_being_deleted_can_be_undeleted_only_later():
