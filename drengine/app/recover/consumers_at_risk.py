@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from drengine.actions.consumers.find import key_on
-from drengine.app.recover.ways import LostHsm, Way
+from drengine.app.recover.ways import FAIL_OVER, LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, is_left_behind, kind_of
@@ -46,7 +46,8 @@ class ConsumersAtRisk:
     """The consumers that don't, or may not, get their key. Each is named with its kind.
 
     Attributes:
-        certain: they need a key version that the option lacks, the old address, or another region.
+        certain: they need a key version that the option lacks, the old address, or another region,
+            or they are in a region that is lost.
         probable: Azure is reported to have refused a new address for a resource of their kind.
         unconfirmed: no public source says whether they accept a new address.
         delayed: they have no key until the second region is added.
@@ -132,6 +133,9 @@ def consumers_at_risk(
         label = label_of(consumer)
         at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
         at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
+        if way.runbook == FAIL_OVER and consumer.location == regions.lost:
+            certain.append(label)  # no request reaches it
+            continue
         if not at_best:
             certain.append(label)
         elif not at_worst and kind.was_refused:

@@ -6,9 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from drengine.app.recover.consumers_at_risk import Regions, consumers_at_risk
 from drengine.app.recover.duration import Conditions, time_to_key
 from drengine.app.recover.lost_region import RegionLoss, confirm_lost_region
-from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState
+from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState, Way
+from drengine.model.addresses import NamedHsm
+from drengine.model.consumers import SQL_SERVER
 from drengine.model.plan import CloudIdentity
 
 WEST, NORTH = "westeurope", "northeurope"
@@ -62,6 +65,16 @@ def test_without_such_a_group_nothing_is_offered_and_every_consumer_is_named():
         "Managed instances in westeurope: mi-a, mi-b",
         "Other consumers in westeurope: disks (disk encryption set)",
     ]
+
+
+def test_a_rebuild_elsewhere_is_known_to_leave_the_consumers_of_the_lost_region_behind():
+    lost = NamedHsm("prod", "managedhsm.azure.net")
+    servers = [
+        SimpleNamespace(name=name, type=SQL_SERVER, location=region, key_uri=f"{lost.uri}keys/k/1")
+        for name, region in (("shop", WEST), ("crm", NORTH))
+    ]
+    at_risk = consumers_at_risk(Way(FAIL_OVER, ""), lost, Regions(NORTH, lost=WEST), servers)
+    assert [label.split()[0] for label in at_risk.certain] == ["shop"]
 
 
 def test_a_failover_without_a_rebuild_is_estimated_as_quicker_than_any_rebuild():
