@@ -15,6 +15,9 @@ from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
 from drengine.model.unverified import SECOND_PERSON
 
+FOLLOW_UP = "mhsm-protect-again"
+_NO_RECOVERIES = (FOLLOW_UP, "mhsm-standby-build", "mhsm-standby-attach", "sqlmi-repoint")
+
 
 class Request(NamedTuple):
     """What a run waits for. Each approval that it records makes another one."""
@@ -61,8 +64,8 @@ class Journal:
         return [view for view in self.runs if not view.root.status.is_over]
 
     @property
-    def has_unread_answer(self) -> bool:
-        return any(view.inbox for view in self.open_runs if view.owner)
+    def recoveries(self) -> list[RunView]:
+        return [view for view in self.runs if runbook_of(view) not in _NO_RECOVERIES]
 
     def read(self) -> None:
         if self._store is None:

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
 from campaigns.estates.generate import HOME, PARTNER
 from campaigns.estates.incidents.azure import MINUTE_MS, Azure
-from campaigns.estates.incidents.journal import Journal, Request, runbook_of
+from campaigns.estates.incidents.journal import FOLLOW_UP, Journal, Request, runbook_of
 from campaigns.estates.incidents.judge import is_named
 from campaigns.estates.incidents.people import DEPUTY, LEAVER, OWNER, SIGN, People
 from campaigns.estates.incidents.story import Story
 from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
 
-FOLLOW_UP = "mhsm-protect-again"
 NEW_LAPTOP = "olga-new-laptop"
 
 _KEY_FILE = "home/me/person.key"
@@ -28,6 +28,7 @@ _LONGEST_STANDSTILL_MS = 5 * 60 * MINUTE_MS
 _AZ_COMMAND = re.compile(r"(?:^|[:;] )(az [a-z].*)", re.DOTALL)
 _ONLY_READS = re.compile(r"az (?:[a-z-]+ )+(?:list|show)\b[^;&]*")
 _NOT_FOR_NOW = re.compile(r"az keyvault (?:delete|purge) |az graph | [A-Z][A-Z_]{3,}(?: |$)")
+_OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
 """Ctrl-C and kills come within so many waits, so that most come before the end."""
@@ -95,9 +96,7 @@ class Operator:
         self._passed_on.clear()
         for _ in range(_MOST_ATTEMPTS):
             self._is_worth_repeating = False
-            self.terminal = self._people.start(
-                self.machine, *self._command(), answers=self._answers()
-            )
+            self._start(self._command())
             self._attend()
             if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
                 raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
@@ -114,7 +113,7 @@ class Operator:
 
     def is_protected(self) -> bool:
         """Whether drengine says so of the newest recovery."""
-        recoveries = [view for view in self.journal.runs if runbook_of(view) != FOLLOW_UP]
+        recoveries = self.journal.recoveries
         if not recoveries:
             return False
         status = self._people.ask(self.machine, "status", recoveries[-1].root_run)
@@ -144,7 +143,7 @@ class Operator:
             if not terminal.is_running:
                 return
             if not any(view.owner for view in journal.open_runs):
-                terminal.proceed()
+                terminal.proceed()  # it is between two runs
                 continue
             standstill_ms = now_ms - max(journal.newest_ms, began_ms)
             if standstill_ms > _LONGEST_STANDSTILL_MS:
@@ -190,7 +189,7 @@ class Operator:
 
         self._azure.wait(minutes=1)
         if request.kind == "ceremony":
-            self._people.hold_ceremony(terminal, words_after=0)
+            self._people.hold_ceremony(terminal)
             room.expect(is_answered, terminal, "accept the ceremony's result")
             return
         if request.kind != "approval":
@@ -233,12 +232,33 @@ class Operator:
             return True
         printed = re.search(r"drengine (journal copy r-[0-9a-f]+)", self.terminal.text)
         if printed and self._people.kit.exists() and DEPUTY not in self._people.admitted:
-            self._people.admit_deputy()
+            self._people.admit_deputy(self.terminal)
             self._people.do(self.machine, *printed[1].split(), *SIGN)
             return True
         if "the next follow-up run can" in self.terminal.text:
             return True
-        return not self.is_protected() and self._pass_on_tasks()
+        if self.is_protected():
+            return False
+        return any([self._pass_on_tasks(), self._run_planned_tasks()])
+
+    def _run_planned_tasks(self) -> bool:
+        """Carry out the tasks that ask for another runbook, such as a new standby."""
+        commands = {task.get("command", "") for task in self.tasks()} - self._passed_on
+        plans = [command for command in commands if _OTHER_RUNBOOK.match(command)]
+        plans = sorted(filter(self._is_for_now, plans))
+        for command in plans:
+            self._passed_on.add(command)
+            planning = self._room.finish(self._start(shlex.split(command)[1:]))
+            printed = planning.find(r"drengine (run .*)")
+            if planning.code or not printed:
+                raise DeadEnd(f"a task's command fails: {planning.title}: {planning.last_words()}")
+            self._start([*shlex.split(printed, comments=True), "--wait"])
+            self._attend()
+        return bool(plans)
+
+    def _start(self, words: Sequence[object]) -> Terminal:
+        self.terminal = self._people.start(self.machine, *words, answers=self._answers())
+        return self.terminal
 
     def _pass_on_tasks(self) -> bool:
         """Have the teams run each new `az` command of the open tasks and waits."""

@@ -36,7 +36,7 @@ class People:
 
     Attributes:
         admitted: the people who are in the kit now, with their roles.
-        signed: who has signed an approval since this was last cleared.
+        signed: who has typed an answer to a request.
         card: the words on the printed card.
     """
 
@@ -44,10 +44,10 @@ class People:
         self.kit = folder / "kit"
         self.admitted: dict[str, set[str]] = {}
         self.signed: list[str] = []
-        self.card = self.deputy_code = ""
+        self.card = ""
         self._story, self._azure, self._room, self._folder = story, azure, room, folder
         self._domain = azure.lab["security_domain"]
-        self._job_key = self._blob_words = ""
+        self._job_key = self._blob_words = self._deputy_code = ""
 
     def machine(self, name: str) -> Path:
         (folder := self._folder / name).mkdir(exist_ok=True)
@@ -105,8 +105,12 @@ class People:
         del self.admitted[LEAVER]
         self._print_card()
 
-    def admit_deputy(self) -> None:
-        self._admit([self.deputy_code], {DEPUTY: "operator"})
+    def admit_deputy(self, operator: Terminal) -> None:
+        self._admit([self._hear_deputy_code(operator)], {DEPUTY: "operator"})
+
+    def _hear_deputy_code(self, operator: Terminal) -> str:
+        self._deputy_code = operator.find(rf"can admit you:\s+{WORDS}") or self._deputy_code
+        return self._deputy_code
 
     def check(self) -> dict[str, Any]:
         """Run the daily job, in a checkout on a machine of its own."""
@@ -159,14 +163,13 @@ class People:
             self.signed.append(name)
             return next(decisions, "n" if rejects else "y")
 
-        self.deputy_code = operator.find(rf"can admit you:\s+{WORDS}") or self.deputy_code
         answers: dict[str, Answer] = {
             r"^Approve.*\?": decide,
             "To reject, type reject": "reject",
             "Reason, for the operator": "not yet",
             "To approve anyway": "approve",
             "blob's words": self._blob_words,
-            "their code aloud": self.deputy_code,
+            "their code aloud": self._hear_deputy_code(operator),
             "Keep waiting": "n",
         }
         files = [] if self.kit.exists() else [self._carry_call(operator, name)]
@@ -176,13 +179,13 @@ class People:
             shutil.copy(answer, self._exchange_folder(operator))
         return approver
 
-    def hold_ceremony(self, operator: Terminal, *, words_after: int) -> None:
-        """Restore the security domain; the operator reads words from after a place on screen."""
+    def hold_ceremony(self, operator: Terminal) -> None:
+        """Let the combiner and two custodians restore the security domain."""
         is_carried = not ("connected" in self._story and self.kit.exists())
 
-        def hear(speaker: Terminal, pattern: str, start: int = 0) -> str:
+        def hear(speaker: Terminal, pattern: str) -> str:
             def said() -> list[str]:
-                return re.findall(pattern, speaker.screen[start:])
+                return re.findall(pattern, speaker.screen)
 
             self._room.expect(lambda: said() or not speaker.is_running, speaker, f"show {pattern}")
             if not said():
@@ -192,7 +195,7 @@ class People:
         def offline(file: str) -> tuple[str, ...]:
             return ("--offline", "--file", file) if is_carried else ()
 
-        exchange_words = hear(operator, rf"to the combiner:\s+{WORDS}", words_after)
+        exchange_words = hear(operator, rf"to the combiner:\s+{WORDS}")
         self._room.until(lambda: False, seconds=0.6)  # they talk, and the call is written
         answers: dict[str, Answer] = {
             "Name of the witness": "wanda",

@@ -11,7 +11,7 @@ from typing import Any
 from campaigns.estates.incidents import judge
 from campaigns.estates.incidents.azure import Azure
 from campaigns.estates.incidents.journal import runbook_of
-from campaigns.estates.incidents.on_call import FOLLOW_UP, Operator
+from campaigns.estates.incidents.on_call import Operator
 from campaigns.estates.incidents.people import COMBINER, JOB, People
 from campaigns.estates.incidents.story import BEFORE, Story, list_ingredients
 from campaigns.estates.incidents.terminals import DeadEnd, Machines, Room
@@ -209,9 +209,8 @@ class _Stage:
         """Judge the verdicts of the runs that have ended, and what they have sent."""
         faults, operator = self._played.faults, self._operator
         faults += judge.doubled(commands.log(self._azure.home, self._first_call))
-        for view in operator.journal.runs:
-            run = view.root_run
-            if run in self._ends and run not in self._judged and runbook_of(view) != FOLLOW_UP:
+        for run in (view.root_run for view in operator.journal.recoveries):
+            if run in self._ends and run not in self._judged:
                 self._judged.add(run)
                 evidence = self._folder / f"evidence-{run}"
                 self._people.do(operator.machine, "report", run, "--out", evidence)
