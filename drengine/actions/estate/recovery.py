@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
+from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
 from drengine.actions.estate.prove_protection import unrecorded, whole_comparison_as_done
 from drengine.actions.estate.put_back import KINDS, survey
 from drengine.errors import InputError
 from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import find_named
+from drengine.model.cloud import HsmResource, find_named
 from drengine.model.findings import named
 from drengine.model.follow_up import (
     ACCEPTED_FACT,
@@ -42,7 +42,8 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
             f"run {run} recovered {given['target_hsm']}, not {name}; nothing was sent",
             hint="Leave the input target_hsm out: it is taken from that run.",
         )
-    hsm = find_named(await ctx.cloud.hsms.all(), name)
+    hsms = await ctx.cloud.hsms.all()
+    hsm = find_named(hsms, name)
     if hsm is None or hsm.activation_status != "Active":
         raise InputError(
             f"{name}, which run {run} recovered, is not an active HSM now, or you may not read"
@@ -57,11 +58,21 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
         "incident_at": past.incident_at,
         "earlier": [_loss(ctx, one) for one in as_names(ctx.values.get("earlier"))],
         "hsm_id": hsm.id,
-        "lost_region": given_object(past.plan, "lost").get("region") or "",
+        "lost_region": declared_region(past, hsms),
         "removed_tags": [key for key, value in (given.get("tags") or {}).items() if value is None],
         "sd_file": (given.get("sd_file") or {}).get("path", ""),
         "backup": "" if outputs.get("problem") else str(outputs.get("folder") or ""),
     }
+
+
+def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
+    """Return the region that a recovery treated as lost; empty if it treated none so."""
+    if region := given_object(recovery.plan, "lost").get("region"):
+        return str(region)
+    # A takeover names no region. It writes off the instances in that of its source.
+    inputs: Any = recovery.state.first_record["inputs"]
+    source = find_named(hsms, str(inputs.get("source_hsm") or ""))
+    return source.all_regions[0] if source and inputs.get("written_off_instances") else ""
 
 
 def _loss(ctx: StepContext, recovery: str) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from drengine.actions.consumers.compare_consumers import find_region_still_lost
+from drengine.actions.estate.recovery import declared_region
 from drengine.errors import AzureError
 
 WEST, NORTH, HOST = "westeurope", "northeurope", "prod.managedhsm.azure.net"
@@ -41,3 +42,16 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
     )
     source: Any = SimpleNamespace(all_regions=regions)
     assert asyncio.run(find_region_still_lost(ctx, source)) == expected
+
+
+@pytest.mark.parametrize(
+    ("plan", "written_off", "expected"),
+    [({"lost": {"region": NORTH}}, [], NORTH), ({}, ["mi"], WEST), ({}, [], "")],
+)
+def test_a_failover_names_its_lost_region_and_a_takeover_implies_it(plan, written_off, expected):
+    inputs = {"source_hsm": "prod", "written_off_instances": written_off}
+    recovery: Any = SimpleNamespace(
+        plan=plan, state=SimpleNamespace(first_record={"inputs": inputs})
+    )
+    source: Any = SimpleNamespace(name="prod", all_regions=(WEST,))
+    assert declared_region(recovery, [source]) == expected
