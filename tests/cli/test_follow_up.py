@@ -61,6 +61,15 @@ def test_the_inputs_come_from_the_recovery_and_given_ones_win(recovery):
     }
 
 
+def test_after_a_triage_without_an_inventory_it_uses_the_group_in_which_the_hsm_was_read(story):
+    actions = {"read": "sql.key_access", "prove": "proof.databases"}
+    outputs = {"hsm_id": f"{GROUP}/providers/x"}
+    read = [(kind, {**body, "step": "read"}) for kind, body in PROVED]
+    read[-1][1]["outputs"] = outputs
+    triage = story(FIRST, inputs=INPUTS, steps=tuple(actions), actions=actions).plans()
+    assert filled(triage.tell(*read, *PROVED))["resource_group"] == GROUP
+
+
 def test_after_an_undelete_it_uses_the_stored_inventory_and_the_group_that_it_names(
     story, recovery
 ):

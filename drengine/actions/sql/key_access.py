@@ -201,6 +201,9 @@ class ReadAccess(ReadAction):
         evidence = {"access": facts, "instances": rows}
         tags = [[path, own] for row in rows for path, own in row["tags"].items()]
         outputs = {"access": facts, "tags": excerpted(tags, ctx.objects.put_object)}
+        # Without an inventory, only this tells the follow-up run where the HSM is.
+        live = (await find_hsm(ctx, ctx.target.name)).live
+        outputs["hsm_id"] = live.id if live else ""
         return Verified((ok("key-access", text),), outputs, evidence)
 
     def manual(self, ctx: StepContext) -> str:
@@ -215,7 +218,7 @@ KEY_ACCESS: Final = ReadAccess(
     ActionSpec(
         name=READ_ACCESS,
         title="Keep what is known of inaccessible databases and their keys",
-        outputs=("access", "tags"),
+        outputs=("access", "tags", "hsm_id"),
         repeat=Repeat.READ,
         rest="GET {mi}/inaccessibleManagedDatabases",
         expected_ms=10_000,

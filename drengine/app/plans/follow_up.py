@@ -22,6 +22,7 @@ from drengine.evidence.facts.purpose import steps_that
 from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
+from drengine.model.catalogue import READ_ACCESS
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
 from drengine.model.known_inputs import as_names
@@ -255,5 +256,14 @@ def _values(store: JournalStore, run: RunId) -> dict[str, Json]:
         # The daily check may have replaced the file since, so the stored copy is used.
         values["inventory"] = str(store.object_path(inventory["sha256"]))
         hsm_id = hsm_id or read_inventory(store, inventory)["hsm"].get("id")
-    values["resource_group"] = values["resource_group"] or group_of(hsm_id or "")
+    hsm_id = hsm_id or _triaged_hsm_id(store, run)
+    values["resource_group"] = values["resource_group"] or group_of(hsm_id)
     return values
+
+
+def _triaged_hsm_id(store: JournalStore, run: RunId) -> str:
+    """Return the resource id of the HSM that a triage has read; empty for any other run."""
+    state = fold(store.read(run))
+    for step in steps_that(state.first_record, (READ_ACCESS,)):
+        return str(state.steps[step].outputs.get("hsm_id") or "")
+    return ""

@@ -201,6 +201,7 @@ def test_what_thousands_of_databases_have_lost_fits_into_records():
         facts = {"hsm": {"name": "h", "state": "Active"}, "instances": [], "keys": [], "unread": ""}
         patch.setattr(key_access, "read_access", AsyncMock(return_value=(facts, rows)))
         patch.setattr(key_access, "causes_of", lambda _: ())
+        patch.setattr(key_access, "find_hsm", AsyncMock(return_value=SimpleNamespace(live=None)))
         read = asyncio.run(key_access.KEY_ACCESS.verify(ctx)).outputs
     ctx = replace(ctx, by_action={READ_ACCESS: StepState("evidence", outputs=read)})
     found = asyncio.run(LOST_SETTINGS.verify(ctx))
