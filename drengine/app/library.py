@@ -119,11 +119,7 @@ def _read(path: Path) -> Document:
 
 
 # One daily check asks for the same few runbooks hundreds of times.
-@lru_cache(maxsize=_MOST_CACHED)
-def _load(text: bytes, file: str, known: Catalogue) -> Runbook:
-    return load_runbook(text, file, known, Library(known).shipped)
-
-
+_load_shipped = lru_cache(maxsize=_MOST_CACHED)(load_runbook)
 _load_planned = lru_cache(maxsize=_MOST_CACHED)(load_planned)
 
 
@@ -140,6 +136,7 @@ class Library:
         self._renamed: dict[str, Runbook] = {}
         self._catalogue = known
         self._beside = beside
+        self._own: dict[bytes, Runbook] = {}
 
     def load(self, document: Document) -> Runbook:
         """Return the runbook in `document`.
@@ -147,7 +144,12 @@ class Library:
         Raises:
             RunbookError: it is invalid; the error has line and column.
         """
-        return _load(document.text, document.file, self._catalogue)
+        text, file = document.text, document.file
+        if document.is_shipped:
+            return _load_shipped(text, file, self._catalogue)
+        if text not in self._own:  # an extension also depends on the runbook that it extends
+            self._own[text] = load_runbook(text, file, self._catalogue, self.shipped)
+        return self._own[text]
 
     def shipped(self, name: str) -> Runbook:
         """Return a shipped runbook, never a file of the same name.
