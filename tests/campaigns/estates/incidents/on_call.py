@@ -26,7 +26,7 @@ _MOST_CALLS = 6
 _PATIENCE_MS = 40 * MINUTE_MS
 _LONGEST_STANDSTILL_MS = 5 * 60 * MINUTE_MS
 _AZ_COMMAND = re.compile(r"(?:^|[:;] )(az [a-z].*)", re.DOTALL)
-_ONLY_READS = re.compile(r"az (?:[a-z-]+ )+(?:list|show)\b[^;&]*")
+_ONLY_READS = re.compile(r"(?:az (?:[a-z-]+ )+(?:list|show)\b[^;&]*(?:; |&& )?)+")
 _NOT_FOR_NOW = re.compile(r"az keyvault (?:delete|purge) |az graph |[ /=][A-Z][A-Z_]{3,}(?:[ ./]|$)")
 _OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")

@@ -208,7 +208,8 @@ class _Stage:
     def _judge_runs(self) -> None:
         """Judge the verdicts of the runs that have ended, and what they have sent."""
         faults, operator = self._played.faults, self._operator
-        faults += judge.doubled(commands.log(self._azure.home, self._first_call))
+        calls, teams = commands.log(self._azure.home, self._first_call), self._azure.teams
+        faults += judge.doubled(call for call in calls if call["principal"] != teams.principal)
         for run in (view.root_run for view in operator.journal.recoveries):
             if run in self._ends and run not in self._judged:
                 self._judged.add(run)
