@@ -23,6 +23,7 @@ _KEY_FILE = "home/me/person.key"
 _ASK_OWNER = "Ask an owner for the twelve words"
 _MOST_ATTEMPTS = 6
 _MOST_CALLS = 6
+_TYPING_MS = 5000
 _PATIENCE_MS = 40 * MINUTE_MS
 _LONGEST_STANDSTILL_MS = 5 * 60 * MINUTE_MS
 _AZ_COMMAND = re.compile(r"(?:^|[:;] )(az [a-z].*)", re.DOTALL)
@@ -257,6 +258,7 @@ class Operator:
         return bool(plans)
 
     def _start(self, words: Sequence[object]) -> Terminal:
+        self._room.clock.move(self._room.clock.now_ms() + _TYPING_MS)
         self.terminal = self._people.start(self.machine, *words, answers=self._answers())
         return self.terminal
 
