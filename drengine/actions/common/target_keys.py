@@ -13,12 +13,12 @@ from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.common.target import key_parts, kid_on
-from drengine.errors import GuardError, NotAuthorized
+from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import SQL_KEY_BITS, KeyVersion, expiry_text
 from drengine.model.gather import each
 from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET
-from drengine.shell import new_version_command
+from drengine.shell import command, new_version_command
 
 NOT_THERE: Final = "is not on the target"
 
@@ -148,4 +148,22 @@ async def read_target_keys(
         versions = dict(zip(names, await each(data.versions, names), strict=True))
     except NotAuthorized:
         versions = None
+    except AzureError as error:
+        if not error.status and not error.hint:
+            error.hint = _advise_on_no_response(ctx, hsm)
+        raise
     return TargetKeys(hsm.host, ctx.now_ms, versions)
+
+
+def _advise_on_no_response(ctx: StepContext, hsm: NamedHsm) -> str:
+    advice = (
+        f"This machine can't reach {hsm.name}. Check that its region is up and, if it is private,"
+        " its private endpoint and DNS record in this machine's network."
+    )
+    if "standby" not in ctx.plan:
+        return advice
+    return advice + command(
+        " To recover without the standby: drengine cancel {} --reason TEXT   Then choose another"
+        " option in: drengine recover",
+        ctx.root,
+    )

@@ -24,6 +24,7 @@ def rank_options(outcomes: Sequence[Outcome]) -> list[Outcome]:
     def rank(outcome: Outcome) -> tuple[int, ...]:
         return (
             not outcome.way.coverage.has_source,
+            not outcome.way.is_reachable,
             len(outcome.at_risk.stranded),
             outcome.protectors_missing,
             quickest_ms(outcome.way.runbook),

@@ -22,7 +22,12 @@ from drengine.app.recover.coverage import (
 from drengine.app.recover.documents import Documents
 from drengine.app.recover.duration import USUAL, Conditions, time_to_key
 from drengine.app.recover.fill import Proposal, backup_to_restore
-from drengine.app.recover.read_azure import RestoreOptions, read_orphaned_groups, read_versions
+from drengine.app.recover.read_azure import (
+    RestoreOptions,
+    can_reach,
+    read_orphaned_groups,
+    read_versions,
+)
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.stranded import Stranded
 from drengine.app.recover.users import keys_in_use
@@ -34,10 +39,12 @@ from drengine.app.recover.ways import (
     AzureState,
     Way,
     with_coverage,
+    with_unreachable_standby,
 )
 from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.cloud import Consumer, FailoverGroup, HsmResource
 from drengine.model.findings import counted, named
+from drengine.model.gather import gather
 from drengine.model.key_users import KeyUsers
 from drengine.model.outage import Outage, first_loss
 from drengine.model.runbook import RunClass
@@ -180,13 +187,15 @@ def compare_ways(
     possible = [one for one in ways if not one.why_not]
     standby = lost.standby if any(one.runbook == TAKE_OVER for one in possible) else None
     spare, used_by, failovers = Coverage(unconfirmed=tuple(keys)), list[str](), list[str]()
+    is_reachable = True
     if standby is not None:
-        spare, used_by, failovers = reader.read(
+        spare, used_by, failovers, is_reachable = reader.read(
             lost.name, lambda one: _read_standby(one, loss, standby, keys, history, named_way)
         )
     wanted = named_way or fitting_ways(possible, proposal)[0].runbook
     backup = None
-    if _needs_backup(loss, possible, wanted, spare):
+    needs_other_way = not is_reachable and not named_way and wanted not in KEEPING_HSM
+    if needs_other_way or _needs_backup(loss, possible, wanted, spare):
         read_options = reader.restore_options(loss.azure, proposal, loss.documents, cache)
         backup = backup_to_restore(proposal, loss.documents, read_options)
     compared = with_coverage(
@@ -194,6 +203,9 @@ def compare_ways(
         standby_users=used_by,
         wants_catch_up=wanted == CATCH_UP,
     )
+    # A takeover that has begun stays first: a second new HSM would split the consumers.
+    if not is_reachable and not lost.is_taken_over:
+        compared = with_unreachable_standby(compared)
     return Comparison(compared, users, keys, bool(loss.inventory), failovers)
 
 
@@ -222,10 +234,13 @@ async def _read_standby(
     keys: Sequence[KeyInUse],
     history: KeyHistory,
     named_way: str,
-) -> tuple[Coverage, list[str], list[str]]:
-    """Return the keys that a standby lacks, its current users, and the failovers that follow."""
+) -> tuple[Coverage, list[str], list[str], bool]:
+    """Return a standby's missing keys, its users, the failovers that follow, and if it responds."""
     cloud, lost, unread = session.cloud, loss.proposal.lost, list[str]()
-    versions = await read_versions(cloud, standby, {one.key for one in keys} - {""}, unread)
+    versions, is_reachable = await gather(
+        read_versions(cloud, standby, {one.key for one in keys} - {""}, unread),
+        can_reach(cloud, standby),
+    )
     coverage = refine_by_age(on_standby(keys, versions, loss.now_ms), history, lost.refreshed_ms)
     used_by, failovers = [], []
     if coverage.missing or named_way == CATCH_UP:
@@ -242,7 +257,7 @@ async def _read_standby(
         region = lost.live.location if lost.live else ""
         failovers = failovers_after(groups, region, standby, loss.run_class)
     loss.proposal.note_unread(unread)
-    return coverage, used_by, failovers
+    return coverage, used_by, failovers, is_reachable or bool(versions)
 
 
 def failovers_after(

@@ -390,6 +390,18 @@ async def _responds(cloud: Cloud, uri: str) -> bool:
     return True
 
 
+async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
+    """Return whether any response arrives. An HSM that is busy with a restore sends one, too."""
+    try:
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
+            await cloud.hsm(hsm.uri).ask()
+    except AzureError as error:
+        return bool(error.status) or not error.transient
+    except TimeoutError:
+        return False
+    return True
+
+
 async def _locked_out(
     cloud: Cloud, users: Mapping[str, Sequence[Instance]], unread: list[str]
 ) -> dict[str, list[tuple[Instance, Sequence[Database]]]]:

@@ -234,6 +234,7 @@ class Way:
         keeps_name: a rebuild gives the new HSM the name of the lost one; a region failover keeps
             the HSM itself.
         is_alternative: a script gets it only if the usual option would strand a consumer.
+        is_reachable: false if it needs the standby, and this machine gets no response from that.
     """
 
     runbook: str
@@ -243,6 +244,7 @@ class Way:
     coverage: Coverage = field(default_factory=Coverage)
     keeps_name: bool = False
     is_alternative: bool = False
+    is_reachable: bool = True
 
     @property
     def only_fails_over(self) -> bool:
@@ -459,9 +461,20 @@ def with_coverage(
     return tuple(found)
 
 
+def with_unreachable_standby(ways: Sequence[Way]) -> tuple[Way, ...]:
+    """Mark the ways that need the standby. They stay possible: people may repair the network."""
+    note = "the standby can't be reached from this machine"
+    return tuple(
+        replace(way, title=f"{way.title}; {note}", is_reachable=False) if way.uses_standby else way
+        for way in ways
+    )
+
+
 def best_way(ways: Sequence[Way]) -> Way:
-    """Return the way that restores the most keys in use; of equal ones, the first."""
-    return min(ways, key=lambda way: way.coverage.rank)
+    """Return the way that can start and restores the most keys in use; of equal ones, the first."""
+    return min(
+        ways, key=lambda way: (not way.coverage.has_source, not way.is_reachable, way.coverage.rank)
+    )
 
 
 def _rebuild(lost: LostHsm, *, is_written_off: bool) -> Way:

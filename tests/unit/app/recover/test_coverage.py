@@ -22,6 +22,7 @@ from drengine.app.recover.ways import (
     best_way,
     ways_back,
     with_coverage,
+    with_unreachable_standby,
 )
 from drengine.cli.recover.show import show_situation
 from drengine.errors import NotAuthorized
@@ -77,6 +78,15 @@ def compared(needs, *, backup, inventory, versions=(V1,), **more):
 
 def chosen(ways):
     return best_way([one for one in ways if not one.why_not])
+
+
+def test_a_standby_that_cannot_be_reached_says_so_and_is_first_only_without_a_backup():
+    ways = compared([], backup=REFRESHED, inventory=REFRESHED)
+    assert chosen(ways).runbook == TAKE_OVER
+    assert chosen(with_unreachable_standby(ways)).runbook == REBUILD
+    only_way = chosen(with_unreachable_standby(compared([], backup=None, inventory=REFRESHED)))
+    assert only_way.runbook == TAKE_OVER
+    assert only_way.title.endswith("the standby can't be reached from this machine")
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import cache
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from support.fake_reads import target
@@ -94,6 +94,7 @@ def purged(tmp_path, monkeypatch):
         monkeypatch.setattr(finding, "choose_inventory", lambda *_: inventory)
         monkeypatch.setattr(finding, "find_conditions", lambda *_: USUAL)
         monkeypatch.setattr(AzureReader, "read", lambda _, __, read: run_in_loop(read(Mock())))
+        monkeypatch.setattr("drengine.app.recover.compare.can_reach", AsyncMock(return_value=True))
         monkeypatch.setattr(compare, "backup_to_restore", lambda *_: Backup("folder", 1, 2, 9))
         monkeypatch.setattr("drengine.app.recover.coverage.why_unusable", lambda *_: "")
         for module in (compare, inherited_standby):
