@@ -20,24 +20,40 @@ _QUOTES: Final = re.compile("['\u2018-\u201b]")  # PowerShell reads typographic 
 _WORD_WITH_VALUE: Final = re.compile(r"[\w./=:@-]*\0(?:[\w./=:@\0-]*[\w/\0])?")
 
 _COMMENT: Final = "   # "
-_GROUP: Final = "-g "
-"""Ends the text before the place of a resource group."""
+_GROUP_ID: Final = re.compile(r"(?<![^ ])-g ('?)/subscriptions/([^/ ]+)/[^/ ]+/([^/ ]+)")
+_LOCK_BY_ID: Final = re.compile(
+    r"(az lock [^;&|]*?--(?:resource|ids) (?='?/subscriptions/([^/ ]+)/)(?:'[^']*'|[^\s;']+))"
+    r"(?![^;&|]*--subscription)"
+)
 
 
 def command(text: str, *values: object) -> str:
     """Return `text` with a value in the place of each `{}`, quoted as a shell needs it.
 
-    A list stands for several words. After `-g`, the id of a resource group is written as its name
-    and its subscription: az takes no id there.
+    A list stands for several words. An id is written as az takes it: see `name_subscriptions`.
     """
     words = [value if isinstance(value, list | tuple) else [value] for value in values]
-    for at, before in enumerate(text.split("{}")[:-1]):
-        if before.endswith(_GROUP) and str(words[at][0]).startswith("/subscriptions/"):
-            _, _, subscription, _, name = str(words[at][0]).split("/")
-            words[at] = [name, "--subscription", subscription]
     if IS_POWERSHELL:
-        return _for_powershell(text.format(*"\0" * len(words)), ([*map(str, x)] for x in words))
-    return text.format(*(shlex.join(map(str, each)) for each in words))
+        line = _for_powershell(text.format(*"\0" * len(words)), ([*map(str, x)] for x in words))
+    else:
+        line = text.format(*(shlex.join(map(str, each)) for each in words))
+    return name_subscriptions(line)
+
+
+def name_subscriptions(line: str) -> str:
+    """Add `--subscription` wherever az would not follow the subscription in an id.
+
+    `-g` takes only a name. `az lock` takes an id, but looks for its resource group in
+    the default subscription (azure-cli: `internal_validate_lock_parameters`, `_parse_lock_id`).
+    """
+    line = _GROUP_ID.sub(r"-g \1\3 --subscription \2", line)
+    return _LOCK_BY_ID.sub(r"\1 --subscription \2", line)
+
+
+def subscription_option(place: object) -> str:
+    """Return the option for an az command that has only a name; empty unless `place` is an id."""
+    match = re.match(r"/subscriptions/([^/]+)", str(place))
+    return command(" --subscription {}", match[1]) if match else ""
 
 
 @dataclass(frozen=True, slots=True)

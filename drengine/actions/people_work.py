@@ -25,7 +25,7 @@ from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.resources import Change, Next, one_line
 from drengine.model.run import WORK_LEFT
-from drengine.shell import command
+from drengine.shell import command, name_subscriptions
 
 Check = Callable[[StepContext, HsmResource], Awaitable[bool]]
 """Whether nothing of the work is left to do at the target HSM."""
@@ -108,11 +108,12 @@ class PeopleWork(ReadAction):
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of all the work."""
-        return "\n".join(str(one["command"]) for one in ctx.values[WORK] if one.get("command"))
+        commands = (str(work["command"]) for work in ctx.values[WORK] if work.get("command"))
+        return "\n".join(map(name_subscriptions, commands))
 
 
 def _told(work: Mapping[str, Any]) -> str:
-    how = f": {work['command']}" if work.get("command") else ""
+    how = f": {name_subscriptions(str(work['command']))}" if work.get("command") else ""
     return f"{work['who']}: {work['do']}{how}"
 
 

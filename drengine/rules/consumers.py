@@ -10,7 +10,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.consumers import DISK_SET, FIRST_TAG, KINDS, OTHER, Switch, kind_of
 from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 NEW_ADDRESS: Final = "new-address"
 _SOURCE: Final = f"{DOCS}security/fundamentals/encryption-customer-managed-keys-support"
@@ -28,7 +28,10 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "Recover the HSM first (drengine recover), or correct its name and plan again."
         return (block(rule, f"{target} is {state}: nothing could use its keys", advice),)
     if not seen["purge_protection"]:
-        advice = f"az keyvault update-hsm --enable-purge-protection true --hsm-name {target}"
+        advice = (
+            f"az keyvault update-hsm --enable-purge-protection true --hsm-name {target}"
+            + subscription_option(ctx.inputs.get("resource_group"))
+        )
         return (
             block(rule, f"{target} has no purge protection, which all consumers ask for", advice),
         )
@@ -151,7 +154,7 @@ RULES: Final[tuple[Rule, ...]] = (
         ("consumer-keys",),
         _SOURCE,
         target_keys,
-        reads=("own_target", "sqlmi.groups"),
+        reads=("resource_group", "own_target", "sqlmi.groups"),
     ),
     rule_of(
         "consumers",

@@ -16,7 +16,7 @@ from drengine.model.lineage import SHARED_KEY, is_restorable, lineage_of
 from drengine.model.times import DAY_MS, instant_ms
 from drengine.rules.backup_listing import listing_findings, unlisted_restore_point, was_compared
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 
 def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -38,6 +38,7 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
                     name,
                     deleted["location"],
                 )
+                + subscription_option(deleted.get("hsm_id"))
                 + "; by REST: PUT the HSM with its location, createMode Recover (capital R)"
                 f" and tenantId {ctx.where.tenant}",
             ),
@@ -168,7 +169,8 @@ def recovery_level(facts: JsonObject, ctx: RuleContext) -> Findings:
                 "purge protection is off: SQL Managed Instance refuses keys whose recovery level"
                 " is purgeable (SecurityInvalidAzureKeyVaultRecoveryLevel)",
                 "az keyvault update-hsm --enable-purge-protection true"
-                f" --hsm-name {target['name']}",
+                f" --hsm-name {target['name']}"
+                + subscription_option(ctx.inputs.get("resource_group")),
             ),
         )
     return (ok("K09", f"purge protection on, retention {target['soft_delete_days']} days"),)
@@ -521,7 +523,7 @@ RULES: Final[tuple[Rule, ...]] = (
         ("target-hsm",),
         f"{SQL_KEYS}; SQL's error SecurityInvalidAzureKeyVaultRecoveryLevel",
         recovery_level,
-        reads=("consumers.of", "protects_sql"),
+        reads=("resource_group", "consumers.of", "protects_sql"),
     ),
     rule_of(
         "H01",

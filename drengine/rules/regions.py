@@ -10,7 +10,7 @@ from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 _SOURCE: Final = f"{DOCS}key-vault/managed-hsm/multi-region-replication"
 
@@ -47,7 +47,9 @@ def _against(seen: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
         yield block(rule, f"{region} is the region of {name} already", "Plan with another region.")
     if others := [one for one in seen["regions"] if one != region]:
         text = f"{name} is extended to {others[0]}, and there can be one further region only"
-        remove = command("az keyvault region remove --hsm-name {} --region {}", name, others[0])
+        remove = command(
+            "az keyvault region remove --hsm-name {} --region {}", name, others[0]
+        ) + subscription_option(ctx.inputs.get("resource_group"))
         yield block(rule, text, f"To give that one up, which purges it at once: {remove}")
     if region in map(region_key, as_names(ctx.inputs.get("excluded_regions"))):
         text = f"Azure's documents say that no HSM can be extended to {region}"
@@ -90,7 +92,10 @@ RULES: Final[tuple[Rule, ...]] = (
         ("extension",),
         _SOURCE,
         extendable,
-        reads=("excluded_regions",),
+        reads=(
+            "resource_group",
+            "excluded_regions",
+        ),
     ),
     rule_of("extended", "The HSM has its second region", ("extension",), _SOURCE, extended),
 )

@@ -11,7 +11,7 @@ from drengine.model.known_inputs import as_names
 from drengine.model.standby import StandbyState
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of
 from drengine.rules.hsm import describe_unknown_source
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 
 def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -59,7 +59,7 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not seen["purge_protection"]:
         advice = command(
             "az keyvault update-hsm --hsm-name {} --enable-purge-protection true", name
-        )
+        ) + subscription_option(ctx.inputs.get("resource_group"))
         return (block(rule, f"{name} has no purge protection, which SQL asks for", advice),)
     if not seen["refreshed_at"]:
         text = f"{name} never got the keys of {source}"
@@ -99,7 +99,8 @@ def standby_answers(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 _WAITS_FOR_RESTORE: Final = (
     "If a refresh is restoring into it, you can still approve: the switch begins once that is"
-    " over. Recorded restores of few keys took less than a minute"
+    " over. Recorded restores of few keys took less than a minute. Otherwise check that its region"
+    " is up and, if it is private, its private endpoint and DNS record in this machine's network"
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine import shell
-from drengine.shell import command, invocation
+from drengine.shell import command, invocation, name_subscriptions
 
 
 def test_a_resource_group_in_another_subscription_is_written_as_az_takes_it():
@@ -16,6 +16,32 @@ def test_a_resource_group_in_another_subscription_is_written_as_az_takes_it():
         " --set a=1 'b=2 3'"
     )
     assert command(text, "hsm", "rg", "a=1").endswith("-g rg --set a=1")
+
+
+GROUP = "/subscriptions/s/resourceGroups/rg"
+HSM = f"{GROUP}/providers/Microsoft.KeyVault/managedHSMs/hsm"
+LOCK = f"{HSM}/providers/Microsoft.Authorization/locks/keep"
+
+
+@pytest.mark.parametrize(
+    ("text", "value", "expected"),
+    [
+        ("az lock create -n a --resource {} --notes b", HSM, f"{HSM} --subscription s --notes b"),
+        ("az lock delete --ids {}", LOCK, f"--ids {LOCK} --subscription s"),
+        ("az lock delete --ids {}", f"{LOCK} it", f"--ids '{LOCK} it' --subscription s"),
+        ("az keyvault delete -g {}", f"{GROUP}(1)", "-g 'rg(1)' --subscription s"),
+        ("az resource show --ids {}", HSM, f"--ids {HSM}"),
+    ],
+)
+def test_the_subscription_is_named_once_where_az_does_not_follow_an_id(text, value, expected):
+    line = command(text, value)
+    assert line.endswith(expected)
+    assert name_subscriptions(line) == line
+
+
+def test_a_command_with_only_a_name_gets_the_subscription_of_an_id():
+    options = [shell.subscription_option(place) for place in (HSM, GROUP, "rg", None)]
+    assert options == [" --subscription s", " --subscription s", "", ""]
 
 
 @pytest.mark.parametrize(

@@ -69,7 +69,7 @@ from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.known_inputs import as_names
 from drengine.model.run import WORK_LEFT, Effect, StepState
 from drengine.model.times import instant_ms
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 DELETE_ACTION: Final = "hsm.delete_copy"
 TRIAL_ACTION: Final = "practice.try_update"
@@ -237,7 +237,9 @@ async def _own_deleted(ctx: StepContext) -> DeletedHsm:
             + command("drengine resume {}", ctx.root),
         )
     _refuse(ctx, "purging", [*against_purge(ctx, deleted), *used], _purge_command(ctx))
-    recover = command("az keyvault recover --hsm-name {} -l {}", deleted.name, deleted.location)
+    recover = command(
+        "az keyvault recover --hsm-name {} -l {}", deleted.name, deleted.location
+    ) + subscription_option(ctx.inputs.get("resource_group"))
     await stop_if_source_is_lost(ctx, recover=recover, remove=_purge_command(ctx))
     return deleted
 
@@ -269,7 +271,9 @@ def _delete_command(ctx: StepContext) -> str:
 
 def _purge_command(ctx: StepContext) -> str:
     location = str(ctx.inputs.get("location") or "REGION")
-    return command("az keyvault purge --hsm-name {} --location {}", ctx.target.name, location)
+    return command(
+        "az keyvault purge --hsm-name {} --location {}", ctx.target.name, location
+    ) + subscription_option(ctx.inputs.get("resource_group"))
 
 
 async def _is_taken(ctx: StepContext, *, if_unknown: bool) -> bool:

@@ -31,7 +31,7 @@ from drengine.model.cloud import HsmResource, Operation
 from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_id, region_key
 from drengine.model.resources import Change, Next
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 _RULE: Final = "network-as-inventory"
 _DEFAULTS: Final = {"bypass": "AzureServices", "defaultAction": "Allow"}
@@ -237,6 +237,7 @@ def _further_regions(ctx: StepContext, hsm: HsmResource) -> Iterator[Finding]:
                 "regions",
                 f"the source was extended to {region}, {hsm.name} is in {hsm.location} only",
                 command("az keyvault region add --hsm-name {} --region {}", hsm.name, region)
+                + subscription_option(hsm.resource_group)
                 + "   # takes up to half an hour, in which nothing else may be changed there",
             )
 

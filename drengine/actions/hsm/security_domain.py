@@ -45,7 +45,7 @@ from drengine.model.cloud import (
 from drengine.model.findings import Finding, Findings, block, counted, named, ok, warn
 from drengine.model.resources import Next, one_line
 from drengine.model.runbook import RunClass
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 if TYPE_CHECKING:
     from drengine.ceremony.session.verify import Proven
@@ -97,7 +97,8 @@ async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResour
     elif missing and planned_network(ctx).get("later_endpoints"):
         error.hint += " The run creates the remaining endpoints, unless it reports that it can't."
     if hsm.public_access.lower() != "disabled":
-        allow = command("az keyvault network-rule add --hsm-name {} --ip-address", hsm.name)
+        allow = command("az keyvault network-rule add --hsm-name {}", hsm.name)
+        allow += f"{subscription_option(hsm.resource_group)} --ip-address"
         error.hint += f" An IP rule also works: {allow} PUBLIC_ADDRESS_OF_THIS_MACHINE  "
     if commands:
         error.hint += f" For the network team: {commands}"

@@ -36,7 +36,7 @@ from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.runbook import RunClass
 from drengine.model.times import HOUR_MS, instant_ms, utc_text
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 GONE: Final = "is neither alive nor soft-deleted in any subscription that you can read"
 REBUILD: Final = (
@@ -181,8 +181,10 @@ class RecoverDeleted(Action):
         return Kept(f"{ctx.target.name} existed before this run: it is not deleted again")
 
     def manual(self, ctx: StepContext) -> str:
-        location = (ctx.plan.get("deleted") or {}).get("location") or "REGION"
-        return command("az keyvault recover --hsm-name {} --location {}", ctx.target.name, location)
+        deleted = ctx.plan.get("deleted") or {}
+        text = "az keyvault recover --hsm-name {} --location {}"
+        recover = command(text, ctx.target.name, deleted.get("location") or "REGION")
+        return recover + subscription_option(deleted.get("resource_group"))
 
 
 async def _answers(ctx: StepContext, hsm: HsmResource) -> Finding:

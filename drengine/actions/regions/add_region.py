@@ -35,7 +35,7 @@ from drengine.model.findings import Finding, block, named, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.run import PROVED_BY_USE, WORK_LEFT
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 REPLICATED_MS: Final = 6 * 60_000
 """So long a write takes at most to reach the other region. Source: the documents on replication."""
@@ -94,7 +94,7 @@ class AddRegion(UpdateHsm):
         if state.lower() in FAILED_STATES:
             advice = command(
                 "az keyvault region remove --hsm-name {} --region {}", hsm.name, region
-            )
+            ) + subscription_option(hsm.resource_group)
             return Undecidable(f"{region} is {state}", f"Remove it, then resume: {advice}")
         is_ready = hsm.provisioning_state.lower() in READY_STATES
         if state.lower() in READY_STATES and is_ready:
@@ -131,7 +131,9 @@ class AddRegion(UpdateHsm):
 
     def manual(self, ctx: StepContext) -> str:
         name, region = ctx.target.name, _region(ctx)
-        return command("az keyvault region add --hsm-name {} --region {}", name, region)
+        return command(
+            "az keyvault region add --hsm-name {} --region {}", name, region
+        ) + subscription_option(ctx.inputs.get("resource_group"))
 
 
 def _region(ctx: StepContext) -> str:
@@ -228,6 +230,7 @@ ADD_REGION: Final = AddRegion(
         outlasts="the HSM stays extended, and is billed twice",
         needs=Needs(("target_hsm",)),
         permissions=Permissions(hsm_resource=("Microsoft.KeyVault/managedHSMs/write",)),
+        reads=("resource_group",),
     )
 )
 

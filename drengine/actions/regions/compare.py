@@ -19,7 +19,7 @@ from drengine.model.resources import Change, Next
 from drengine.model.run import StepStatus
 from drengine.model.standby import MONTHLY_COST
 from drengine.rules.regions import EXCLUDED_REGIONS, extendable
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 _TEAM: Final = "HSM administrator"
 _WRITE: Final = "Microsoft.KeyVault/managedHSMs/write"
@@ -63,9 +63,13 @@ async def region_changes(ctx: StepContext) -> list[Change]:
             continue
         if state.lower() in READY_STATES:
             return [_compare_ready_region(ctx, change, region)]
-        line = command("az keyvault region list --hsm-name {}", hsm.name)
+        line = command("az keyvault region list --hsm-name {}", hsm.name) + subscription_option(
+            hsm.resource_group
+        )
         if state.lower() in FAILED_STATES:
-            line = command("az keyvault region remove --hsm-name {} --region {}", hsm.name, region)
+            line = command(
+                "az keyvault region remove --hsm-name {} --region {}", hsm.name, region
+            ) + subscription_option(hsm.resource_group)
         return [replace(change, why=f"{region} is {state}", commands=(line,))]
     planned: Any = ctx.plan.get("second_region") or {}
     region, reasons = await _choose(ctx, planned.get("lost") or ())

@@ -41,7 +41,7 @@ from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
 from drengine.model.run import WORK_LEFT
 from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
 from drengine.model.times import instant_ms, utc_seconds
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 
 async def discover_standby(ctx: StepContext) -> dict[str, Any]:
@@ -83,7 +83,7 @@ async def _refuse_if_it_may_exist(ctx: StepContext, name: str) -> None:
     if deleted := trace.deleted:
         undelete = command(
             "az keyvault recover --hsm-name {} --location {}", name, deleted.location
-        )
+        ) + subscription_option(deleted.hsm_id)
         hint = f"To undelete it: {undelete}"
         raise InputError(f"{name} is soft-deleted; nothing was sent", hint=hint)
     if trace.why_unknown:

@@ -172,7 +172,9 @@ def test_a_read_only_lock_is_a_manual_task_because_it_would_block_the_other_task
     locks = [{"name": "freeze", "properties": {"level": "ReadOnly"}}]
     (change,) = changes("locks", Azure({f"{LOCKS}/keep": KEEP}), locks=locks)
     assert change.next is Next.PEOPLE
-    assert change.commands == (f"az lock create -n freeze --lock-type ReadOnly --resource {HSM}",)
+    assert change.commands == (
+        f"az lock create -n freeze --lock-type ReadOnly --resource {HSM} --subscription s",
+    )
 
 
 @pytest.mark.parametrize(

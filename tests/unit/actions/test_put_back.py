@@ -404,7 +404,9 @@ def test_the_task_for_a_locked_endpoint_removes_the_lock_first_and_creates_it_ag
     ctx = replace(ctx, values={"work": [{"who": "team", "do": "x", "check": "private-endpoints"}]})
     (left,) = asyncio.run(REGISTRY.actions["people.work"].verify(ctx)).outputs[WORK_LEFT]
     unlock, delete, _, relock, *_ = left.split(" && ")
-    assert unlock.endswith(f"az lock delete --ids {LockedHub.LOCK}")
+    assert unlock.endswith(
+        f"az lock delete --ids {LockedHub.LOCK} --subscription {HUB.split('/')[2]}"
+    )
     assert delete.endswith(f"delete --ids {OLD}")
     assert '{"level":"CanNotDelete","notes":"hub"}' in relock
 
@@ -575,7 +577,7 @@ def test_a_lock_on_the_hsm_is_a_warning_and_after_a_refusal_the_task_removes_it_
     task, _ = missing(replace(ctx, outputs={"endpoints": verified.outputs}))
     assert "its HSM is under the lock 'keep'" in task.why
     unlock, delete, _, relock = task.commands
-    assert unlock == f"az lock delete --ids {LockedHsm.LOCK}"
+    assert unlock == f"az lock delete --ids {LockedHsm.LOCK} --subscription s"
     assert delete == f"az network private-endpoint delete --ids {OLD}"
     assert relock.startswith("az rest --method put")
     assert verified.findings[0].advice.startswith(unlock)

@@ -54,7 +54,7 @@ LOCKED = Restriction(
 )
 OLD = KID.replace("target", "source")
 IN_THE_WAY = {
-    f"az lock delete --ids {LOCK}": {"locked": [LOCKED]},
+    f"az lock delete --ids {LOCK} --subscription sb": {"locked": [LOCKED]},
     f"--mi b -k {KID}": {"linked": OLD},
     f"az sql mi update --ids {B} --storage 512GB": {"sizes": (512, 256)},
     f"az sql mi update --ids {A} --storage 512GB": {"sizes": (256, 512)},
