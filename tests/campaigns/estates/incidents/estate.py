@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from campaigns.estates.generate import HOME, PARTNER
@@ -67,6 +68,9 @@ def estate_of(story: Story) -> EstateSpec:
             ("instance", instance("mi-alone")),
             ("consumer-stopped", instance(TO_STOP)),
             ("bystanders", sandbox),
+            # Where no HSM may be public, a company needs a hub in a second region. The lab builds
+            # one in each region that has an instance.
+            ("private", "policies", replace(sandbox, name="mi-tools", location=PARTNER)),
         ),
         disk_encryption_sets=given(
             ("disks", consumer("disks")),

@@ -16,6 +16,7 @@ from campaigns.estates.incidents.judge import is_named
 from campaigns.estates.incidents.people import DEPUTY, LEAVER, OWNER, SIGN, People
 from campaigns.estates.incidents.story import Story
 from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
+from drengine.lab.settings import Settings
 
 NEW_LAPTOP = "olga-new-laptop"
 
@@ -28,8 +29,11 @@ _PATIENCE_MS = 40 * MINUTE_MS
 _LONGEST_STANDSTILL_MS = 5 * 60 * MINUTE_MS
 _AZ_COMMAND = re.compile(r"(?:^|[:;] )(az [a-z].*)", re.DOTALL)
 _ONLY_READS = re.compile(r"(?:az (?:[a-z-]+ )+(?:list|show)\b[^;&]*(?:; |&& )?)+")
-_NOT_FOR_NOW = re.compile(r"az keyvault (?:delete|purge) |az graph |[ /=][A-Z][A-Z_]{3,}(?:[ ./]|$)")
+_NOT_FOR_NOW = re.compile(
+    r"az keyvault (?:delete|purge) |az graph |[ /=][A-Z][A-Z_]{3,}(?:[ ./]|$)"
+)
 _OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
+_UNREACHABLE = re.compile(r"the run waits until someone creates one.*--input operator_addresses=")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
 """Ctrl-C and kills come within so many waits, so that most come before the end."""
@@ -57,6 +61,7 @@ class Operator:
         self.leaves_follow_up = False
         self.outage: Callable[[], list[str]] = list
         self._story, self._azure, self._room, self._people = story, azure, room, people
+        self._inputs: list[str] = []
         self._passed_on: set[str] = set()
         self._has_left = self._is_worth_repeating = False
         latest = _LATEST_TURN.get(story.loss, 2)
@@ -97,7 +102,7 @@ class Operator:
         self._passed_on.clear()
         for _ in range(_MOST_ATTEMPTS):
             self._is_worth_repeating = False
-            self._start(self._command())
+            self._start([*self._command(), *self._inputs])
             self._attend()
             if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
                 raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
@@ -123,7 +128,7 @@ class Operator:
     def _answers(self) -> dict[str, Answer]:
         is_region_lost = self._story.loss == "region-lost"
         return {
-            "Start (option|way)": "y",
+            "Start (option|way)": self._decide_to_start,
             "Is that region lost|Are its instances in": "y" if is_region_lost else "n",
             "When did the incident begin|Press Enter if unknown": "",
             "^location: ": PARTNER if is_region_lost else HOME,
@@ -133,6 +138,14 @@ class Operator:
             r"Try again\?|Cancel it\?|Continue here\?": "y",
             "type its id": lambda terminal: terminal.find(r"\br-[0-9a-f]{12}\b"),
         }
+
+    def _decide_to_start(self, terminal: Terminal) -> str:
+        """Start the proposed option, unless the screen says that this machine won't reach it."""
+        if self._inputs or not _UNREACHABLE.search(terminal.text):
+            return "y"
+        self._inputs = ["--input", f"operator_addresses={Settings().client_address}"]
+        self._is_worth_repeating = True
+        return "n"
 
     def _attend(self) -> None:
         """Stay at the terminal until `recover` ends."""
