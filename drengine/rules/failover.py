@@ -132,6 +132,12 @@ def copies_are_given_up(facts: JsonObject, ctx: RuleContext) -> Findings:
         name = one["failover_group"].rsplit("/", 1)[-1]
         copies = named([_short_database_name(copy) for copy in one["drop"]])
         brief = f"Once approved, the run permanently drops {copies}, unless they heal."
+        if one.get("discards_writes"):
+            text = (
+                f"{name} has failed over, so {copies} may have writes that the primary lacks. A tag"
+                " on the instance says that they may be lost permanently"
+            )
+            found.append(warn("reseed", text, "Reject unless the database owner has decided that."))
         found += [
             warn("reseed", f"drops permanently: {copy}", only_if, **{BRIEF: brief})
             for copy in one["drop"]

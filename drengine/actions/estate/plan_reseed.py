@@ -22,6 +22,7 @@ from drengine.actions.sql.lost_copies import (
     Pair,
     Seen,
     create_command,
+    has_discard_tag,
     is_seeding,
     list_command,
     obstacles,
@@ -184,8 +185,12 @@ def _of_recovery(runs: Sequence[PastRun]) -> dict[_Key, Pair]:
             elif action != READ_ROLES and step.may_have_changed:
                 pair = replace(pair, failed_over=True)
             found[_key(pair)] = pair
+    began = [step.began_ms for run in runs for step in run.state.steps.values() if step.began_ms]
+    recovered_at = utc_text(max(began)) if began else ""
     return {
-        key: replace(pair, key_absent_until=_key_absent_until(runs, pair))
+        key: replace(
+            pair, key_absent_until=_key_absent_until(runs, pair), recovered_at=recovered_at
+        )
         for key, pair in found.items()
     }
 
@@ -348,16 +353,49 @@ def _needs_partner(pair: Pair, lost: str) -> str:
     )
 
 
+def _was_failed_back(pair: Pair, seen: Seen) -> bool:
+    """Whether the group was failed back after the recovery had read its roles.
+
+    A group that is gone shows no roles, but a late heal, which removes it, works only on a primary.
+    """
+    if not pair.failed_over or (seen.groups and not seen.has_turned):
+        return False
+    is_primary_down = all(database.status == INACCESSIBLE for database in seen.originals.values())
+    statuses_on_secondary = {database.status for database in seen.replicas.values()}
+    return is_primary_down and statuses_on_secondary == {ONLINE}
+
+
+def _with_swapped_roles(pair: Pair) -> Pair:
+    """Return the pair after a failback, without the times that concern the other instance."""
+    return replace(
+        pair,
+        primary=pair.secondary,
+        secondary=pair.primary,
+        location=pair.partner_location,
+        partner_location=pair.location,
+        originals=pair.replicas,
+        replicas=pair.originals,
+        seen_lost={},
+        key_absent_until="",
+    )
+
+
 async def _planned(ctx: StepContext, pair: Pair, written_off: Sequence[str]) -> tuple[Pair, bool]:
     """Return the pair with what is to be done, and whether this run does it."""
     if lost := [one for one in (pair.primary, pair.secondary) if is_among(one, written_off)]:
         return replace(pair, why=_needs_partner(pair, lost[0])), False
     try:
-        pair = _with_endpoints(ctx, await _located(ctx, pair))
+        pair = await _located(ctx, pair)
         seen = await read_pair(ctx, pair)
+        if _was_failed_back(pair, seen):
+            pair = _with_swapped_roles(pair)
+            seen = await read_pair(ctx, pair)
+        pair = _with_endpoints(ctx, pair)
         copies = [one.name for one in seen.replicas.values() if one.status == INACCESSIBLE]
         if seen.groups and not copies:
             return pair, False
+        if copies:
+            pair = replace(pair, discards_writes=await has_discard_tag(ctx, pair))
         due = replace(pair, copies=copies, replaces=bool(seen.groups))
         if own := [one for one in seen.here if pair.is_group(one) and one.policy]:
             due = replace(due, policy=own[0].policy)  # people may have changed it on purpose
@@ -382,6 +420,7 @@ async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
             "drop": [pair.copy_id(name) for name in pair.copies],
             "delete_group_first": pair.replaces,
             "policy": pair.policy,
+            **({"discards_writes": True} if pair.discards_writes else {}),
         }
         for pair in _due(ctx)
     ]
@@ -471,8 +510,7 @@ async def _compared(ctx: StepContext, pair: Pair, seen: Seen) -> tuple[Next, str
         state = next(one.state for one in own if not is_in_sync(one)) or "unknown"
         return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
     if seen.has_turned:
-        members = (pair.secondary, pair.primary, pair.partner_location, pair.location)
-        pair = Pair(pair.name, pair.group, *members, policy=pair.policy)
+        pair = _with_swapped_roles(pair)
     elif absent := sorted(seen.originals.keys() - seen.replicas.keys()):
         commands = show if seen.replicas else reseed_commands(pair, seen, ())
         return Next.PEOPLE, f"its secondary has no copy of {absent[0]}", commands

@@ -28,13 +28,15 @@ from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Database, FailoverGroup
 from drengine.model.findings import named
 from drengine.model.gather import each, gather
-from drengine.model.ids import group_of
+from drengine.model.ids import group_of, is_same_id
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.dropping import Obstacle
 from drengine.shell import command
 
 ONLINE, INACCESSIBLE = "Online", "Inaccessible"
 _LAST_WRITES: Final = "so the secondary may hold the last writes"
+DISCARD_TAG: Final = "drengine-discard-unreplicated-writes"
+"""On a former primary, the database owner's decision. Its value limits it to one incident."""
 MANUAL_PROCEDURE: Final = (
     "If no run can do it, follow the section Reseed manually: drengine explain sqlmi-reseed-group"
 )
@@ -60,6 +62,9 @@ class Pair:
         originals, replicas: the inventory's creation date of each database of the primary, and of
             the secondary.
         failed_over: whether the roles changed between the inventory and the end of the recovery.
+        recovered_at: UTC text: when the recovery's last step began. A later failover always
+            forbids a drop.
+        discards_writes: whether the secondary had `DISCARD_TAG` for this incident.
         copies: the databases to drop, as Azure spells them.
         replaces: whether the group still exists. It seeds nothing until it is created again.
         why: why drengine does not reseed it; empty if it does, or nothing is lost.
@@ -86,6 +91,8 @@ class Pair:
     hsm: str = ""
     endpoints: Sequence[str] = ()
     endpoint_count: int = 0
+    recovered_at: str = ""
+    discards_writes: bool = False
 
     @classmethod
     def from_json(cls, doc: Any) -> Pair:
@@ -183,8 +190,8 @@ async def obstacles(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstacle]:
         AzureError: transient; the activity log can't be read just now.
     """
     found = [*_of_group(pair, seen), *_of_databases(pair, seen)]
-    if seen.replicas and pair.since and not seen.has_turned:
-        found += await _of_failovers(ctx, pair)
+    if seen.replicas and not seen.has_turned:
+        found += await _of_failovers(ctx, pair, seen)
     return sorted(found, key=lambda one: not one.endangers)
 
 
@@ -194,12 +201,6 @@ def _of_group(pair: Pair, seen: Seen) -> Iterator[Obstacle]:
     elif seen.has_turned:
         text = f"it has failed over: {short_name(pair.secondary)} is no longer the secondary"
         yield Obstacle(f"{text}, and either instance may hold the last writes", endangers=True)
-    if pair.failed_over and seen.replicas:
-        text = (
-            f"it has failed over since the inventory: {short_name(pair.secondary)} is a former"
-            " primary, and may hold the last writes"
-        )
-        yield Obstacle(text, endangers=True)
     if not pair.policy:
         yield Obstacle("no inventory has recorded its failover policy")
 
@@ -242,18 +243,87 @@ def is_same_time(one: str, other: str) -> bool:
     return bool(one) and (one == other or (instant_ms(one) or -1) == instant_ms(other))
 
 
-async def _of_failovers(ctx: StepContext, pair: Pair) -> list[Obstacle]:
-    failovers = await _failovers_since_inventory(ctx, pair)
-    if failovers.answer is FailedOver.NO:
-        return []
+async def _of_failovers(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstacle]:
+    failovers = await _failovers_since_inventory(ctx, pair) if pair.since else Failovers()
     text = f"{failovers.describe()}, {_LAST_WRITES}"
-    if failovers.answer is FailedOver.YES:
-        return [Obstacle(text, endangers=True)]
-    if failovers.is_transient:
+    if failovers.answer is FailedOver.UNKNOWN and failovers.is_transient:
         hint = "Try again when Azure responds."
         raise AzureError(f"{pair.group}: {failovers.describe()}", hint=hint, transient=True)
-    advice = "To read the activity log, a run needs the role Reader on both resource groups."
-    return [Obstacle(text, endangers=True, advice=advice)]
+    if pair.failed_over:
+        text = (
+            f"it has failed over since the inventory: {short_name(pair.secondary)} is a former"
+            " primary, and may hold the last writes"
+        )
+    elif failovers.answer is FailedOver.NO:
+        return []
+    if failovers.unread:
+        advice = "To read the activity log, a run needs the role Reader on both resource groups."
+        return [Obstacle(text, endangers=True, advice=advice)]
+    if failovers.roles_differ or not _were_before_recovery_ended(pair, failovers):
+        return [Obstacle(text, endangers=True)]
+    if pair.discards_writes or await _were_copies_lost_first(ctx, pair, seen, failovers):
+        return []
+    return [Obstacle(text, endangers=True, remedy=_discard_command(pair))]
+
+
+def _were_before_recovery_ended(pair: Pair, failovers: Failovers) -> bool:
+    recovered_ms = instant_ms(pair.recovered_at)
+    if recovered_ms is None:
+        return False
+    times = [instant_ms(entry.at) for entry in failovers.logged]
+    return all(time_ms is not None and time_ms <= recovered_ms for time_ms in times)
+
+
+async def _were_copies_lost_first(
+    ctx: StepContext, pair: Pair, seen: Seen, failovers: Failovers
+) -> bool:
+    """Whether the log proves that each copy has been inaccessible since before the first failover.
+
+    Such a copy can't have accepted a write while it was the primary.
+    """
+    if not failovers.logged or not is_same_id(failovers.logged[0].new_primary, pair.secondary):
+        return False
+    recorded_ms, incident_ms = instant_ms(pair.recorded_at), instant_ms(pair.since) or 0
+    if recorded_ms is None or recorded_ms > incident_ms:
+        return False  # an earlier failover may lie outside the part of the log that was searched
+    try:
+        losses = await ctx.cloud.sql.losses(group_of(pair.secondary), pair.recorded_at)
+    except AzureError as error:
+        if error.transient:
+            raise
+        return False
+    last_losses = {
+        loss.database.lower(): loss
+        for loss in losses
+        if loss.instance == short_name(pair.secondary).lower() and not loss.ended
+    }
+    failover_ms = instant_ms(failovers.logged[0].at) or 0
+    lost_first = {
+        name
+        for name, loss in last_losses.items()
+        if not loss.healed_at and (instant_ms(loss.at) or failover_ms) < failover_ms
+    }
+    return lost_first.issuperset(seen.replicas)
+
+
+async def has_discard_tag(ctx: StepContext, pair: Pair) -> bool:
+    """Whether the database owner has given up the secondary's unreplicated writes."""
+    try:
+        instance: Any = await ctx.cloud.resources.get(pair.secondary) or {}
+    except AzureError as error:
+        if error.transient:
+            raise
+        return False
+    return bool(pair.since) and (instance.get("tags") or {}).get(DISCARD_TAG) == _tag_value(pair)
+
+
+def _tag_value(pair: Pair) -> str:
+    return f"incident-{pair.since.replace(':', '')}"
+
+
+def _discard_command(pair: Pair) -> str:
+    text = "az tag update --resource-id {} --operation Merge --tags {}"
+    return command(text, pair.secondary, f"{DISCARD_TAG}={_tag_value(pair)}")
 
 
 async def _failovers_since_inventory(ctx: StepContext, pair: Pair) -> Failovers:
@@ -311,10 +381,23 @@ def reseed_commands(pair: Pair, seen: Seen, found: Sequence[Obstacle]) -> tuple[
     """
     if remedy := remedies(found):
         return (f"{remedy}   # then plan mhsm-protect-again again.{relocking(found)}",)
+    risks = [obstacle for obstacle in found if obstacle.endangers]
+    if risks and all(obstacle.remedy for obstacle in risks):
+        return (f"{risks[0].remedy}   # {_describe_decision(pair)}",)
     if lacks_only_group(seen, found):
         return (create_command(pair),)
     advice = f"{caution(found)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
     return list_command(pair.primary), f"{list_command(pair.secondary)}   # {advice}"
+
+
+def _describe_decision(pair: Pair) -> str:
+    primary, secondary = short_name(pair.primary), short_name(pair.secondary)
+    return (
+        f"The database owner decides: set this tag only if {primary} has the current data, and"
+        f" writes that only {secondary} has may be lost permanently. Then plan mhsm-protect-again"
+        " again: after its gate, it drops the copies that don't heal. If those writes are needed,"
+        " drop nothing, and open a support request"
+    )
 
 
 def lacks_only_group(seen: Seen, found: Sequence[Obstacle]) -> bool:

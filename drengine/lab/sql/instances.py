@@ -50,6 +50,19 @@ def change(call: Call) -> Response:
     return _accept_change(call, key, doc, body)
 
 
+def merge_tags(call: Call) -> Response:
+    """Answer Resource Manager's PATCH of an instance's tags, which `az tag update` sends."""
+    key, doc = state.called_instance(call)
+    body = call.request.json_object()
+    if str(body.get("operation")).lower() != "merge":
+        raise LabFault(400, "InvalidParameterValue", "The lab only merges tags.")
+    call.effect, call.target = "sql.mi.update", doc["name"]
+    tags = {**(doc.get("tags") or {}), **((body.get("properties") or {}).get("tags") or {})}
+    state.store(call.tx, key, {**doc, "tags": tags})
+    resource = {"id": call.request.path, "name": "default", "type": "Microsoft.Resources/tags"}
+    return json_response(200, {**resource, "properties": {"tags": tags}})
+
+
 def _accept_change(call: Call, key: str, doc: state.Doc, body: dict[str, Any]) -> Response:
     identity = _requested_identity(call, doc, body)
     payload = {"instance": key, "tags": body.get("tags"), "identity": identity}

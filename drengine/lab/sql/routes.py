@@ -83,6 +83,7 @@ ROUTES: Final = (
         ("PUT", _SERVER, instances.write_server),
         ("PATCH", _SERVER, instances.write_server),
         ("PATCH", _MI, instances.change),
+        ("PATCH", _MI + r"/providers/Microsoft\.Resources/tags/default", instances.merge_tags),
         ("POST", _MI + "/stop", instances.stop),
         ("POST", _MI + "/start", instances.start),
         ("GET", _MI + "/recoverableDatabases", instances.list_nothing),

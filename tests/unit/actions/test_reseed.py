@@ -414,7 +414,10 @@ def planned(
     def past(run: str) -> PastRun:
         children = {} if run == "child" else {"fog": SimpleNamespace(run="child")}
         state: Any = SimpleNamespace(
-            steps={"switch": SimpleNamespace(children=children), **dict(child_steps)},
+            steps={
+                "switch": SimpleNamespace(children=children, began_ms=None),
+                **dict(child_steps),
+            },
             first_record={"inputs": {"group": GROUP} if run == "child" else inputs},
             created_ms=NOW - 3_600_000,
         )
@@ -475,7 +478,7 @@ SENT = {"sqlmi.fail_over": StepState("f", sends=1, effect=Effect.IN_FLIGHT)}
         ({"inventory": EARLIER}, "no inventory has recorded when b/hr"),
         ({"inventory": {}}, "no inventory has recorded its failover policy"),
         ({"groups": ()}, "did not read b/hr as a secondary while the group existed"),
-        ({"steps": roles(B)}, "a is a former primary"),
+        ({"steps": roles(B)}, "b is a former primary"),
         ({"steps": SENT}, "b is a former primary"),
     ],
 )

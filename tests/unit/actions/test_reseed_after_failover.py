@@ -1,0 +1,96 @@
+"""After a failover, copies are dropped only if they took no writes, or their owner gives them up."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from drengine.actions.action import Busy
+from drengine.actions.estate.plan_reseed import observe_reseed
+from drengine.actions.estate.reseed import DROP_COPIES
+from drengine.actions.sql.lost_copies import DISCARD_TAG, Pair
+from drengine.model.cloud import KeyLoss
+from drengine.model.run import StepState
+from drengine.model.times import MINUTE_MS, utc_seconds
+from drengine.rules.failover import copies_are_given_up
+
+from .test_reseed import FOG, NAMES, NOW, A, Azure, B, missing, planned, roles, step
+
+
+def ago(minutes: int) -> str:
+    return utc_seconds(NOW - minutes * MINUTE_MS)
+
+
+TO_B = FOG.replace("/sa/", "/sb/").replace("/west/", "/north/")
+THERE_AND_BACK = [(TO_B, ago(50)), (FOG, ago(20))]
+LOST_FIRST = [KeyLoss("b", name, ago(55), ended=False) for name in NAMES]
+
+
+@dataclass
+class TaggedAzure(Azure):
+    tags: dict[str, str] = field(default_factory=dict)
+
+    async def document(self, instance: str) -> Any:
+        return {**await super().document(instance), "tags": self.tags if instance == B else {}}
+
+
+def plan_follow_up(azure: Azure, read_primary: str = B) -> Any:
+    """Plan after a recovery that ended ten minutes ago."""
+    last_step = StepState("prove", began_ms=NOW - 10 * MINUTE_MS)
+    return planned(azure, steps=roles(read_primary), child_steps={"prove": last_step})
+
+
+@pytest.mark.parametrize("read_primary", [A, B], ids=["before the recovery", "during it"])
+@pytest.mark.parametrize("primary", ["", A], ids=["group gone", "group kept"])
+@pytest.mark.parametrize("log", [THERE_AND_BACK, THERE_AND_BACK[:1]], ids=["logged", "log late"])
+def test_copies_that_were_lost_before_the_failover_are_reseeded_after_the_failback(
+    read_primary, primary, log
+):
+    azure = Azure(primary=primary, log=log, key_losses=LOST_FIRST)
+    (pair,) = plan_follow_up(azure, read_primary).plan["reseed"]["groups"]
+    assert (pair["primary"], pair["secondary"], pair["copies"]) == (A, B, list(NAMES))
+
+
+@pytest.mark.parametrize(
+    "second_loss",
+    [
+        [],
+        [KeyLoss("b", "orders", ago(45), ended=False)],
+        [KeyLoss("b", "orders", ago(55), ended=False, healed_at=ago(40))],
+        [KeyLoss("a", "orders", ago(55), ended=False)],
+    ],
+    ids=["not logged", "lost later", "healed since", "another instance"],
+)
+def test_a_copy_that_may_have_taken_writes_is_kept_until_its_owner_sets_the_printed_tag(
+    second_loss,
+):
+    azure = TaggedAzure(log=THERE_AND_BACK, key_losses=[LOST_FIRST[0], *second_loss])
+    refused = plan_follow_up(azure)
+    assert refused.plan["reseed"]["groups"] == []
+    (line,) = missing(refused)[0].commands
+    words = shlex.split(line, comments=True)
+    assert words[:5] == ["az", "tag", "update", "--resource-id", B]
+
+    name, _, value = words[-1].partition("=")
+    azure.tags[name] = value
+    ctx = plan_follow_up(azure)
+    (pair,) = ctx.plan["reseed"]["groups"]
+    still_healing = asyncio.run(DROP_COPIES.probe(step(azure, Pair.from_json(pair))))
+    assert isinstance(still_healing, Busy)
+    warning = copies_are_given_up({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
+    assert "b/hr, b/orders may have writes that the primary lacks" in warning.message
+
+
+def test_the_tag_of_another_incident_does_not_count():
+    azure = TaggedAzure(log=THERE_AND_BACK, tags={DISCARD_TAG: "incident-2026-01-01T000000Z"})
+    assert plan_follow_up(azure).plan["reseed"]["groups"] == []
+
+
+def test_a_failover_after_the_recovery_forbids_the_drop_and_offers_no_tag():
+    ctx = plan_follow_up(Azure(log=[*THERE_AND_BACK, (TO_B, ago(5))], key_losses=LOST_FIRST))
+    assert ctx.plan["reseed"]["groups"] == []
+    assert "az tag" not in " ".join(missing(ctx)[0].commands)
