@@ -1,8 +1,8 @@
 """Run one command of drengine as a fork of a process that has already imported it.
 
-The command is unchanged, except that it polls for other people's messages more often, and reports
-when its run only waits. This module also runs beside older versions of drengine, so it must not
-import the rest of the campaign.
+The command is unchanged, except that it pauses less between polls and retries, and reports when its
+run only waits. This module also runs beside older versions of drengine, so it must not import the
+rest of the campaign.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import fcntl
 import gc
 import importlib
+import inspect
 import json
 import os
 import pkgutil
@@ -28,6 +29,7 @@ from campaigns.faults import zygote
 from drengine import clock
 from drengine.app import library
 from drengine.app.home import Home
+from drengine.azure.pipeline import Pipeline
 from drengine.cli.main import main
 from drengine.evidence.report import render
 
@@ -38,6 +40,8 @@ _PAUSES = {
     "ceremony.session.session": ("_NAP_SECONDS",),
 }
 _PAUSE_SECONDS = 0.2
+_HASTE = 50
+"""A failed read is repeated so many times sooner. In a lost region, hundreds fail."""
 _PACKAGES = ("cli", "app", "actions", "azure", "engine", "evidence", "ceremony", "kit", "trust")
 _LIBRARIES = ("azure.identity.aio", "azure.keyvault.administration.aio", "azure.storage.blob.aio")
 
@@ -112,6 +116,8 @@ def _import_product() -> None:
     for module, names in _PAUSES.items():
         for name in names:
             setattr(sys.modules[f"drengine.{module}"], name, _PAUSE_SECONDS)
+    patience = inspect.signature(Pipeline).parameters["patience"].default
+    object.__setattr__(patience, "sleep", lambda seconds: asyncio.sleep(seconds / _HASTE))
     library.roles_of_gates()  # loads every shipped runbook
     for is_html in (True, False):
         templates = render._environment(is_html=is_html)

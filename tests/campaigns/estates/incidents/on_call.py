@@ -132,6 +132,7 @@ class Operator:
             "Is that region lost|Are its instances in": "y" if is_region_lost else "n",
             "When did the incident begin|Press Enter if unknown": "",
             "^location: ": PARTNER if is_region_lost else HOME,
+            "The kit's words": lambda _: self._people.ask_owner_for_words(),
             "Create a new key": "y",
             "Your name": DEPUTY,
             "Type continue or cancel": "continue",

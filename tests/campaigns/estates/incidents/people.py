@@ -47,7 +47,7 @@ class People:
         self.card = ""
         self._story, self._azure, self._room, self._folder = story, azure, room, folder
         self._domain = azure.lab["security_domain"]
-        self._job_key = self._blob_words = self._deputy_code = ""
+        self._job_key = self._blob_words = self._deputy_code = self._owners_words = ""
 
     def machine(self, name: str) -> Path:
         (folder := self._folder / name).mkdir(exist_ok=True)
@@ -142,11 +142,13 @@ class People:
         self.admitted |= {name: set(given.split(",")) for name, given in roles.items()}
 
     def _print_card(self) -> None:
+        self._owners_words = self.do(OWNER, "people")["words"]
         if "old-card" not in self._story:
-            self.ask_owner_for_words()
+            self.card = self._owners_words
 
-    def ask_owner_for_words(self) -> None:
-        self.card = self.do(OWNER, "people")["words"]
+    def ask_owner_for_words(self) -> str:
+        self.card = self._owners_words
+        return self.card
 
     def called_by(self, operator: Terminal) -> list[str]:
         """Return whom the operator's screen names for approvals; without names, every approver."""
