@@ -100,7 +100,9 @@ def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
 def data_is_given_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Who approves a forced failover knows what may be lost with it."""
     since = instant_ms(ctx.inputs.get("incident_at"))
-    when = "the region was lost" if since is None else f"the region was lost ({utc_seconds(since)})"
+    when = "the region was lost"
+    if since is not None:  # it is the time of the plan if no one named another
+        when += f" (no later than {utc_seconds(since)})"
     return tuple(
         warn(
             "data-loss",

@@ -493,7 +493,7 @@ def _not_in_plan(
     found = []
     if lost:
         some = counted(len(lost), "instance is", "instances are")
-        text = f"{some} written off, and their databases with them:"
+        text = f"{some} written off, including all databases:"
         text += f" {_names(lost)}. Reason: {ctx.inputs.get('write_off_reason')}"
         found.append(warn("databases", text, "Restore them to another instance where possible."))
     if gone:

@@ -42,7 +42,7 @@ from drengine.errors import DrError, Locked
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
-from drengine.model.consumers import kind_of
+from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.findings import counted, named
 from drengine.model.follow_up import ACCEPT_MISSING, accepted_ids, protect_command
 from drengine.model.ids import RunId, region_key
@@ -157,7 +157,13 @@ class Session:
         if hsm.live is None or hsm.is_unresponsive or hsm.is_being_deleted:
             return Health.LOST
         databases = self._new_outage(recovery, azure.inaccessible.get(recovery.target, ()))
-        consumers = self._down_again(recovery, [consumer for consumer, _ in azure.without_key])
+        instances = {database.partition("/")[0] for database in databases}
+        others = [
+            consumer
+            for consumer, _ in azure.without_key
+            if consumer.type != MANAGED_INSTANCE or consumer.name not in instances
+        ]
+        consumers = self._down_again(recovery, others)
         if databases or consumers:
             self._turn_to_outage(recovery, databases, consumers)
             return Health.NEW_OUTAGE

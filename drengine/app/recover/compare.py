@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from drengine.actions.common.instances import is_among
 from drengine.actions.common.key_users import find_users
 from drengine.app.connect import SignedIn
 from drengine.app.kit.runbooks import Runbooks
@@ -92,6 +93,8 @@ class Loss:
         left_earlier = [label for stranded in self.stranded for label in stranded.labels]
         stopped = [stopped.instance for stopped in self.azure.users.protected_by_hsm().stopped]
         stopped += [instance for stranded in self.stranded for instance in stranded.stopped]
+        # One in a lost region is counted as lost, and starting it wouldn't help.
+        stopped = [instance for instance in stopped if not is_among(instance.id, self.written_off)]
         return replace(
             at_risk,
             certain=[*at_risk.certain, *left_earlier],

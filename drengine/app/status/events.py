@@ -207,6 +207,8 @@ def in_short(view: RunView, record: Record, event: Event) -> Event | None:
         return event
     title, text = view.title(state, step.id), event.text
     runbook = view.runbook(state)
+    if runbook and runbook.step(step.id).optional and not state.rolling_back:
+        text = text.partition(f" {next_step(record.run)}")[0]  # the run continues without it
     if runbook and runbook.step(step.id).is_optional_command and not state.rolling_back:
         if step.status.is_stuck:
             return None  # no action is needed; if it is skipped, that event has the cause

@@ -40,6 +40,9 @@ EXIT_OF: Final[Mapping[StopReason, int]] = {
 
 OBJECTIVE_MISSED: Final = 10
 
+_RTO_AFTERWARDS: Final = ("RTO not met yet:", "RTO not met by the recovery run:")
+"""How the sealed verdict's reason begins, and how it reads once every consumer has its key."""
+
 
 _STOP_REASONS: Final = {
     RunStatus.FINISHED: StopReason.DONE,
@@ -127,6 +130,13 @@ class Ended(NamedTuple):
     def is_open(self) -> bool:
         """Whether something is lost, left to do or unprotected."""
         return bool(self.reservation) or self.protection not in ("", Stage.PROTECTED)
+
+    def with_key_count(self, count: KeyCount) -> Ended:
+        """Return the result with a later run's count, and without a "yet" that it contradicts."""
+        unknown = self.unknown
+        if count.with_key == count.total:
+            unknown = tuple(line.replace(*_RTO_AFTERWARDS) for line in unknown)
+        return self._replace(key_count=count, unknown=unknown)
 
     def lines(self) -> list[str]:
         """Return the outcome, the reasons of the verdict, and what made it miss an objective."""
@@ -222,7 +232,7 @@ def _with_protection(
         results += now.lines()[:1]  # the outcome has the other lines
     own_first_lines = ended.first_lines
     if now.found and now.found.key_count:
-        ended = ended._replace(key_count=now.found.key_count)
+        ended = ended.with_key_count(now.found.key_count)
     is_compared = now.found is not None and now.found.at_ms is not None
     if any(missing.is_whole_comparison for missing in now.missing):
         is_compared = False  # without an inventory, only the recovery knows what was lost

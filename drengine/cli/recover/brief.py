@@ -14,6 +14,7 @@ from drengine.app.plans.earlier_inventory import inventory_before_loss
 from drengine.app.plans.make_plan import Planned
 from drengine.app.recover.compare import Outcome
 from drengine.app.recover.find_ways import Situation
+from drengine.app.recover.lost_region import RegionLoss
 from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.runs.drive import Result
 from drengine.app.status.auto_heal import deadline_line
@@ -24,6 +25,7 @@ from drengine.cli import output
 from drengine.cli.recover.show import loss_warnings, way_doubts
 from drengine.cli.runs.show_plan import key_back, plan_warnings, show_commands
 from drengine.cli.terminal import typed_words
+from drengine.model.consumers import SQL_SERVER
 from drengine.model.findings import counted
 from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.rules.sql import INACCESSIBLE
@@ -31,9 +33,8 @@ from drengine.shell import command
 from drengine.text import one_line, shorten
 
 _SECOND_PERSON: Final = "a second admitted person (no operator's key is here)"
-_AVOID: Final = (
-    "Don't restart, scale or fail over the instances. Pause Terraform and Bicep pipelines."
-)
+_LEAVE_INSTANCES: Final = "Don't restart, scale or fail over the instances."
+_PAUSE_PIPELINES: Final = "Pause Terraform and Bicep pipelines."
 _OLD_NAME: Final = (
     "⚠ Keep the old name only if these people are ready:"
     " the empty HSM can start the auto-heal clock."
@@ -65,7 +66,10 @@ def show_loss(situation: Situation) -> None:
     elif source != azures_source:  # a stated value is always shown as one
         since += f": {source}"
     output.say_wrapped([f"{banner}  {diagnosis}{since}."])
-    say([_AVOID, *loss_warnings(situation)])
+    advice = _PAUSE_PIPELINES
+    if situation.users.instances or situation.users.gaps:
+        advice = f"{_LEAVE_INSTANCES} {advice}"
+    say([advice, *loss_warnings(situation)])
     ways = (outcome.way for outcome in situation.outcomes)
     say(f"⚠ Not checked: {way.title}: {way.why_not}" for way in ways if not way.is_checked)
 
@@ -85,21 +89,39 @@ def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bo
     if people and not has_own_approvers and needs_second_person(situation, way):
         people.append(_SECOND_PERSON)
     needs = f" Needs {', '.join(people)}." if people else ""
-    consumers = counted(situation.users.found, "known consumer")
+    takes = f"Takes {outcome.range_text}"
+    if situation.users.found:
+        takes += f" for {counted(situation.users.found, 'known consumer')}"
     if situation.users.gaps:
-        consumers += " (there may be more: see --verbose)"
-    takes = f"Takes {outcome.range_text} for {consumers}.{needs}"
-    say([f"{title}.", takes, _irreversible(planned)])
+        more = "more" if situation.users.found else "consumers"
+        takes += f" (there may be {more}: see --verbose)"
+    say([f"{title}.", f"{takes}.{needs}", _irreversible(planned)])
 
 
 def show_risks(situation: Situation, planned: Planned, now_ms: int) -> None:
     """Print the auto-heal deadline, and who may stay without a key with the planned option."""
-    outcome, lost = situation.possible[situation.number - 1], situation.proposal.lost
-    way, back = outcome.way, key_back(planned, now_ms)
+    lost, doubts = situation.proposal.lost, [*way_doubts(situation.expected)]
+    if situation.is_region_lost and lost.live:
+        doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
+    say([*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)])
+
+
+def _may_have_waiting_databases(situation: Situation) -> bool:
+    """Return whether a database may be waiting for the key that the planned option restores."""
+    if situation.chosen.only_fails_over:
+        return False  # the HSM has served all the time
+    has_server = any(consumer.type == SQL_SERVER for consumer in situation.consumers)
+    return has_server or bool(situation.users.instances or situation.users.gaps)
+
+
+def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list[str]:
+    way, lost, back = situation.chosen, situation.proposal.lost, key_back(planned, now_ms)
     findings: Any = chain(*planned.findings.values())
     databases = {
         name for finding in findings for name in (finding.facts or {}).get(INACCESSIBLE, ())
     }
+    if not (databases or _may_have_waiting_databases(situation)):
+        return []
     lines = [deadline_line(back, now_ms)] if back else []
     if not back or lost.is_unresponsive:
         lines.append("The auto-heal deadline is 30 min after a database becomes inaccessible.")
@@ -107,7 +129,7 @@ def show_risks(situation: Situation, planned: Planned, now_ms: int) -> None:
         lines.insert(0, f"Inaccessible now: {some_of(sorted(databases))}.")
     elif way.rebuilds and way.keeps_name:
         lines.append(_OLD_NAME)
-    say([*lines, *(f"⚠ {doubt}" for doubt in way_doubts(outcome))])
+    return lines
 
 
 def _title(number: int, outcome: Outcome) -> str:

@@ -142,7 +142,9 @@ def test_two_people_see_what_a_forced_failover_gives_up() -> None:
     ]
     (finding,) = data_is_given_up({"failovers": facts}, ctx)
     assert finding.severity is Severity.WARN
-    assert "when the region was lost (2026-11-22T03:00:00Z) is lost" in finding.message
+    assert (
+        "when the region was lost (no later than 2026-11-22T03:00:00Z) is lost" in finding.message
+    )
 
 
 @pytest.mark.parametrize(

@@ -17,9 +17,10 @@ from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.cli.recover.brief import show_bundles
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Consumer
-from drengine.model.consumers import DISK_SET
+from drengine.model.consumers import DISK_SET, MANAGED_INSTANCE
 from drengine.model.follow_up import still_unwanted
 from drengine.model.key_state import Cause, KeyState
+from drengine.model.outage import InaccessibleDatabase
 from drengine.model.run import REJECTED, RunStatus
 from drengine.model.runbook import RunClass
 
@@ -192,6 +193,22 @@ def test_a_consumer_that_had_its_key_and_is_known_to_lack_it_is_a_new_outage(
     monkeypatch.setattr(module, "read_left_without_key", lambda *_: never_back)
     session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=is_protected)]
     assert session._read_health(RECOVERY) is health
+
+
+def test_a_new_outage_names_each_instance_once(session, monkeypatch):
+    instances = [Consumer(f"/{name}", MANAGED_INSTANCE, name, "g", "", "s", "") for name in "ab"]
+    azure = AzureState(
+        Mock(),
+        live=[target(name=RECOVERY.target)],
+        inaccessible={RECOVERY.target: [InaccessibleDatabase("a", "app")]},
+        key_states=[(instance, KeyState(Cause.NO_ROLE, "")) for instance in instances],
+    )
+    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=True)]
+    session.reporter = Mock()
+    session._read_health(RECOVERY)
+    shown = [call.args[0] for call in session.reporter.warning.call_args_list]
+    assert [line.rpartition(": ")[2] for line in shown] == ["a/app.", "SQL managed instance b."]
 
 
 @pytest.mark.parametrize(("wanted", "warnings"), [("first", 1), (RECOVERY.target.upper(), 0)])

@@ -5,15 +5,20 @@ from __future__ import annotations
 import io
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
-from unit.app.recover.test_options import FILES, purged  # noqa: F401 - `purged` is a fixture
+from unit.app.recover.test_options import FILES, SHOP, purged  # noqa: F401 - `purged` is a fixture
 
+from drengine.app.recover.compare import Loss
+from drengine.app.status.events import Event, in_short
+from drengine.app.status.result import Ended
 from drengine.cli import progress
 from drengine.cli.recover import brief
 from drengine.cli.recover.questions import TerminalQuestions
 from drengine.model.findings import block, warn
 from drengine.model.marks import Mark, MarkKind
+from drengine.model.outcome import KeyCount
 from drengine.model.records import RecordType
 
 # ruff: noqa: F811 - the tests take the imported fixture
@@ -106,10 +111,72 @@ def test_a_step_warns_once_and_only_of_what_no_other_line_says(
 def test_the_old_name_is_a_risk_only_until_databases_are_inaccessible(purged, capsys, facts, shown):
     planned = plan_with()
     planned.findings = {"declare": (warn("T02", "the deadline", **facts),)}
-    brief.show_risks(purged([FILES], is_attended=True), planned, 0)
+    brief.show_risks(purged([SHOP], is_attended=True), planned, 0)
     screen = capsys.readouterr().out
     assert shown in screen
     assert ("old name" in screen) is not bool(facts)
+
+
+@pytest.mark.parametrize(
+    ("consumer", "search", "has_deadline", "has_instances"),
+    [
+        (FILES, {}, False, False),
+        (SHOP, {}, True, False),
+        (FILES, {"instances": 1}, True, True),
+        (FILES, {"gaps": ("a list was refused",)}, True, True),
+    ],
+)
+def test_the_deadline_and_the_instances_are_mentioned_only_if_there_may_be_any(
+    purged, capsys, consumer, search, has_deadline, has_instances
+):
+    situation, planned = purged([consumer], is_attended=True), plan_with()
+    situation, planned.findings = replace(situation, users=replace(situation.users, **search)), {}
+    brief.show_loss(situation)
+    brief.show_risks(situation, planned, 0)
+    screen = capsys.readouterr().out
+    assert ("auto-heal" in screen, "the instances" in screen) == (has_deadline, has_instances)
+    assert "Pause Terraform" in screen
+
+
+def test_an_option_names_the_instances_of_a_lost_region_and_counts_no_zero(purged, capsys):
+    situation, planned = purged([]), plan_with(points_of_no_return=[])
+    situation, planned.findings = replace(situation, is_region_lost=True), {}
+    situation.proposal.lost = replace(
+        situation.proposal.lost, live=Mock(location="westeurope"), local_instances=("alone",)
+    )
+    brief.show_option(situation, planned, has_own_approvers=True)
+    brief.show_risks(situation, planned, 0)
+    screen = capsys.readouterr().out
+    assert f"Takes {situation.expected.range_text}." in screen
+    assert "⚠ Managed instances in westeurope: alone." in screen
+
+
+@pytest.mark.parametrize(("written_off", "stopped"), [((), ["nightly"]), (("nightly",), [])])
+def test_a_stopped_instance_in_a_lost_region_is_not_called_uncounted(purged, written_off, stopped):
+    situation = purged([])
+    instance = SimpleNamespace(id="/managedInstances/nightly", name="nightly")
+    nightly = SimpleNamespace(instance=instance, protector_uri=FILES.key_uri)
+    azure = replace(situation.azure, users=replace(situation.azure.users, stopped=(nightly,)))
+    loss = Loss(azure, situation.proposal, situation.documents, {}, written_off, Mock(), 0)
+    assert loss.at_risk(situation.chosen).stopped == stopped
+
+
+@pytest.mark.parametrize(("with_key", "words"), [(1, "yet"), (2, "by the recovery run")])
+def test_the_objective_is_no_longer_open_once_every_consumer_has_its_key(with_key, words):
+    ended = Ended(0, unknown=("RTO not met yet: 1 consumer was without its key",))
+    assert ended.with_key_count(KeyCount(with_key, 2)).unknown == (
+        f"RTO not met {words}: 1 consumer was without its key",
+    )
+
+
+@pytest.mark.parametrize("is_optional", [True, False])
+def test_a_step_that_the_run_can_skip_does_not_ask_for_a_resume(is_optional):
+    view = Mock(states={"r-1": Mock(rolling_back=False)})
+    view.runbook().step.return_value = Mock(optional=is_optional, is_optional_command=False)
+    record = Mock(run="r-1", type=RecordType.OPERATION_FAILED, body={"step": "try-key"})
+    text = "failed: it is disabled. Remove the cause, then: drengine resume r-1"
+    shown = in_short(view, record, Event(0, "✗", "try-key", text))
+    assert shown.text == ("failed: it is disabled." if is_optional else text)
 
 
 def test_a_gap_says_how_to_see_what_settles_it(purged, capsys):
