@@ -151,5 +151,5 @@ class ProtectionFacts:
 
 
 def to_reseed(copies: int) -> str:
-    """Return the suffix for a count of databases if secondaries need reseeding; else empty."""
-    return f"; {counted(copies, 'secondary needs', 'secondaries need')} reseeding" if copies else ""
+    """Return the suffix for a count of databases if copies aren't online. They may still heal."""
+    return f"; {counted(copies, 'secondary', 'secondaries')} may need reseeding" if copies else ""

@@ -34,7 +34,7 @@ def test_every_instance_is_switched_and_the_standby_says_that_it_took_over(hold)
     report = (result.evidence / "reports/report.md").read_text()
     assert "The standby's keys are those of 20" in report
     assert "no setting or restore history is known to be lost" in report
-    assert not any("must be reseeded" in work for work in result.work_left)
+    assert not any("may need reseeding" in work for work in result.work_left)
 
 
 def test_a_lost_answer_to_the_mark_is_looked_after_and_the_request_not_repeated(hold):

@@ -116,13 +116,13 @@ def still_lost(ctx: StepContext, databases: Sequence[str]) -> Finding:
 
 
 def to_be_seeded(ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]) -> Finding:
-    """Return what people do about the databases of a secondary that do not come back."""
+    """Return what people do about the databases of a secondary that aren't online yet."""
     known = group.get("failover_group") or {}
     name = str(known.get("name") or "the failover group")
     text = (
-        f"{counted(len(databases), 'database')} of the secondary must be reseeded:"
-        f" {named(databases)}. Run mhsm-protect-again, which checks that they are only copies,"
-        f" drops them and creates {name} again, and wait for the seeding"
+        f"{counted(len(databases), 'database')} of the secondary may need reseeding:"
+        f" {named(databases)}. Run mhsm-protect-again, which checks that they are only copies."
+        f" Unless they heal, it drops them and creates {name} again, and waits for the seeding"
     )
     return warn(
         "seeding",

@@ -107,7 +107,7 @@ def test_the_proof_demands_the_primary_and_lists_the_secondary_as_work_for_peopl
     (work,) = [one for one in found.findings if one.severity is Severity.WARN]
     assert "copy/pay" in work.message
     assert "Run mhsm-protect-again, which checks that they are only copies" in work.message
-    assert "drops them and creates fog again, and wait for the seeding" in work.message
+    assert "Unless they heal, it drops them and creates fog again" in work.message
     assert "link and revalidate the key first" in work.advice
     assert [row["instance"] for row in found.evidence["databases"]] == ["first"]
     assert found.evidence["lost_copies"] == [{"instance": "copy", "name": "pay"}]
@@ -116,7 +116,7 @@ def test_the_proof_demands_the_primary_and_lists_the_secondary_as_work_for_peopl
         "task_kinds": {task_key(work.message): "failover-groups"},
     }
     assert found.findings[0].message.startswith("1 of 2 databases")
-    assert found.findings[0].message.endswith("1 secondary needs reseeding")
+    assert found.findings[0].message.endswith("1 secondary may need reseeding")
     lost = asyncio.run(
         REGISTRY.actions["proof.databases"].verify(World("Inaccessible", "").given())
     )

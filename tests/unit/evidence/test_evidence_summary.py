@@ -472,8 +472,9 @@ def test_the_paragraph_names_the_databases_that_did_not_come_back(found):
 
 def test_the_paragraph_says_what_is_to_be_done_about_the_lost_copies_of_a_secondary(found):
     lost = replace(with_lost_copies(found), lost_copies=("mi-b/hr", "mi-b/orders"))
-    assert "4 of 6 managed instance databases online; 2 secondaries need reseeding." in summary_of(
-        lost
+    assert (
+        "4 of 6 managed instance databases online; 2 secondaries may need reseeding."
+        in summary_of(lost)
     )
     assert "4 of 6 managed instance databases online." in summary_of(with_lost_copies(found))
 

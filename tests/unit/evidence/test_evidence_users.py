@@ -230,7 +230,7 @@ def test_an_empty_plan_is_not_recovered_if_it_may_have_missed_an_instance(run, s
 def test_secondaries_that_need_reseeding_are_counted_everywhere(run, tell):
     copies = [{"instance": "mi-b", "name": name} for name in ("orders", "ledger")]
     it = run(databases=tell.DATABASES | {"lost_copies": copies})
-    count = "4 of 6 managed instance databases online; 2 secondaries need reseeding."
+    count = "4 of 6 managed instance databases online; 2 secondaries may need reseeding."
     assert (it.facts.verdict, is_green(it)) == (Verdict.RECOVERED, False)
     assert count in it.ended.lines()
     assert count in it.page["head"].why
