@@ -161,6 +161,8 @@ def _one(
         output.say("This is the kit's signed copy of a run on another machine.")
         return {"run": view.root_run}
     _show(home, with_kit(store, view), ended, verbose=verbose)
+    if estate and not estate.has_read_kits:
+        _warn_of_unread_kit(view, "Waiting for the kit.")
     if view.owner:
         output.say(f"Driven by {view.owner}")
     if hold:
@@ -171,6 +173,12 @@ def _one(
     waiting = [row for row in store.roots(routine=True, only_open=True) if row.run != view.root_run]
     _name_open([*waiting[:1], *incidents])
     return {"run": view.root_run}
+
+
+def _warn_of_unread_kit(view: RunView, advice: str) -> None:
+    if view.protection and view.protection.is_protected:
+        text = "⚠ Only this machine's runs were read. A newer run may have another result."
+        output.say_wrapped([f"{text} {advice}"])
 
 
 def _has_run(store: JournalStore | None, run: str) -> bool:
@@ -233,6 +241,9 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
         if follower.view.root.status is RunStatus.FINISHED:
             ended = exit_of_evidence(store, follower.view)
             _show(home, follower.view, ended, verbose=verbose)
+            if candidate_kits(home, KitOptions()):
+                advice = command("To ask the kit: drengine status {}", follower.view.root_run)
+                _warn_of_unread_kit(follower.view, advice)
             return ended.code
         view, clock = with_kit(store, follower.view), home.clock()
         if output.is_plain(sys.stdout):

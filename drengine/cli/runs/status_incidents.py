@@ -48,6 +48,11 @@ class Estate:
         return self._index
 
     @property
+    def has_read_kits(self) -> bool:
+        """Whether `index` has returned more than the runs of this home."""
+        return self._index is not None
+
+    @property
     def unknown(self) -> list[str]:
         """A sentence for each kit that can't be read."""
         return self._reading.result().unknown

@@ -330,6 +330,25 @@ def test_status_shows_a_run_of_this_home_before_a_hanging_kit_responds(night, st
     assert f"Incident {recovery.run}: recovered; not protected" in status("olga").out
 
 
+def test_status_and_watch_say_so_if_they_show_protection_without_the_kit(
+    night, status, monkeypatch, capsys
+):
+    recovery, is_shown = night.estate.recover(**UNDELETE), Event()
+    night.estate.follow_up(recovery, hsm=OLD)
+    warning, say_wrapped = "Only this machine's runs were read", output.say_wrapped
+
+    def hang(*_):
+        assert is_shown.wait(30)
+        return estate_status.EstateStatus()
+
+    monkeypatch.setattr(estate_status, "estate_status", hang)
+    monkeypatch.setattr(output, "say_wrapped", lambda lines: (say_wrapped(lines), is_shown.set()))
+    assert warning in status("olga", recovery.run).out
+    assert warning not in status("olga", recovery.run).out  # now the kit responds at once
+    run(["watch", recovery.run])
+    assert warning in capsys.readouterr().out
+
+
 @pytest.fixture
 def hang(night, monkeypatch):
     """Return a function after which the kit doesn't respond for names that have some text."""
