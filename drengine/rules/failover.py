@@ -140,6 +140,12 @@ def copies_are_given_up(facts: JsonObject, ctx: RuleContext) -> Findings:
                 " on the instance says that they may be lost permanently"
             )
             found.append(warn("reseed", text, "Reject unless the database owner has decided that."))
+        elif one.get("failed_over"):
+            text = (
+                f"{name} has failed over and back. The activity log shows {copies} as inaccessible"
+                " since before that, but its entries can be late"
+            )
+            found.append(warn("reseed", text, "Reject if applications wrote to them meanwhile."))
         found += [
             warn("reseed", f"drops permanently: {copy}", only_if, **{BRIEF: brief})
             for copy in one["drop"]

@@ -22,6 +22,7 @@ from drengine.actions.sql.lost_copies import (
     Pair,
     Seen,
     create_command,
+    failovers_since_inventory,
     has_discard_tag,
     is_seeding,
     list_command,
@@ -105,6 +106,7 @@ def _dated(pairs: Mapping[_Key, Pair], inventory: Mapping[str, Any]) -> dict[_Ke
             originals=dates.get(pair.primary.lower(), {}),
             replicas=dates.get(pair.secondary.lower(), {}),
             recorded_at=_last_read(inventory, pair),
+            recorded_primary=recorded[key].primary if key in recorded else "",
             failed_over=pair.failed_over or has_other_roles,
         )
     return dated
@@ -124,10 +126,12 @@ def _last_read(inventory: Mapping[str, Any], pair: Pair) -> str:
 
 def _joined(earlier: Pair, later: Pair) -> Pair:
     """Return a group that two recoveries have read. Its copies may date from the earlier loss."""
+    oldest = min(earlier, later, key=lambda pair: pair.recorded_at)
     joined = replace(
         later,
         since=min(earlier.since, later.since),
-        recorded_at=min(earlier.recorded_at, later.recorded_at),
+        recorded_at=oldest.recorded_at,
+        recorded_primary=oldest.recorded_primary,
     )
     if not is_same_id(earlier.primary, later.primary):
         return replace(joined, failed_over=True)
@@ -402,6 +406,8 @@ async def _planned(ctx: StepContext, pair: Pair, written_off: Sequence[str]) -> 
         found = await obstacles(ctx, due, seen) or await refusals(ctx, due)
         if copies:
             found += await _endpoint_obstacles(ctx, due, _planned_endpoints(ctx))
+        if copies and not found and (await failovers_since_inventory(ctx, due)).logged:
+            due = replace(due, failed_over=True)  # so that the gate names it
     except AzureError as error:
         return replace(pair, why=error.message), False
     return (replace(pair, why=format_reasons(found)), False) if found else (due, True)
@@ -421,6 +427,7 @@ async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
             "delete_group_first": pair.replaces,
             "policy": pair.policy,
             **({"discards_writes": True} if pair.discards_writes else {}),
+            **({"failed_over": True} if pair.failed_over and pair.copies else {}),
         }
         for pair in _due(ctx)
     ]

@@ -60,6 +60,7 @@ from drengine.actions.sql.lost_copies import (
     lacks_only_group,
     link_command,
     list_command,
+    needs_owners_decision,
     obstacles,
     read_pair,
     relocking,
@@ -144,6 +145,13 @@ def _refusal(ctx: StepContext, seen: Seen, found: Sequence[Obstacle]) -> Undecid
     then = command("Then: drengine resume {}", ctx.root)
     if remedies(found):
         advice = f"Run: {remedies(found)}   {then}{relocking(found)}"
+    elif needs_owners_decision(found):
+        # Resuming doesn't help: the decision counts only in a plan whose gate has warned of it.
+        cancel = command("drengine cancel {} --reason TEXT", ctx.root)
+        advice = (
+            f"{caution(found)} The database owner decides that in a new run of mhsm-protect-again."
+            f" First end this one: {cancel}"
+        )
     elif lacks_only_group(seen, found):
         advice = f"Create the group manually: {create_command(pair)}   {then}"
     else:

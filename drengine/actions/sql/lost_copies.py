@@ -36,7 +36,7 @@ from drengine.shell import command
 ONLINE, INACCESSIBLE = "Online", "Inaccessible"
 _LAST_WRITES: Final = "so the secondary may hold the last writes"
 DISCARD_TAG: Final = "drengine-discard-unreplicated-writes"
-"""On a former primary, the database owner's decision. Its value limits it to one incident."""
+"""On a former primary, the database owner's decision. Its value limits it to one recovery."""
 MANUAL_PROCEDURE: Final = (
     "If no run can do it, follow the section Reseed manually: drengine explain sqlmi-reseed-group"
 )
@@ -64,7 +64,8 @@ class Pair:
         failed_over: whether the roles changed between the inventory and the end of the recovery.
         recovered_at: UTC text: when the recovery's last step began. A later failover always
             forbids a drop.
-        discards_writes: whether the secondary had `DISCARD_TAG` for this incident.
+        recorded_primary: the id of the primary in the inventory of `recorded_at`; empty if unknown.
+        discards_writes: whether the plan found `DISCARD_TAG`, so that its gate warns of it.
         copies: the databases to drop, as Azure spells them.
         replaces: whether the group still exists. It seeds nothing until it is created again.
         why: why drengine does not reseed it; empty if it does, or nothing is lost.
@@ -92,6 +93,7 @@ class Pair:
     endpoints: Sequence[str] = ()
     endpoint_count: int = 0
     recovered_at: str = ""
+    recorded_primary: str = ""
     discards_writes: bool = False
 
     @classmethod
@@ -244,7 +246,7 @@ def is_same_time(one: str, other: str) -> bool:
 
 
 async def _of_failovers(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstacle]:
-    failovers = await _failovers_since_inventory(ctx, pair) if pair.since else Failovers()
+    failovers = await failovers_since_inventory(ctx, pair) if pair.since else Failovers()
     text = f"{failovers.describe()}, {_LAST_WRITES}"
     if failovers.answer is FailedOver.UNKNOWN and failovers.is_transient:
         hint = "Try again when Azure responds."
@@ -261,7 +263,10 @@ async def _of_failovers(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstac
         return [Obstacle(text, endangers=True, advice=advice)]
     if failovers.roles_differ or not _were_before_recovery_ended(pair, failovers):
         return [Obstacle(text, endangers=True)]
-    if pair.discards_writes or await _were_copies_lost_first(ctx, pair, seen, failovers):
+    # The tag is read again: the owner may withdraw it while the run waits for the copies to heal.
+    if pair.discards_writes and await has_discard_tag(ctx, pair):
+        return []
+    if await _were_copies_lost_first(ctx, pair, seen, failovers):
         return []
     return [Obstacle(text, endangers=True, remedy=_discard_command(pair))]
 
@@ -281,6 +286,8 @@ async def _were_copies_lost_first(
 
     Such a copy can't have accepted a write while it was the primary.
     """
+    if not is_same_id(pair.recorded_primary, pair.primary):
+        return False  # they were the originals, even if the log lacks the failover away from them
     if not failovers.logged or not is_same_id(failovers.logged[0].new_primary, pair.secondary):
         return False
     recorded_ms, incident_ms = instant_ms(pair.recorded_at), instant_ms(pair.since) or 0
@@ -314,11 +321,12 @@ async def has_discard_tag(ctx: StepContext, pair: Pair) -> bool:
         if error.transient:
             raise
         return False
-    return bool(pair.since) and (instance.get("tags") or {}).get(DISCARD_TAG) == _tag_value(pair)
+    return (instance.get("tags") or {}).get(DISCARD_TAG) == _tag_value(pair)
 
 
 def _tag_value(pair: Pair) -> str:
-    return f"incident-{pair.since.replace(':', '')}"
+    # Not `since`: losses in a row share it, and a decision must not cover a later failover.
+    return f"recovery-{pair.recovered_at.replace(':', '')}"
 
 
 def _discard_command(pair: Pair) -> str:
@@ -326,7 +334,8 @@ def _discard_command(pair: Pair) -> str:
     return command(text, pair.secondary, f"{DISCARD_TAG}={_tag_value(pair)}")
 
 
-async def _failovers_since_inventory(ctx: StepContext, pair: Pair) -> Failovers:
+async def failovers_since_inventory(ctx: StepContext, pair: Pair) -> Failovers:
+    """Return the failovers after which the secondary may have writes that the primary lacks."""
     members = (pair.primary, pair.secondary, pair.location, pair.partner_location)
     group = RecordedGroup(pair.group, *members, since=pair.since)
     recorded_ms, incident_ms = instant_ms(pair.recorded_at), instant_ms(pair.since) or 0
@@ -381,13 +390,18 @@ def reseed_commands(pair: Pair, seen: Seen, found: Sequence[Obstacle]) -> tuple[
     """
     if remedy := remedies(found):
         return (f"{remedy}   # then plan mhsm-protect-again again.{relocking(found)}",)
-    risks = [obstacle for obstacle in found if obstacle.endangers]
-    if risks and all(obstacle.remedy for obstacle in risks):
-        return (f"{risks[0].remedy}   # {_describe_decision(pair)}",)
+    if needs_owners_decision(found):
+        return (f"{_discard_command(pair)}   # {_describe_decision(pair)}",)
     if lacks_only_group(seen, found):
         return (create_command(pair),)
     advice = f"{caution(found)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
     return list_command(pair.primary), f"{list_command(pair.secondary)}   # {advice}"
+
+
+def needs_owners_decision(found: Sequence[Obstacle]) -> bool:
+    """Whether the only data at risk are writes that `DISCARD_TAG` can give up."""
+    risks = [obstacle for obstacle in found if obstacle.endangers]
+    return bool(risks) and all(obstacle.remedy for obstacle in risks)
 
 
 def _describe_decision(pair: Pair) -> str:

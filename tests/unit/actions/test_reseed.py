@@ -90,6 +90,7 @@ PAIR = Pair(
     replicas=dict.fromkeys(NAMES, COPIED),
     copies=list(NAMES),
     recorded_at=RECORDED,
+    recorded_primary=A,
 )
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.action import Busy
+from drengine.actions.action import Busy, Undecidable
 from drengine.actions.estate.plan_reseed import observe_reseed
 from drengine.actions.estate.reseed import DROP_COPIES
 from drengine.actions.sql.lost_copies import DISCARD_TAG, Pair
@@ -18,7 +18,21 @@ from drengine.model.run import StepState
 from drengine.model.times import MINUTE_MS, utc_seconds
 from drengine.rules.failover import copies_are_given_up
 
-from .test_reseed import FOG, NAMES, NOW, A, Azure, B, missing, planned, roles, step
+from .test_reseed import (
+    COPIED,
+    FIRST,
+    FOG,
+    NAMES,
+    NOW,
+    A,
+    Azure,
+    B,
+    both,
+    missing,
+    planned,
+    roles,
+    step,
+)
 
 
 def ago(minutes: int) -> str:
@@ -51,8 +65,11 @@ def test_copies_that_were_lost_before_the_failover_are_reseeded_after_the_failba
     read_primary, primary, log
 ):
     azure = Azure(primary=primary, log=log, key_losses=LOST_FIRST)
-    (pair,) = plan_follow_up(azure, read_primary).plan["reseed"]["groups"]
+    ctx = plan_follow_up(azure, read_primary)
+    (pair,) = ctx.plan["reseed"]["groups"]
     assert (pair["primary"], pair["secondary"], pair["copies"]) == (A, B, list(NAMES))
+    warning = copies_are_given_up({"reseed": asyncio.run(observe_reseed(ctx))}, ctx)[0]
+    assert warning.message.startswith("fog has failed over and back")
 
 
 @pytest.mark.parametrize(
@@ -85,8 +102,37 @@ def test_a_copy_that_may_have_taken_writes_is_kept_until_its_owner_sets_the_prin
     assert "b/hr, b/orders may have writes that the primary lacks" in warning.message
 
 
-def test_the_tag_of_another_incident_does_not_count():
-    azure = TaggedAzure(log=THERE_AND_BACK, tags={DISCARD_TAG: "incident-2026-01-01T000000Z"})
+def with_printed_tag() -> TaggedAzure:
+    azure = TaggedAzure(log=THERE_AND_BACK)
+    (line,) = missing(plan_follow_up(azure))[0].commands
+    azure.tags[DISCARD_TAG] = shlex.split(line, comments=True)[-1].partition("=")[2]
+    return azure
+
+
+def test_a_tag_does_not_cover_the_failover_of_a_later_recovery_of_the_same_incident():
+    azure = with_printed_tag()
+    azure.log = [*THERE_AND_BACK, (TO_B, ago(8)), (FOG, ago(4))]
+    last_step = StepState("prove", began_ms=NOW - MINUTE_MS)
+    ctx = planned(azure, steps=roles(B), child_steps={"prove": last_step})
+    assert ctx.plan["reseed"]["groups"] == []
+
+
+def test_removing_the_tag_stops_an_approved_drop_and_the_run_says_how_to_go_on():
+    azure = with_printed_tag()
+    (pair,) = plan_follow_up(azure).plan["reseed"]["groups"]
+    azure.tags.clear()
+    refusal = asyncio.run(DROP_COPIES.probe(step(azure, Pair.from_json(pair))))
+    assert isinstance(refusal, Undecidable)
+    assert "drengine cancel" in refusal.advice
+
+
+def test_the_inventorys_primary_is_kept_if_the_log_lacks_the_failover_away_from_it():
+    azure = Azure(
+        on_a=both("Inaccessible", FIRST),
+        on_b=both("Online", COPIED),
+        log=[(FOG, ago(40)), (TO_B, ago(20))],
+        key_losses=[KeyLoss("a", name, ago(55), ended=False) for name in NAMES],
+    )
     assert plan_follow_up(azure).plan["reseed"]["groups"] == []
 
 
