@@ -43,7 +43,7 @@ def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
 def remedy_after_start(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:
     """Return the remedy for an instance that is running again, and lacks its key."""
     if hsm.holds(key_uri):
-        return Remedy("revalidate its key", revalidate_instance_command(instance_id, key_uri))
+        return Remedy("revalidate its key", revalidate_instance_command(instance_id))
     try:
         kid = kid_on(key_uri, hsm.host)
     except InputError:
@@ -60,9 +60,14 @@ def stopped_task(ctx: StepContext, instance_id: str, key_uri: str) -> str:
     return f"database owner: {name} is stopped; {remedy.advice}: {remedy.command}"
 
 
-def revalidate_instance_command(instance_id: str, key_uri: str) -> str:
-    """Return the command that makes an instance check its key and its databases again."""
-    return command("az sql mi tde-key set --ids {} -t AzureKeyVault --kid {}", instance_id, key_uri)
+def revalidate_instance_command(instance_id: str) -> str:
+    """Return the command that makes an instance check its key and its databases again.
+
+    az has no command for it. `az sql mi tde-key set` writes the protector instead, without its
+    setting for automatic rotation, and SQL accepts only the newest version as a protector.
+    """
+    url = f"{instance_id}/reevaluateInaccessibleDatabaseState?api-version=2025-01-01"
+    return command("az rest --method post --url {}", url)
 
 
 def instance_as_consumer(instance_id: str, key_uri: str) -> Consumer:

@@ -268,6 +268,8 @@ class KeyStateReader:
             has_role, why_unknown = decide_role(
                 consumer, access.roles, roles_before, self._no_groups, was_switched=was_switched
             )
+        if not version and consumer.type == SQL_SERVER:
+            version = _find_newest_enabled(access.versions or ())
         key_problem, version = _find_key_problem(access.versions, version, self._now_ms)
         return replace(
             reading,
@@ -290,7 +292,8 @@ class KeyStateReader:
         except AzureError as error:
             errors.append(error)
         try:
-            assignments = await hsm.role_assignments(key)
+            # A scope may be case-sensitive, so the key is spelled as the HSM spells it.
+            assignments = await hsm.role_assignments(versions[0].name if versions else key)
         except AzureError as error:
             errors.append(error)
             return _KeyAccess(versions, None, None, _describe_unread(errors[0]), errors)
@@ -311,6 +314,14 @@ def _describe_unread(error: AzureError) -> str:
     if isinstance(error, NotAuthorized):
         return f"a permission is missing: {gap_text(error)}"
     return gap_text(error)
+
+
+def _find_newest_enabled(versions: Sequence[KeyVersion]) -> str:
+    """Return the version that SQL Database uses for a key without a version; empty if none.
+
+    Source: "Azure SQL transparent data encryption with customer-managed key", on versionless keys.
+    """
+    return next((key.version.lower() for key in reversed(versions) if key.enabled), "")
 
 
 def _find_key_problem(

@@ -352,9 +352,7 @@ def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
     instance_ids = [seen.instance.id for seen in late]
     how = _switch_command(ctx, instance_ids)
     if str(ctx.values["hsm"]).lower() == ctx.target.name.lower():
-        how = " && ".join(
-            revalidate_instance_command(seen.instance.id, seen.protector.uri) for seen in late
-        )
+        how = " && ".join(map(revalidate_instance_command, instance_ids))
     return (
         f"database owner: this run's plan doesn't include {names}. As soon as {ctx.target.name} has"
         f" the keys, run this; it can run beside this run: {how}"

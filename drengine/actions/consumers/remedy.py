@@ -74,7 +74,7 @@ def find_remedy(
     # After the auto-heal window, databases stay inaccessible although the key is back.
     revalidate = revalidate_command(consumer)
     if consumer.type == MANAGED_INSTANCE:
-        revalidate = revalidate_instance_command(consumer.id, state.key_uri)
+        revalidate = revalidate_instance_command(consumer.id)
     return Remedy(f"{remedy.advice}, then revalidate its key", f"{remedy.command} && {revalidate}")
 
 

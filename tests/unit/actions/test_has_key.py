@@ -81,8 +81,9 @@ class Azure:
     async def versions(self, _: str) -> Any:
         return self._respond("versions", self.keys)
 
-    async def role_assignments(self, *_: str) -> Any:
-        return self._respond("roles", self.roles)
+    async def role_assignments(self, *keys: str) -> Any:
+        scopes = ("/", "/keys", *(f"/keys/{key}" for key in keys))
+        return self._respond("roles", [role for role in self.roles if role.scope in scopes])
 
     async def key_operations(self) -> Any:
         operations = {"wraps": {"wrap", "unwrap"}, "reads": set(), "signs": {"sign"}}
@@ -163,6 +164,19 @@ def test_sql_lacks_a_disabled_key_or_a_removed_role_before_a_database_is_inacces
     assert Azure(consumer, roles=[]).cause() is Cause.NO_ROLE
 
 
+@pytest.mark.parametrize(
+    ("is_older_enabled", "cause"), [(True, Cause.HEALTHY), (False, Cause.KEY_UNUSABLE)]
+)
+def test_a_sql_server_without_a_key_version_uses_the_newest_enabled_one(is_older_enabled, cause):
+    keys = [version("1", enabled=is_older_enabled), version("2", enabled=False)]
+    assert Azure(replace(DISKS, type=SQL_SERVER, key_uri=KEY), keys=keys).cause() is cause
+
+
+def test_the_roles_on_a_key_are_listed_under_the_name_that_the_hsm_shows():
+    keys = [replace(version("1"), name="Data")]
+    assert Azure(keys=keys, roles=[role("own", "/keys/Data")]).cause() is Cause.PROVED
+
+
 def test_an_hsm_that_cannot_be_read_from_here_does_not_put_a_healthy_instance_in_doubt():
     reader = Azure(errors={"versions": AzureError("no route")}).reader()
     assert asyncio.run(reader.read_instance(INSTANCE)).cause is Cause.HEALTHY
@@ -185,6 +199,14 @@ def test_the_remedy_for_a_disabled_key_enables_the_version_in_use(key_uri, used_
     assert remedy_command(azure) == (
         f"az keyvault key set-attributes --hsm-name target -n data --version {enabled}"
         " --enabled true"
+    )
+
+
+def test_an_instance_is_revalidated_without_writing_its_protector():
+    azure = Azure(replace(DISKS, id="/mi", type=MANAGED_INSTANCE), roles=[], statuses=("Down",))
+    assert remedy_command(azure).partition(" && ")[2] == (
+        "az rest --method post --url"
+        " '/mi/reevaluateInaccessibleDatabaseState?api-version=2025-01-01'"
     )
 
 

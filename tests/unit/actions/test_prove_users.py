@@ -151,7 +151,7 @@ def test_a_stopped_instance_whose_hsm_is_back_is_to_be_started_and_checked():
     verified = Estate({"mi-a": NEW, "parked": NEW}, stopped=("parked",)).verified(hsm="target")
     (task,) = verified.outputs[WORK_LEFT]
     assert task.startswith("database owner: parked is stopped; when it is needed, start it, and")
-    assert f"revalidate its key (az sql mi tde-key set --ids {MI}/parked -t AzureKeyVault" in task
+    assert f"its key (az rest --method post --url '{MI}/parked/reevaluateInaccessible" in task
 
 
 def test_a_known_instance_that_cannot_be_read_is_counted_and_does_not_decide_the_verdict():
