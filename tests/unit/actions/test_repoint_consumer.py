@@ -12,7 +12,7 @@ from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Busy, Present
 from drengine.actions.registry import REGISTRY
-from drengine.errors import AzureError, GuardError
+from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.cloud import Consumer, Database, InstanceKey, KeyVersion, Protector
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
 from drengine.model.findings import all_hold
@@ -64,6 +64,9 @@ class World:
     async def put_protector(self, server: str, key_name: str) -> Any:
         self.sent.append((server, key_name))
         return {}
+
+    async def role_assignments(self, *_keys: str) -> list[object]:
+        raise NotAuthorized("listing the role assignments answered 403", status=403)
 
     async def versions(self, key: str) -> list[KeyVersion]:
         made = {VERSION: 1, NEWEST: 2}
