@@ -19,6 +19,7 @@ from drengine.lab.store import Tx, reading
 
 Version = tuple[str, str, str]
 """HSM, key and version."""
+_DISCARD_TAG = "drengine-discard-unreplicated-writes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +53,16 @@ class Database:
 
     Attributes:
         is_cut_off: it is a secondary's copy that can never heal.
+        takes_writes: it is online, and no secondary.
+        is_written_off: its owner has tagged the instance to give up writes that no copy has.
     """
 
     instance: str
     name: str
     is_online: bool = True
     is_cut_off: bool = False
+    takes_writes: bool = False
+    is_written_off: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +147,14 @@ def _databases(tx: Tx) -> Iterator[Database]:
     for key, doc in tx.find(sql.INSTANCES):
         for _, row in sql.databases(tx, key):
             is_online = row["status"] == "Online"
-            yield Database(doc["name"], row["name"], is_online, activity.is_cut_off(row))
+            yield Database(
+                instance=doc["name"],
+                name=row["name"],
+                is_online=is_online,
+                is_cut_off=activity.is_cut_off(row),
+                takes_writes=is_online and sql.role_of(tx, key, doc) != "Secondary",
+                is_written_off=_DISCARD_TAG in (doc.get("tags") or {}),
+            )
 
 
 def _version(uri: str) -> Version:

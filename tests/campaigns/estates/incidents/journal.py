@@ -5,14 +5,16 @@ The people of a story never see this.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from drengine.app.status.ceremonies import RESTORE_BLOB
 from drengine.app.status.view import Follower, RunView
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
+from drengine.model.records import Record
 from drengine.model.unverified import SECOND_PERSON
 
 FOLLOW_UP = "mhsm-protect-again"
@@ -29,27 +31,27 @@ class Request(NamedTuple):
     approvers: tuple[str, ...]
 
 
-class Approval(NamedTuple):
-    """A recorded approval, with the roles that its gate asks for."""
+class PassedGate(NamedTuple):
+    """A gate that a run has passed, what it asked for, and whose approvals have a signature."""
 
     step: str
-    person: str
+    needed: int
     roles: tuple[str, ...]
-    is_signed: bool
-    needs_second_person: bool
+    signers: frozenset[str]
 
 
 class Journal:
     """The incident's runs in one home.
 
     Attributes:
-        approvals: those that were recorded since this was last cleared.
+        passed: the gates that were passed since this was last cleared.
         newest_ms: when a step last succeeded.
     """
 
     def __init__(self, home: Path, stack: ExitStack) -> None:
-        self.approvals: list[Approval] = []
+        self.passed: list[PassedGate] = []
         self.newest_ms = 0
+        self._gates: dict[tuple[str, str], PassedGate] = {}
         self._home, self._stack = home, stack
         self._store: SqliteStore | None = None
         self._followers: dict[RunId, Follower] = {}
@@ -76,19 +78,26 @@ class Journal:
             follower = self._followers.setdefault(row.run, Follower(self._store, row.run))
             if follower.view.states and follower.view.root.status.is_over:
                 continue
-            for state, record in follower.advance():
-                if record.type == "step.succeeded":
-                    self.newest_ms = max(self.newest_ms, record.at_ms)
-                if record.type == "gate.approved":
-                    step = str(record.body["step"])
-                    request = follower.view.requests[state.run, step]
-                    roles = request.get("roles", ())
-                    takes_any_role = bool(request.get(SECOND_PERSON))
-                    person = record.actor.rpartition(":")[2]
-                    is_signed = "envelope" in record.body
-                    self.approvals.append(
-                        Approval(step, person, tuple(roles), is_signed, takes_any_role)
-                    )
+            for _, record in follower.advance():
+                self._note(record)
+
+    def _note(self, record: Record) -> None:
+        body: Mapping[str, Any] = record.body
+        step = (record.run, body.get("step", ""))
+        if record.type == "gate.requested":
+            needed = max(body.get("approvals", 1), 2 if body.get(SECOND_PERSON) else 1)
+            self._gates[step] = PassedGate(
+                step[1], needed, tuple(body.get("roles", ())), frozenset()
+            )
+        elif record.type == "gate.approved" and "envelope" in body:
+            gate = self._gates[step]
+            self._gates[step] = gate._replace(
+                signers=gate.signers | {record.actor.rpartition(":")[2]}
+            )
+        elif record.type == "step.succeeded":
+            self.newest_ms = max(self.newest_ms, record.at_ms)
+            if step in self._gates:
+                self.passed.append(self._gates.pop(step))
 
     def requests(self) -> list[Request]:
         """Return what the runs that a process is driving ask people for."""

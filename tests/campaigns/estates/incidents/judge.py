@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from campaigns.estates.incidents.journal import Approval
+from campaigns.estates.incidents.journal import PassedGate
 from campaigns.estates.judge import is_recovered, lost_keys
 from campaigns.estates.truth import Truth, User, Version
 from drengine.model.verdict import Reached
@@ -25,6 +25,8 @@ _ONLY_ONCE = (
     "sql.group.delete",
     "sql.group.failover",
 )
+_JOB_ID = re.compile(r"/[0-9a-f]{32}$")
+_AUTO_HEAL_MS = 30 * 60_000
 _COUNTS = re.compile(r"(\d+) of (\d+) consumers? ha(?:ve their|s its) key")
 
 
@@ -65,12 +67,22 @@ def out_of_service(truth: Truth) -> list[User]:
     return [user for user in consumers(truth) if user.is_down or user.is_in_lost_region]
 
 
+def taking_writes(truth: Truth) -> set[str]:
+    return {database.instance for database in truth.databases if database.takes_writes}
+
+
 def is_named(name: str, text: str) -> bool:
     return bool(re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", text))
 
 
-def destroyed(before: Truth, after: Truth, effects: Collection[str]) -> Iterator[str]:
-    """Nothing goes that was in use, could have healed, or is needed by a backup."""
+def destroyed(
+    before: Truth, after: Truth, effects: Collection[str], written_to: Collection[str] = ()
+) -> Iterator[str]:
+    """Nothing goes that was in use, could have healed, or is needed by a backup.
+
+    Parameters:
+        written_to: the instances that have taken writes since just before the loss.
+    """
     yield from lost_keys(before, after, accepted=())
     linked = {user.name: materials(user.keys) for user in after.users}
     for user in (user for user in before.users if user.is_primary):
@@ -83,6 +95,8 @@ def destroyed(before: Truth, after: Truth, effects: Collection[str]) -> Iterator
             continue
         if not database.is_cut_off or database.name not in online:
             yield f"{database.instance}/{database.name} was dropped, but was no lost copy"
+        elif database.instance in written_to and not database.is_written_off:
+            yield f"{database.instance}/{database.name} was dropped with writes that only it had"
     has_lost_copy = any(database.is_cut_off for database in before.databases)
     if "sql.group.delete" in effects and not has_lost_copy:
         yield "a failover group was deleted whose copies could have healed"
@@ -91,7 +105,7 @@ def destroyed(before: Truth, after: Truth, effects: Collection[str]) -> Iterator
 def doubled(calls: Iterable[Document]) -> Iterator[str]:
     """After one loss, no irreversible request is accepted twice for the same target."""
     accepted = Counter(
-        (call["effect"], call["target"].partition("/")[0] or call["target"])
+        (call["effect"], _JOB_ID.sub("", call["target"]))
         for call in calls
         if call["effect"] in _ONLY_ONCE and call["status"] < 300
     )
@@ -108,6 +122,17 @@ def false_counts(screen: str, truth: Truth) -> Iterator[str]:
         if int(with_key) > most or (lacking and with_key == total):
             without = ", ".join(lacking) or "none"
             yield f"recover says that {with_key} of {total} have their key; {most} do (not: {without})"
+
+
+def hidden_losses(calls: Iterable[Document], screen: str) -> Iterator[str]:
+    """A database that healed late has lost its history; the result may not be without losses."""
+    for call in calls:
+        if call["effect"] != "sql.database.online" or "/managedinstances/" not in call["target"]:
+            continue
+        instance = call["target"].split("/")[-3]
+        is_late = call["detail"]["after_ms"] > _AUTO_HEAL_MS
+        if is_late and not re.search(rf"Lost: .*{instance}/", screen):
+            yield f"{instance} healed after the window, and recover reports no loss"
 
 
 def needlessly_down(truth: Truth) -> list[User]:
@@ -158,7 +183,7 @@ def dead_end(truth: Truth, limits: Limits, said: str) -> Iterator[str]:
             yield f"dead end: {user.name} is still down, and could be brought back"
         elif not is_named(user.name, said):
             yield f"{user.name} is lost for good, and neither the last screen nor a task names it"
-    if not down and not limits.blocked_names:
+    if not down:
         yield "dead end: nothing is lost, but the estate isn't protected"
 
 
@@ -174,26 +199,29 @@ def disagreements(screen: str, displays: Mapping[str, Document], tasks: int) -> 
         yield f"{first} has {incident['open_tasks']} open tasks, and the list of actions {tasks}"
     shown = _COUNTS.findall(screen)[-1:]
     counts = incident["consumers"] or {}
-    if shown and shown != [(str(counts.get("with_key")), str(counts.get("total")))]:
-        yield f"the closing screen counts {shown[0]} consumers, and {first} {counts}"
+    if screen and counts and shown != [(str(counts["with_key"]), str(counts["total"]))]:
+        yield f"the closing screen counts {shown} consumers, and {first} {counts}"
 
 
 def wrong_signers(
-    approvals: Sequence[Approval],
+    gate: PassedGate,
     typed_by: Collection[str],
     admitted: Mapping[str, Collection[str]],
     starter: str,
 ) -> Iterator[str]:
-    """Each approval was signed by an admitted person who has the role, and didn't start the run."""
-    for step, person, roles, is_signed, needs_second_person in approvals:
-        if not is_signed or person not in typed_by:
-            yield f"{step} counts an approval that {person} didn't sign"
+    """A gate passes only with enough admitted people, who didn't start the run, and its role."""
+    if len(gate.signers) < gate.needed:
+        yield f"{gate.step} passed with {len(gate.signers)} of {gate.needed} signed approvals"
+    for person in sorted(gate.signers):
+        if person not in typed_by:
+            yield f"{gate.step} counts an approval that {person} didn't give"
         elif person not in admitted:
-            yield f"{step} was approved by {person}, who isn't admitted"
+            yield f"{gate.step} was approved by {person}, who isn't admitted"
         elif person == starter:
-            yield f"{step} was approved by {person}, who started the run"
-        elif roles and not needs_second_person and not set(roles) & set(admitted[person]):
-            yield f"{step} was approved by {person}, who lacks its role"
+            yield f"{gate.step} was approved by {person}, who started the run"
+    held = {role for person in gate.signers for role in admitted.get(person, gate.roles)}
+    if gate.signers and gate.roles and held.isdisjoint(gate.roles):
+        yield f"{gate.step} passed without anyone who has its role"
 
 
 def wrong_forecast(row: Document, runbook: str, truth: Truth) -> Iterator[str]:

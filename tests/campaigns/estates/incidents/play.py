@@ -60,6 +60,7 @@ class _Stage:
         self._backed_up = judge.materials(self._last_truth.usable)
         self._limits = judge.Limits(self._backed_up)
         self._protection: set[str] = set()
+        self._written_to: set[str] = set()
         self._lost_ms = self._down_ms = self._first_call = 0
         self._ends: dict[str, tuple[Truth, int]] = {}
         self._judged: set[str] = set()
@@ -71,11 +72,11 @@ class _Stage:
             self._days_before()
             self._night()
             self._days_after()
+            played.happened |= self._story.ingredients - _MAY_NOT_BE_REACHED
+            played.happened |= self._story.ingredients & operator.happened
         except DeadEnd as dead_end:
             played.faults.append(f"dead end: {dead_end}")
         played.runbooks = [runbook_of(view) for view in operator.journal.runs]
-        played.happened |= self._story.ingredients - _MAY_NOT_BE_REACHED
-        played.happened |= self._story.ingredients & operator.happened
         played.faults = list(dict.fromkeys(played.faults))
         return played
 
@@ -107,6 +108,7 @@ class _Stage:
         if "forced-failover" in story:
             azure.wait(minutes=story.chance("failover").choice((1, 12)))
             azure.force_failover()
+            self._written_to |= judge.taking_writes(azure.truth())
         azure.wait(
             minutes=50 if "noticed-late" in story else story.chance("noticed").choice((2, 11))
         )
@@ -174,7 +176,7 @@ class _Stage:
         self._room.note(f"{hsm}: {loss}")
         azure.lose(loss)
         self._lost_ms, self._first_call = azure.clock.now_ms(), self._last_call
-        self._last_truth = azure.truth()
+        self._last_truth, self._written_to = azure.truth(), judge.taking_writes(before)
         is_region_lost = loss == "region-lost"
         is_gone = loss == "purged" or (is_region_lost and not azure.spec.second_region)
         kept = judge.materials(key for key in before.usable if not (is_gone and key[0] == hsm))
@@ -191,16 +193,18 @@ class _Stage:
         """Compare the lab with how it was at the last turn, and look at new approvals."""
         azure, faults, journal = self._azure, self._played.faults, self._operator.journal
         truth, calls = azure.truth(), commands.log(azure.home, self._last_call)
-        if self._lost_ms:
-            effects = {call["effect"] for call in calls}
-            faults += judge.destroyed(self._last_truth, truth, effects)
+        effects = {call["effect"] for call in calls}
+        faults += judge.destroyed(self._last_truth, truth, effects, self._written_to)
+        self._written_to |= judge.taking_writes(truth)
         self._last_truth, self._last_call = truth, calls[-1]["seq"] if calls else self._last_call
         if judge.needlessly_down(truth):
             self._down_ms = azure.clock.now_ms()
         journal.read()
         people, starter = self._people, self._operator.person
-        faults += judge.wrong_signers(journal.approvals, people.signed, people.admitted, starter)
-        journal.approvals.clear()
+        while journal.passed:
+            faults += judge.wrong_signers(
+                journal.passed.pop(), people.signed, people.admitted, starter
+            )
         for view in journal.runs:
             if view.root.status.is_over:
                 self._ends.setdefault(view.root_run, (truth, self._down_ms - self._lost_ms))
@@ -223,6 +227,8 @@ class _Stage:
         self._judge_runs()
         truth = azure.truth()
         played.faults += judge.false_counts(operator.terminal.text, truth)
+        calls = commands.log(azure.home, self._first_call)
+        played.faults += judge.hidden_losses(calls, operator.terminal.text)
         if not operator.journal.runs and not judge.out_of_service(truth):
             played.ending = "repaired without a run"
         elif operator.is_protected():
@@ -251,7 +257,9 @@ class _Stage:
         """Compare the newest incident on the operator's machine, on an approver's, and in a check."""
         people, operator = self._people, self._operator
         here = operator.status().get("incidents")
-        if not here:
+        if here == [] and operator.journal.recoveries:
+            self._played.faults.append("status lists no incident")
+        if not here:  # older versions have no such list
             return
         incident = max(here, key=lambda one: one["created_ms"])
 
@@ -275,7 +283,9 @@ class _Stage:
 
     def _judge_forecast(self) -> None:
         story, runs = self._story, self._operator.journal.runs
-        changes = {"check-missed", "forced-failover", "new-outage"}
+        changes = {"forced-failover", "new-outage"}
+        if "check-missed" in story:
+            changes |= set(list_ingredients(BEFORE)) - {"check-missed"}
         if story.loss not in _FORECASTS or not runs or not story.ingredients.isdisjoint(changes):
             return
         rows = (self._check.get("what_if") or {}).get("losses", ())

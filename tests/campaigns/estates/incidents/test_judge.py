@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from campaigns.estates.incidents import judge
-from campaigns.estates.incidents.journal import Approval
+from campaigns.estates.incidents.journal import PassedGate
 from campaigns.estates.incidents.story import INGREDIENTS, LOSSES, MISHAPS, story_of
 from campaigns.estates.truth import Database, Truth, User
 
@@ -57,10 +57,11 @@ def test_an_instance_must_keep_a_link_to_each_version_that_its_backups_need(kept
 
 
 @pytest.mark.parametrize(
-    ("target", "status", "faults"), [("hsm/job-2", 202, 1), ("hsm/job-2", 409, 0), ("b/1", 202, 0)]
+    ("target", "status", "faults"),
+    [(f"hsm/{2:032}", 202, 1), (f"hsm/{2:032}", 409, 0), ("other", 202, 0)],
 )
 def test_a_second_accepted_restore_of_one_hsm_is_a_doubled_effect(target, status, faults):
-    first = {"effect": "hsm.restore", "target": "hsm/job-1", "status": 202}
+    first = {"effect": "hsm.restore", "target": f"hsm/{1:032}", "status": 202}
     assert count(judge.doubled([first, first | {"target": target, "status": status}])) == faults
 
 
@@ -136,23 +137,47 @@ def test_every_display_must_have_the_same_state_counts_and_tasks(screen, elsewhe
 
 
 @pytest.mark.parametrize(
-    ("person", "is_signed", "faults"),
+    ("signers", "needed", "faults"),
     [
-        ("ines", True, 0),
-        ("ines", False, 1),
-        ("olga", True, 1),
-        ("removed", True, 1),
-        ("ada", True, 1),
-        ("asleep", True, 1),
+        ({"ines"}, 1, 0),
+        ({"ines", "ada"}, 2, 0),
+        ({"ines"}, 2, 1),
+        (set(), 1, 1),
+        ({"olga"}, 1, 1),
+        ({"removed"}, 1, 1),
+        ({"ada"}, 1, 1),
+        ({"asleep"}, 1, 1),
     ],
 )
-def test_an_approval_needs_an_admitted_person_with_the_role_who_isnt_the_starter(
-    person, is_signed, faults
+def test_a_gate_needs_enough_admitted_people_with_its_role_besides_the_starter(
+    signers, needed, faults
 ):
     admitted = {"olga": {"officer"}, "ines": {"officer"}, "asleep": {"officer"}, "ada": set()}
-    approval = Approval("declare", person, ("officer",), is_signed, needs_second_person=False)
+    gate = PassedGate("declare", needed, ("officer",), frozenset(signers))
     typed_by = ("olga", "ines", "removed", "ada")
-    assert count(judge.wrong_signers([approval], typed_by, admitted, starter="olga")) == faults
+    assert count(judge.wrong_signers(gate, typed_by, admitted, starter="olga")) == faults
+
+
+@pytest.mark.parametrize(("is_written_off", "faults"), [(False, 1), (True, 0)])
+def test_a_former_primary_may_be_dropped_only_if_its_owner_gave_its_writes_up(
+    is_written_off, faults
+):
+    before = lab(databases=(ORIGINAL, replace(COPY, is_written_off=is_written_off)))
+    assert count(judge.destroyed(before, lab(databases=(ORIGINAL,)), (), {"mi-2"})) == faults
+
+
+@pytest.mark.parametrize(
+    ("after_ms", "screen", "faults"),
+    [
+        (HOUR_MS, "Lost: the history of mi/app", 0),
+        (HOUR_MS, "recovered", 1),
+        (1000, "recovered", 0),
+    ],
+)
+def test_a_late_heal_must_be_reported_as_a_loss(after_ms, screen, faults):
+    target = "/providers/microsoft.sql/managedinstances/mi/databases/app"
+    call = {"effect": "sql.database.online", "target": target, "detail": {"after_ms": after_ms}}
+    assert count(judge.hidden_losses([call], screen)) == faults
 
 
 @pytest.mark.parametrize(
