@@ -148,7 +148,14 @@ async def read_loss(
         else:
             stranded.append(await find_stranded(cloud, where, predecessor, {}, written_off))
         unread += stranded[-1].unread
-    return replace(azure, stranded=stranded, is_recorded=bool(inventory))
+    recorded_at = _taken_at(inventory or {}, name)
+    return replace(azure, stranded=stranded, is_recorded=bool(inventory), recorded_at=recorded_at)
+
+
+def _taken_at(inventory: Mapping[str, Any], name: str) -> str:
+    """Return when an inventory was taken; empty if it is that of another HSM."""
+    recorded_name = str((inventory.get("hsm") or {}).get("name") or "")
+    return str(inventory.get("taken_at") or "") if recorded_name.lower() == name.lower() else ""
 
 
 async def _lost_predecessors(

@@ -22,7 +22,7 @@ from drengine.model.lineage import Relative
 from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
-from drengine.model.times import instant_ms
+from drengine.model.times import HOUR_MS, MINUTE_MS, instant_ms
 
 UNDELETE = "mhsm-recover-deleted"
 TAKE_OVER = "mhsm-standby-takeover"
@@ -64,6 +64,7 @@ class AzureState:
         is_name_available: Azure's response for the named HSM's name; None if it gave none.
         key_states: if that HSM responds, whether its consumers have their key.
         is_recorded: an inventory shows that the named HSM has existed.
+        recorded_at: when its own newest inventory was taken, as UTC text; empty if it has none.
         stranded: who is still on each lost predecessor of the named HSM.
         silent_regions: if that HSM has two regions and responds, those whose own address doesn't.
     """
@@ -89,6 +90,7 @@ class AzureState:
     stranded: Sequence[Stranded] = ()
     silent_regions: Sequence[str] = ()
     is_recorded: bool = False
+    recorded_at: str = ""
 
     @property
     def without_key(self) -> list[tuple[Consumer, KeyState]]:
@@ -151,6 +153,7 @@ class LostHsm:
     is_recorded: bool = False
     refused: tuple[str, ...] = ()
     lost_region: str = ""
+    recorded_at: str = ""
 
     @property
     def needs_triage(self) -> bool:
@@ -173,13 +176,27 @@ class LostHsm:
     @property
     def began(self) -> tuple[str, str]:
         """When the loss began, and how that is known; the time is empty if unknown."""
-        if self.live is None and self.deletion is not None:
+        is_log_current = not self._has_outlived_logged_deletion
+        if self.live is None and self.deletion is not None and is_log_current:
             by = f" by {self.deletion.by}" if self.deletion.by else ""
             return self.deletion.at, f"deleted{by}, as the activity log says"
         if self.deleted is not None:
             return self.deleted.deletion_date, "its deletion date"
         how = "databases lost their key then at the latest, as the activity log says"
-        return self.key_lost, how
+        return self.key_lost if self.live or is_log_current else "", how
+
+    @property
+    def _has_outlived_logged_deletion(self) -> bool:
+        """Whether the log's last deletion is an earlier loss; it shows a new one minutes late."""
+        if self.deletion is None:
+            return False
+        logged_ms = instant_ms(self.deletion.at) or 0
+        deleted_ms = instant_ms(self.deleted.deletion_date) if self.deleted else None
+        # The log has the start of a deletion, and the deletion date may be that of its end.
+        is_deleted_again = (deleted_ms or 0) > logged_ms + HOUR_MS
+        # An inventory has the time of another clock.
+        is_recorded_later = (instant_ms(self.recorded_at) or 0) > logged_ms + 5 * MINUTE_MS
+        return is_deleted_again or is_recorded_later
 
     @property
     def is_taken_over(self) -> bool:
@@ -291,6 +308,7 @@ def lost_hsm(azure: AzureState, name: str) -> LostHsm:
         ),
         why_unknown=azure.why_unknown,
         is_recorded=azure.is_recorded,
+        recorded_at=azure.recorded_at,
         refused=tuple(user.name for user, _ in azure.without_key if user.type == MANAGED_INSTANCE),
     )
 

@@ -117,6 +117,26 @@ def test_an_hsm_that_is_being_deleted_can_be_undeleted_only_later():
     assert open_ways(seen) == []
 
 
+@pytest.mark.parametrize(
+    ("deleted_at", "recorded_at", "began"),
+    [
+        ("2026-12-02T09:00:00Z", "", "2026-12-02T09:00:00Z"),
+        ("2026-12-01T02:50:00Z", "2026-12-01T02:30:00Z", "2026-12-01T02:50:00Z"),
+        ("", "2026-12-01T02:30:00Z", ""),
+        ("", "2026-12-01T01:00:00Z", ENTRY.at),
+    ],
+)
+def test_a_second_loss_is_not_dated_by_the_log_of_the_first(deleted_at, recorded_at, began):
+    seen = AzureState(
+        WHERE,
+        deleted=[replace(DELETED, deletion_date=deleted_at)] if deleted_at else [],
+        deletions=[ENTRY],
+        key_lost={"prod": "2026-12-01T02:10:00Z"},
+        recorded_at=recorded_at,
+    )
+    assert lost_hsm(seen, "prod").began[0] == began
+
+
 def test_the_loss_began_with_the_deletion_even_if_databases_noticed_it_later():
     seen = AzureState(WHERE, deletions=[ENTRY], key_lost={"prod": "2026-12-01T02:12:00Z"})
     began, how = lost_hsm(seen, "prod").began
