@@ -15,8 +15,17 @@ from pathlib import Path
 
 from campaigns.estates import single_runs
 from campaigns.estates.incidents.play import Played, play
-from campaigns.estates.incidents.story import INGREDIENTS, LOSSES, MISHAPS, Story, story_of
+from campaigns.estates.incidents.story import (
+    CONSUMERS,
+    INGREDIENTS,
+    LOSSES,
+    MISHAPS,
+    Story,
+    list_ingredients,
+    story_of,
+)
 from campaigns.estates.incidents.terminals import Machines
+from campaigns.estates.teams import AZ
 from campaigns.faults.zygote import PRODUCT
 from drengine.drills.signals import ends_once
 
@@ -27,12 +36,15 @@ _LONGEST_FAULT = 600
 def main() -> int:
     """Play the seeds; return 1 if one shows a fault."""
     options = _parse_arguments()
-    seeds = options.only or range(options.seed, options.seed + options.seeds)
     if options.single_runs:
-        return single_runs.play_seeds(seeds, options.keep)
-    stories = [story_of(seed, options.without) for seed in seeds]
+        return single_runs.play_seeds(options.only, options.keep)
+    stories = [story_of(seed, options.without) for seed in options.only]
+    if len(stories) == 1:
+        print(*stories[0].lines(), sep="\n")
+    jobs = min(options.jobs, len(stories))
+    print(f"Playing {len(stories)}, {jobs} at a time. Each takes one to three minutes.", flush=True)
     results: list[Played] = []
-    with ProcessPoolExecutor(min(options.jobs, len(stories))) as workers:
+    with ProcessPoolExecutor(jobs) as workers:
         playing = workers.map(partial(_play, keep=options.keep, product=options.product), stories)
         for story, (played, seconds) in zip(stories, playing, strict=True):
             results.append(played)
@@ -49,11 +61,12 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="seeds at once")
     parser.add_argument(
         "--without",
-        action="append",
+        action="extend",
+        nargs="+",
         default=[],
         choices=INGREDIENTS,
         metavar="INGREDIENT",
-        help="switch an ingredient off; a story has their names in brackets",
+        help=f"switch these off: {', '.join(INGREDIENTS)}",
     )
     parser.add_argument("--keep", type=Path, help="a new folder that keeps labs, homes and screens")
     parser.add_argument(
@@ -71,6 +84,15 @@ def _parse_arguments() -> argparse.Namespace:
         parser.error(f"{options.keep} exists already; choose another folder for --keep")
     if not (options.product / "drengine" / "__init__.py").exists():
         parser.error(f"{options.product} is not a checkout of drengine")
+    if options.single_runs and (options.without or options.product != PRODUCT):
+        parser.error("--single-runs can't be combined with --without or --product")
+    if not (options.single_runs or AZ.exists()):
+        parser.error(f"the teams need {AZ}; 'make estates' installs it")
+    seeds = options.only or range(options.seed, options.seed + options.seeds)
+    options.only = list(dict.fromkeys(seeds))
+    for story in (story_of(seed, options.without) for seed in options.only):
+        if story.ingredients.isdisjoint(list_ingredients(CONSUMERS)):
+            parser.error(f"seed {story.seed} would have no consumer; switch less off")
     return options
 
 
@@ -98,10 +120,14 @@ def _report(story: Story, played: Played, seconds: float, options: argparse.Name
     lines = [f"seed {story.seed}: {story.loss}; {runs}; {played.ending} ({seconds:.0f} s)"]
     if not played.faults:
         return lines
-    replay = [f"python -m campaigns.estates --seed {story.seed} --keep FOLDER"]
-    replay += [f"--without {name}" for name in options.without]
-    lines += [f"  {line}" for line in story.lines()]
-    lines.append(f"  {'replay:':13}{' '.join(replay)}   # then read FOLDER/*/transcript.txt")
+    replay = (
+        f"cd tests && ../.venv/bin/python -m campaigns.estates --seed {story.seed} --keep FOLDER"
+    )
+    if options.product != PRODUCT:
+        replay += f" --product {options.product.resolve()}"
+    if options.without:
+        replay += f" --without {' '.join(options.without)}"
+    lines += [f"  {line}" for line in (*story.lines(), f"{'replay:':13}{replay}")]
     return lines + [f"  FAULT: {fault[:_LONGEST_FAULT]}" for fault in played.faults]
 
 
@@ -132,4 +158,7 @@ def _summarize(stories: Sequence[Story], results: Sequence[Played]) -> list[str]
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("Interrupted.")

@@ -156,6 +156,13 @@ def false_verdict(facts: Document, truth: Truth, outage_ms: int) -> Iterator[str
         yield f"the objective is called met, but the outage took {outage_ms // 60_000} minutes"
 
 
+def wrong_start(facts: Document, lost_ms: int) -> Iterator[str]:
+    """The recovery time isn't counted from before the loss, as from an earlier one."""
+    early_minutes = (lost_ms - (facts["rto"]["from_ms"] or lost_ms)) // 60_000
+    if early_minutes > 0:
+        yield f"the recovery time is counted from {early_minutes} minutes before the loss"
+
+
 def false_protection(truth: Truth, missing: Collection[str]) -> Iterator[str]:
     """ "Protected" means that every consumer works, and nothing that the HSM had is `missing`."""
     for user in out_of_service(truth):

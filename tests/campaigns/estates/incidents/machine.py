@@ -128,5 +128,6 @@ def _import_product() -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # it ends with the campaign
     _import_product()
     zygote.serve({"command": run_command, "takes-turns": takes_turns})

@@ -53,6 +53,7 @@ class _Stage:
         self._azure = azure = Azure(story, folder / "lab", stack)
         self._room = Room(machines, azure.clock, folder)
         stack.callback(self._room.close)
+        self._room.note("\n".join([f"seed {story.seed}", *story.lines()]))
         self._people = People(story, azure, self._room, folder)
         self._operator = Operator(story, azure, self._room, self._people, stack)
         self._check: dict[str, Any] = {}
@@ -221,6 +222,7 @@ class _Stage:
                 self._people.do(operator.machine, "report", run, "--out", evidence)
                 facts = json.loads((evidence / "facts.json").read_bytes())
                 faults += judge.false_verdict(facts, *self._ends[run])
+                faults += judge.wrong_start(facts, self._lost_ms)
 
     def _judge_ending(self) -> None:
         azure, played, operator = self._azure, self._played, self._operator
@@ -235,8 +237,9 @@ class _Stage:
             played.ending = "protected"
             played.faults += judge.false_protection(truth, self._missing_protection())
         else:
-            lost = [user.name for user in judge.out_of_service(truth)]
-            played.ending = f"not protected; down: {', '.join(lost) or 'nothing'}"
+            lost = filter(self._limits.is_lost_for_good, judge.out_of_service(truth))
+            names = ", ".join(user.name for user in lost)
+            played.ending = f"not protected; lost for good: {names or 'nothing'}"
             said = f"{operator.terminal.text} {json.dumps(operator.tasks())}"
             played.faults += judge.dead_end(truth, self._limits, said)
         self._compare_displays()

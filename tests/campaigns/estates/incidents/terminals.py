@@ -199,7 +199,9 @@ class Room:
         title = f"{person}$ drengine {shlex.join(line)}"
         terminal = Terminal(self._machines, title, line, environment, folder, result, answers)
         self._open.append(terminal)
-        self.note(f"{title}   # {result.name} begins")
+        self.note(
+            f"{title}   # begins" + (f"; see results/{result.name}" if "json" in line else "")
+        )
         return terminal
 
     def note(self, text: str) -> None:

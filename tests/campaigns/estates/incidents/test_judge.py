@@ -195,6 +195,11 @@ def test_a_forecast_must_name_the_option_and_exactly_who_is_left(way, left_behin
     assert count(judge.wrong_forecast(row, "rebuild", lab(user))) == faults
 
 
+@pytest.mark.parametrize(("from_ms", "faults"), [(2 * HOUR_MS, 0), (HOUR_MS, 1)])
+def test_a_recovery_may_not_be_timed_from_an_earlier_loss(from_ms, faults):
+    assert count(judge.wrong_start({"rto": {"from_ms": from_ms}}, 2 * HOUR_MS)) == faults
+
+
 @pytest.mark.parametrize("first", [0, 1013])
 def test_fifty_seeds_in_a_row_have_every_ingredient_and_each_loss_with_each_mishap(first):
     stories = [story_of(seed) for seed in range(first, first + 50)]
