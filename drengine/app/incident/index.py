@@ -41,6 +41,7 @@ from drengine.journal.combined import CombinedStore, CopyStore, temporary_store
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
 from drengine.model.outcome import KeyCount
+from drengine.model.run import RunStatus
 from drengine.model.runbook import RunClass
 from drengine.model.verdict import Verdict
 from drengine.shell import command
@@ -187,12 +188,13 @@ class Index:
         return root_of(run) in self.copies.files
 
     def view(self, run: RunId, clock: Clock | None = None) -> RunView:
-        """Return the view of a run. For a copy, it is unknown whether a process drives it."""
+        """Return the view of a run. A process may be driving a copy, unless it has stopped."""
         view = read_run(self.store, run, clock)
         view.protection = view.protection and view.protection.outdated_by(
             self.newer_unreadable_run(run), view.root.run_class
         )
-        if self.is_elsewhere(run) and not view.root.status.is_over:
+        has_stopped = view.root.status.is_over or view.root.status is RunStatus.STOPPED
+        if self.is_elsewhere(run) and not has_stopped:
             view.owner = f"{self.copies.heads[view.root_run].by}, on another machine"
         return view
 

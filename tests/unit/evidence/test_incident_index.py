@@ -212,6 +212,21 @@ def test_the_next_morning_status_shows_the_same_incident_on_the_owners_machine(n
     assert (incident["runs"], incident["open_tasks"]) == ([recovery.run, follow_up.run], 1)
 
 
+def test_every_machine_shows_that_a_stopped_run_waits_for_a_correction(night, status):
+    story = night.estate.begin(RECOVERY, **REBUILD)
+    error = {"kind": "GuardError", "message": "a role is missing", "exit_code": 4}
+    story.say(RecordType.STEP_FAILED, "keys", error=error)
+    story.say(RecordType.RUN_STOPPED, why="failed")
+    night.store.release(story.leases[story.run])
+    night.publish(story)
+    (incident,) = json.loads(status("owner", "-o", "json").out)["incidents"]
+    assert [(wait["kind"], wait["needed"]) for wait in incident["waits"]] == [
+        ("correction", "a role is missing")
+    ]
+    assert incident["waits"] == json.loads(status("olga", "-o", "json").out)["waits"]
+    assert "drengine resume" not in status("owner").out
+
+
 def test_status_shows_a_run_that_only_the_kit_has_without_importing_it(night, status):
     recovery = night.publish(night.estate.begin(RECOVERY, **REBUILD))
     shown = status("owner", recovery.run[:6]).out
