@@ -77,6 +77,11 @@ def is_fail_back(advice: str) -> bool:
     return advice.startswith(SET_PRIMARY)
 
 
+def is_role_assignment(line: str) -> bool:
+    """Return whether a line of an error's hint is the command that assigns a role on an HSM."""
+    return line.startswith("az keyvault role assignment create ")
+
+
 def is_standing_refusal(reason: str) -> bool:
     """Return whether the engine cancelled a run because its standing approval didn't count."""
     return reason.startswith("refused at ")

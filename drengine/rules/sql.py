@@ -326,6 +326,10 @@ def _left_out(seen: Mapping[str, Any]) -> Iterator[Finding]:
         text = f"the inventory of {seen['inventory']} lacks {_named(missing)}"
         advice = "Their databases are switched, and not compared with what they held before."
         yield warn("switch", text, advice)
+    for role in seen.get("without_role") or ():
+        text = f"the backup may have no role assignment for {role['name']}, and this run adds none"
+        advice = f"After the restore, an HSM administrator runs: {role['command']}"
+        yield warn("switch", text, advice)
     if gone := seen["gone"]:
         text = f"{_named(gone)} of the inventory use no key of the lost HSM now, or are gone"
         text += "; one that is still on an earlier HSM has no key, and needs a switch of its own"

@@ -32,6 +32,7 @@ from drengine.actions.common.step_instance import member_of
 from drengine.actions.sql.former_roles import former_roles
 from drengine.actions.sql.group_history import fail_back_hint
 from drengine.actions.sql.lost_settings import lost_listener
+from drengine.actions.sql.missing_access import find_missing_access
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATE, TRIES_NOTHING, look_again
 from drengine.errors import AzureError, GuardError, Waiting
 from drengine.model.canonical import JsonObject
@@ -175,7 +176,8 @@ class Reevaluate(Action):
             return await look_again(ctx, instance, copies=bool(ctx.before.get("copies")))
         except AzureError as error:
             if not error.transient:
-                error.hint = await _fail_back_hint(ctx, error.service_code) or error.hint
+                _, hint = await _explain_failure(ctx, error.service_code)
+                error.hint = hint or error.hint
             raise
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
@@ -185,7 +187,8 @@ class Reevaluate(Action):
             return status
         if ctx.before.get("copies"):
             return replace(status, state=OperationState.SUCCEEDED)
-        return replace(status, hint=await _fail_back_hint(ctx, status.error_code))
+        cause, hint = await _explain_failure(ctx, status.error_code)
+        return replace(status, detail=cause + status.detail, hint=hint)
 
     async def verify(self, ctx: StepContext) -> Verified:
         sick, group = await _inaccessible(ctx), ctx.values["group"]
@@ -236,11 +239,14 @@ class Reevaluate(Action):
         )
 
 
-async def _fail_back_hint(ctx: StepContext, code: str) -> str:
-    """Return how to fail back, if that may be why the primary's revalidation has failed."""
+async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
+    """Return what to say before Azure's message about a failed revalidation, and the hint."""
     if not (instance := str(ctx.before.get("instance") or "")):
-        return ""
-    return await fail_back_hint(ctx, ctx.values["group"], instance, code)
+        return "", ""
+    fail_back = await fail_back_hint(ctx, ctx.values["group"], instance, code)
+    if missing := await find_missing_access(ctx, instance):
+        return f"{missing.cause}. Azure says: ", f"{missing.hint}\n{fail_back}".strip()
+    return "", fail_back
 
 
 async def _may_stay_lost(ctx: StepContext) -> frozenset[str]:
@@ -346,7 +352,7 @@ REEVALUATE = Reevaluate(
         expected_ms=300_000,
         expected_source="planning value; Business Critical takes longer (restore path)",
         recovers=True,
-        reads=("autoheal_window", "incident_at", "inventory"),
+        reads=("autoheal_window", "incident_at", "inventory", "target_hsm"),
         permissions=Permissions(
             instances=("Microsoft.Sql/managedInstances/reevaluateInaccessibleDatabaseState/action",)
         ),

@@ -11,7 +11,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from drengine.actions.common.target_keys import (
     read_target_keys,
     with_lengths,
 )
-from drengine.actions.hsm.grants import crowded_scopes
+from drengine.actions.hsm.grants import crowded_scopes, grant_command, missing_grants
 from drengine.actions.sql.prove_databases import dropped_databases
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
@@ -117,6 +117,7 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
         **({"copies": copies} if (copies := await _copies_left(ctx, groups)) else {}),
         **({"dropped": dropped} if (dropped := dropped_databases(groups, inventory)) else {}),
         **({"crowded": crowded} if (crowded := crowded_scopes(ctx, _of_plan(ctx))) else {}),
+        **({"without_role": roles} if (roles := _roles_not_restored(ctx, recorded)) else {}),
         **({} if not moving or ctx.cloud.sql.tries_keys() else {"tries_nothing": True}),
         **await _started(ctx),
         "partners": [
@@ -125,6 +126,23 @@ async def observe_switch(ctx: StepContext) -> dict[str, Any]:
             if "elsewhere" in group
         ],
     }
+
+
+def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dict[str, str]]:
+    """Return the roles that new instances may lack after a rebuild under the old name.
+
+    Under a new name, the switch assigns them.
+    """
+    source_name = str(ctx.inputs.get("source_hsm")).lower()
+    if source_name != ctx.target.name.lower() or not inventory_if_any(ctx):
+        return []
+    return [
+        {"name": member["name"], "command": grant_command(ctx.target.name, principal, scope)}
+        for group in _of_plan(ctx)
+        for member in group["members"]
+        if str(member["id"]).lower() not in recorded
+        for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}]))
+    ]
 
 
 def _unusable_old(keys: TargetKeys, member: Mapping[str, Any], protector: str) -> list[str]:

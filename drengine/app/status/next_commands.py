@@ -23,7 +23,7 @@ from drengine.evidence.facts.purpose import (
 from drengine.installation import runbook_folder
 from drengine.model.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.model.ids import RunId
-from drengine.model.recorded_text import is_fail_back
+from drengine.model.recorded_text import is_fail_back, is_role_assignment
 from drengine.model.run import TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
@@ -54,7 +54,7 @@ def next_commands(view: RunView) -> list[NextCommand]:
     if view.root.handed_to:
         why = "only if the run was never imported there"
         return [next_command("drengine take-over {} --reason TEXT", run, why=why)]
-    commands = list(_failing_back(view))
+    commands = list(_removing_causes(view))
     for state in view.states.values():
         for step in state.steps.values():
             if answers := list(answering(view, state.run, step)):
@@ -104,8 +104,8 @@ def _reporting(view: RunView, why: str = "") -> Iterator[NextCommand]:
         yield next_command("drengine report {} --out {}", run, f"evidence-{run}", why=why)
 
 
-def _failing_back(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands that fail a group back, from an open gate or a failed revalidation."""
+def _removing_causes(view: RunView) -> Iterator[NextCommand]:
+    """Yield the commands that fail a group back or assign a role, from a gate or a failed step."""
     if view.rolls_back:
         return
     for state, step in view.open_steps:
@@ -114,7 +114,8 @@ def _failing_back(view: RunView) -> Iterator[NextCommand]:
             findings = view.requests.get((state.run, step.id), {}).get("findings", ())
             advice = [str(finding.get("advice", "")) for finding in findings]
         elif _is_stuck(step) and step.error:
-            advice = [str(step.error.get("hint", ""))]
+            advice = str(step.error.get("hint", "")).splitlines()
+            yield from (recorded_command(line) for line in advice if is_role_assignment(line))
         yield from (recorded_command(line) for line in advice if is_fail_back(line))
 
 

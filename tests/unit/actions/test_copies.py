@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.fake_reads import context
+from support.fake_reads import closed_hsm, context
 
 from drengine.actions.action import Present
 from drengine.actions.registry import REGISTRY
@@ -93,7 +93,7 @@ class World:
         return OperationStatus(OperationState.FAILED, error_code="NoCondition")
 
     def given(self, **more: Any) -> Any:
-        cloud = SimpleNamespace(sql=self, rows=self, operations=self)
+        cloud = SimpleNamespace(sql=self, rows=self, operations=self, hsm=closed_hsm)
         values = {"group": group(), "groups": [group()]} | more.pop("values", {})
         return context(cloud, values=values, **more)
 

@@ -99,6 +99,9 @@ class Azure:
             if self.lost_at
         ]
 
+    async def protector(self, _: str) -> Any:
+        return SimpleNamespace(uri="")
+
     async def backups(self, _: Instance) -> list[Any]:
         return []
 

@@ -142,6 +142,13 @@ def test_a_failback_is_the_first_next_command_of_a_run_that_failed_for_want_of_i
     assert next_commands(read_run(estate.store, story.run))[0].text == fail_back
 
 
+def test_a_missing_role_is_the_first_next_command_of_a_run_that_failed_for_want_of_it(estate):
+    story = estate.begin(RECOVERY, incident_at=INCIDENT)
+    grant = "az keyvault role assignment create --hsm-name hsm --scope /keys/tde"
+    story.say(R.STEP_FAILED, "keys", error={"message": "refused", "hint": f"{grant}   # why"})
+    assert next_commands(read_run(estate.store, story.run))[0].recorded == grant
+
+
 def test_a_group_that_a_follow_up_has_deleted_is_a_lost_listener_until_it_works(estate):
     recovery = estate.recover()
     deleted = {DELETED_LISTENERS: [LOST.to_json()]}

@@ -1,0 +1,79 @@
+"""A failed revalidation names the role or key version that the restored HSM lacks."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from support.fake_reads import closed_hsm, context
+
+from drengine.actions.sql.databases import REEVALUATE
+from drengine.actions.sql.switching import _roles_not_restored
+from drengine.model.cloud import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+    RoleAssignment,
+)
+from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
+
+MEMBER = {"id": "/mi-new", "name": "mi-new", "principals": ["p-1"], "keys": ["target_tde_v2"]}
+GROUP = {"members": [MEMBER]}
+ROLE = RoleAssignment("r", "/keys/tde", CRYPTO_SERVICE_USER, "p-1")
+GRANT = (
+    "az keyvault role assignment create --hsm-name target --scope /keys/tde"
+    f" --role {CRYPTO_SERVICE_USER} --assignee-object-id p-1"
+)
+
+
+def hsm_with(version, *roles):
+    key = SimpleNamespace(version=version, enabled=True, exp=None, nbf=None)
+    return lambda _: SimpleNamespace(
+        versions=AsyncMock(return_value=[key]), role_assignments=AsyncMock(return_value=roles)
+    )
+
+
+def fail_revalidation(hsm):
+    protector = SimpleNamespace(uri="https://target.managedhsm.azure.net/keys/tde/v2")
+    sql = SimpleNamespace(
+        protector=AsyncMock(return_value=protector),
+        get=AsyncMock(return_value=SimpleNamespace(principals=("p-1",))),
+    )
+    poll = AsyncMock(return_value=OperationStatus(OperationState.FAILED, detail="refused"))
+    cloud = SimpleNamespace(sql=sql, hsm=hsm, operations=SimpleNamespace(poll=poll))
+    ctx = context(cloud, values={"group": GROUP}, before={"instance": "/mi-new"})
+    return asyncio.run(REEVALUATE.poll(ctx, Operation(OperationKind.ARM, "https://job", "1")))
+
+
+def test_an_instance_that_is_newer_than_the_backup_gets_the_command_for_its_role():
+    status = fail_revalidation(hsm_with("v2"))
+    assert status.detail == (
+        "the identity of mi-new has no role assignment for the key tde on target."
+        " Azure says: refused"
+    )
+    assert status.hint.partition("   #")[0] == GRANT
+
+
+def test_a_key_version_that_is_newer_than_the_backup_is_named_with_its_instance():
+    assert fail_revalidation(hsm_with("v1")).detail.startswith(
+        "mi-new needs the key version tde/v2, which target doesn't have."
+        " Unless another backup has that version, its databases are lost for good."
+    )
+
+
+@pytest.mark.parametrize("hsm", [hsm_with("v2", ROLE), closed_hsm])
+def test_nothing_is_added_unless_something_is_known_to_be_missing(hsm):
+    status = fail_revalidation(hsm)
+    assert (status.detail, status.hint) == ("refused", "")
+
+
+@pytest.mark.parametrize(
+    ("source", "recorded", "commands"),
+    [("target", (), [GRANT]), ("target", ("/mi-new",), []), ("source", (), [])],
+)
+def test_the_plan_names_the_role_of_a_new_instance_under_the_old_name(source, recorded, commands):
+    ctx = context(None, inputs={"source_hsm": source}, plan={"groups": [GROUP]})
+    assert [role["command"] for role in _roles_not_restored(ctx, recorded)] == commands
