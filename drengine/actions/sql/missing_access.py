@@ -34,12 +34,12 @@ async def find_missing_access(ctx: StepContext, instance: str) -> MissingAccess 
         return None  # the revalidation's own error is still shown
     if not hsm.holds(key_uri):
         return None
-    missing_version = await _find_missing_version(ctx, hsm, instance, key_uri)
+    missing_version = await _find_missing_version(ctx, hsm, key_uri)
     return missing_version or await _find_missing_role(ctx, hsm, instance, key_uri)
 
 
 async def _find_missing_version(
-    ctx: StepContext, hsm: NamedHsm, instance: str, key_uri: str
+    ctx: StepContext, hsm: NamedHsm, key_uri: str
 ) -> MissingAccess | None:
     key, version = key_parts(key_uri)
     try:
@@ -49,9 +49,11 @@ async def _find_missing_version(
     keys = TargetKeys(hsm.host, ctx.now_ms, {key.lower(): versions})
     if keys.problem(key_uri) != NOT_THERE:
         return None
+    # The secondary of a failover group holds copies of the same databases.
+    names = " and ".join(short_name(member["id"]) for member in ctx.values["group"]["members"])
     cause = (
-        f"{short_name(instance)} needs the key version {key}/{version}, which {hsm.name} doesn't"
-        " have. Unless another backup has that version, its databases are lost for good"
+        f"the databases of {names} need the key version {key}/{version}, which {hsm.name} doesn't"
+        " have. Unless another backup has that version, they are lost for good"
     )
     return MissingAccess(cause, keys.remedy(key_uri))
 

@@ -36,7 +36,7 @@ def hsm_with(version, *roles):
     )
 
 
-def fail_revalidation(hsm):
+def fail_revalidation(hsm, group=GROUP):
     protector = SimpleNamespace(uri="https://target.managedhsm.azure.net/keys/tde/v2")
     sql = SimpleNamespace(
         protector=AsyncMock(return_value=protector),
@@ -44,7 +44,7 @@ def fail_revalidation(hsm):
     )
     poll = AsyncMock(return_value=OperationStatus(OperationState.FAILED, detail="refused"))
     cloud = SimpleNamespace(sql=sql, hsm=hsm, operations=SimpleNamespace(poll=poll))
-    ctx = context(cloud, values={"group": GROUP}, before={"instance": "/mi-new"})
+    ctx = context(cloud, values={"group": group}, before={"instance": "/mi-new"})
     return asyncio.run(REEVALUATE.poll(ctx, Operation(OperationKind.ARM, "https://job", "1")))
 
 
@@ -57,10 +57,11 @@ def test_an_instance_that_is_newer_than_the_backup_gets_the_command_for_its_role
     assert status.hint.partition("   #")[0] == GRANT
 
 
-def test_a_key_version_that_is_newer_than_the_backup_is_named_with_its_instance():
-    assert fail_revalidation(hsm_with("v1")).detail.startswith(
-        "mi-new needs the key version tde/v2, which target doesn't have."
-        " Unless another backup has that version, its databases are lost for good."
+def test_a_key_version_that_is_newer_than_the_backup_is_named_with_its_instances():
+    pair = {"members": [MEMBER, {"id": "/mi-copy"}]}
+    assert fail_revalidation(hsm_with("v1"), pair).detail.startswith(
+        "the databases of mi-new and mi-copy need the key version tde/v2, which target doesn't have."
+        " Unless another backup has that version, they are lost for good."
     )
 
 
