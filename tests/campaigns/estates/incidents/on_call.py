@@ -34,6 +34,7 @@ _NOT_FOR_NOW = re.compile(
 )
 _OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
 _UNREACHABLE = re.compile(r"the run waits until someone creates one.*--input operator_addresses=")
+_BETWEEN_COMMANDS = re.compile(r"(?:;| &&) (?=az )")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
 """Ctrl-C and kills come within so many waits, so that most come before the end."""
@@ -288,13 +289,16 @@ class Operator:
             if command in self._passed_on or not self._is_for_now(command):
                 continue
             self._passed_on.add(command)
-            teams = self._azure.teams
-            ended = (teams.run_as_operator if _ON_HSM.match(command) else teams.run)(command)
-            self._room.note(f"team$ {command}   # ended with {ended.returncode}\n{ended.stderr}")
-            has_changed |= ended.returncode == 0
+            has_changed |= all(map(self._run_az, _BETWEEN_COMMANDS.split(command)))
         if has_changed:
             self._azure.wait(minutes=15)
         return has_changed
+
+    def _run_az(self, command: str) -> bool:
+        teams = self._azure.teams
+        ended = (teams.run_as_operator if _ON_HSM.match(command) else teams.run)(command)
+        self._room.note(f"team$ {command}   # ended with {ended.returncode}\n{ended.stderr}")
+        return ended.returncode == 0
 
     def _is_for_now(self, command: str) -> bool:
         """Whether a team would run it: complete, no clean-up, and not for a region that is down."""
