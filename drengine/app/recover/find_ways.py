@@ -39,7 +39,13 @@ from drengine.app.recover.earlier_runs import (
 from drengine.app.recover.fill import Proposal, report_unusable
 from drengine.app.recover.from_kit import add_documents
 from drengine.app.recover.inherited_standby import with_inherited_standby
-from drengine.app.recover.lost_region import confirm_lost_region, read_region_loss
+from drengine.app.recover.lost_region import (
+    advise_network,
+    confirm_lost_instances,
+    confirm_lost_region,
+    confirm_write_off,
+    read_region_loss,
+)
 from drengine.app.recover.questions import Questions, retry_command
 from drengine.app.recover.read_azure import RestoreOptions, read_loss
 from drengine.app.recover.reader import AzureReader
@@ -49,7 +55,6 @@ from drengine.app.recover.ways import (
     TAKE_OVER,
     UNDELETE,
     AzureState,
-    LostHsm,
     Way,
     candidates,
     lost_hsm,
@@ -198,14 +203,15 @@ def find_ways(
         lost, given, "", azure.where.subscription, resource_id, reporter.command_line()
     )
     _refuse_mistyped_name(reader, azure, proposal, documents)
-    is_written_off = _is_written_off(lost, given, questions)
-    is_region_lost = is_written_off and _is_region_lost(lost, given, questions)
+    is_written_off = confirm_write_off(lost, given, questions)
+    is_region_lost = is_written_off and confirm_lost_instances(lost, given, questions)
     written_off = lost.local_instances if is_region_lost else written_off
     loss = Loss(azure, proposal, documents, inventory, written_off, request.run_class, now_ms)
     if is_written_off or not (lost.live or lost.deleted):
         proposal.lost = with_inherited_standby(reader, loss)
     ways = ways_back(proposal.lost, is_written_off=is_written_off, is_region_lost=is_region_lost)
-    ways = _ways_out_of_region(reader, loss, ways, questions)
+    if not is_written_off:
+        ways = _ways_out_of_region(reader, loss, ways, questions)
     _refuse_without_safe_way(loss, ways, request.way)
     proposal.warnings += [f"This run doesn't help {text}" for text in _remedies(azure, lost.name)]
     proposal.note_unread(azure.unread)
@@ -388,46 +394,24 @@ def _refuse_mistyped_name(
         )
 
 
-def _is_written_off(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
-    """Return whether the user confirms that the HSM is lost, although Azure still lists it."""
-    if lost.live is None or not lost.is_unresponsive or lost.is_being_deleted:
-        return False
-    written_off = hsm_name(str(given.get("written_off") or ""))
-    region = region_key(str(given.get("region") or ""))
-    is_named = written_off.lower() == lost.name.lower() or region == region_key(lost.live.location)
-    return is_named or questions.is_permanently_lost(lost.live)
-
-
-def _is_region_lost(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
-    """Return whether the user confirms that the instances in the HSM's region are lost, too."""
-    if (
-        lost.live is None
-        or not lost.local_instances
-        or given.keys() & {"adopt", "written_off_instances"}
-    ):
-        return False
-    if given.get("region"):
-        return True
-    return questions.are_lost_too(lost.live.location, lost.local_instances)
-
-
 def _ways_out_of_region(
     reader: AzureReader, loss: Loss, usual: tuple[Way, ...], questions: Questions
 ) -> tuple[Way, ...]:
-    """Return the failover if one of a responding HSM's two regions is lost, else the usual ways.
+    """Return the failover if one of an HSM's two regions is lost, else the usual ways.
 
     Raises:
         GuardError: the region is lost, but no run can help what is in it.
     """
     proposal, lost = loss.proposal, loss.proposal.lost
-    if lost.live is None or lost.is_unresponsive or lost.is_being_deleted:
+    if lost.live is None or lost.is_being_deleted:
         return usual
     region = confirm_lost_region(loss.azure, lost.live, proposal.text("region"), questions)
     if not region:
         return usual
     proposal.lost = replace(lost, lost_region=region)
     down = read_region_loss(reader, loss.azure, lost.name, region, loss.inventory)
-    proposal.warnings += down.describe()
+    network = [advise_network(lost.live, region)] if lost.is_unresponsive else []
+    proposal.warnings += [*down.describe(), *network]
     if down.ways:
         return down.ways
     # A consumer in the other region may lack its key for another reason.
@@ -435,9 +419,9 @@ def _ways_out_of_region(
         return usual
     advice = [*down.describe()] or [f"No consumer of its keys was found in {region}"]
     raise GuardError(
-        f"{lost.name} {proposal.lost.state}. The HSM needs no recovery, and no failover group has"
-        " its primary there; nothing was changed",
-        hint="\n".join((*advice, *_remedies(loss.azure, lost.name))),
+        f"{lost.name} {proposal.lost.state}. The HSM has a second region, so it isn't rebuilt. No"
+        f" failover group has its primary in {region}; nothing was changed",
+        hint="\n".join((*advice, *network, *_remedies(loss.azure, lost.name))),
     )
 
 
@@ -525,7 +509,11 @@ def _why_no_way(loss: Loss) -> GuardError:
         )
     if lost.is_unresponsive:
         hint = "Check the network of this machine first. "
-        if lost.local_instances and lost.live:
+        if lost.has_second_region and lost.live:
+            for region in lost.live.all_regions:
+                hint += f"\nIf {region} is lost: {proposal.retry('--input', f'region={region}')}"
+            hint += "\nOnly if the HSM is permanently lost in both regions: "
+        elif lost.local_instances and lost.live:
             lost_too = proposal.retry("--input", f"region={lost.live.location}")
             hint += f"If its region is lost, with {named(lost.local_instances)}: {lost_too}\n"
             hint += "If these instances still work, and only the HSM is permanently lost: "

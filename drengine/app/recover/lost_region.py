@@ -1,4 +1,4 @@
-"""Find what is down if an HSM has two regions, and one of them is lost. The HSM still serves."""
+"""Confirm that a region is lost, and find what is down if the HSM has a second one."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from drengine.app.recover.questions import Questions
 from drengine.app.recover.read_azure import read_orphaned_groups
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.users import instances_by_hsm
-from drengine.app.recover.ways import FAIL_OVER, AzureState, Way
-from drengine.model.addresses import is_on_host
+from drengine.app.recover.ways import FAIL_OVER, AzureState, LostHsm, Way
+from drengine.model.addresses import hsm_name, is_on_host
+from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource
 from drengine.model.ids import region_key
+from drengine.shell import command
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,14 +56,47 @@ class RegionLoss:
             )
 
 
+def confirm_write_off(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
+    """Return whether the user confirms that the HSM is lost, although Azure still lists it."""
+    if lost.live is None or not lost.is_unresponsive or lost.is_being_deleted:
+        return False
+    written_off = hsm_name(str(given.get("written_off") or ""))
+    if written_off.lower() == lost.name.lower():
+        return True
+    if lost.has_second_region:  # it outlives the loss of a region
+        return False
+    region = region_key(str(given.get("region") or ""))
+    return region == region_key(lost.live.location) or questions.is_permanently_lost(lost.live)
+
+
+def confirm_lost_instances(lost: LostHsm, given: JsonObject, questions: Questions) -> bool:
+    """Return whether the user confirms that the instances in the HSM's region are lost, too."""
+    if (
+        lost.live is None
+        or lost.has_second_region  # the failover refuses to rebuild such an HSM
+        or not lost.local_instances
+        or given.keys() & {"adopt", "written_off_instances"}
+    ):
+        return False
+    if given.get("region"):
+        return True
+    return questions.are_lost_too(lost.live.location, lost.local_instances)
+
+
 def confirm_lost_region(
     azure: AzureState, hsm: HsmResource, named_region: str, questions: Questions
 ) -> str:
-    """Return the region of a responding HSM that the user confirms as lost; empty if none."""
+    """Return the one of an HSM's two regions that the user confirms as lost; empty if none."""
     if len(hsm.all_regions) == 1:
         return ""
     if region_key(named_region) in hsm.all_regions:
         return region_key(named_region)
+    if hsm.name.lower() in azure.unresponsive:
+        # This machine's only path to the HSM may lead through the lost region.
+        confirmed = (
+            region for region in hsm.all_regions if questions.is_region_lost_unseen(hsm, region)
+        )
+        return next(confirmed, "")
     # Behind a private endpoint, no region responds at its own address.
     is_known = len(azure.silent_regions) == 1
     if not is_known and (azure.locked_out or azure.without_key):
@@ -70,6 +105,27 @@ def confirm_lost_region(
         if questions.is_one_region_lost(hsm, region, is_known_silent=is_known):
             return region
     return ""
+
+
+def advise_network(hsm: HsmResource, lost_region: str) -> str:
+    """Return how this machine can reach an HSM in the region that it has left."""
+    surviving = next(region for region in hsm.all_regions if region != lost_region)
+    problem = (
+        f"This machine gets no response from {hsm.name}, so its keys in {surviving} can't be"
+        " verified from here, which a failover does first."
+    )
+    if not hsm.private_endpoints:
+        return f"{problem} Check this machine's network and DNS, or use another machine"
+    create = command(
+        "az network private-endpoint create -g GROUP -n {} -l {} --subnet SUBNET_ID --group-id"
+        " managedhsm --connection-name {} --private-connection-resource-id {}",
+        *(f"pe-{hsm.name}-{surviving}", surviving, hsm.name, hsm.id),
+    )
+    return (
+        f"{problem} A private endpoint in {lost_region} is lost with that region, for consumers,"
+        f" too. Connect this machine to a network with an endpoint in {surviving}, or use a machine"
+        f" there. The HSM's private DNS record must point to that endpoint. To create one: {create}"
+    )
 
 
 def read_region_loss(

@@ -32,6 +32,9 @@ class Questions(Protocol):
     def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
         """Ask whether a region is lost, although the HSM responds from its other region."""
 
+    def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
+        """Ask whether a region is lost, if this machine reaches neither of the HSM's two."""
+
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether to write off the instances in the HSM's region, too."""
 

@@ -211,6 +211,11 @@ class LostHsm:
         return standby is not None and standby.source.lower() != self.name.lower()
 
     @property
+    def has_second_region(self) -> bool:
+        """Whether Azure lists it in two regions."""
+        return self.live is not None and len(self.live.all_regions) > 1
+
+    @property
     def is_being_deleted(self) -> bool:
         """Whether its deletion is still in progress."""
         return self.live is not None and self.live.provisioning_state.lower() == "deleting"
@@ -227,6 +232,8 @@ class LostHsm:
         if self.live is None:
             return "is neither listed nor soft-deleted: it was purged, or the name is wrong"
         state = f"is listed as {self.live.provisioning_state}, {self.live.activation_status}"
+        if self.is_unresponsive and self.lost_region:
+            return f"{state}, and does not answer this machine; {self.lost_region} is lost"
         if self.is_unresponsive:
             return f"{state}, and does not answer"
         if self.lost_region:

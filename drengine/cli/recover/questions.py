@@ -71,6 +71,15 @@ class TerminalQuestions:
             err=True,
         )
 
+    def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
+        """Ask whether a region is lost, if this machine reaches neither of the HSM's two."""
+        return self.can_ask and click.confirm(
+            f"{hsm.name} does not answer this machine. One of its two regions is {region}. Is that"
+            " region lost for good, or not waited for?",
+            default=False,
+            err=True,
+        )
+
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether to write off the instances in the HSM's region, too."""
         return self.can_ask and click.confirm(

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from drengine.app.recover.consumers_at_risk import Regions, consumers_at_risk
 from drengine.app.recover.duration import Conditions, time_to_key
-from drengine.app.recover.lost_region import RegionLoss, confirm_lost_region
-from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState, Way
+from drengine.app.recover.lost_region import (
+    RegionLoss,
+    advise_network,
+    confirm_lost_region,
+    confirm_write_off,
+)
+from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState, LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.plan import CloudIdentity
 
 WEST, NORTH = "westeurope", "northeurope"
-HSM = SimpleNamespace(all_regions=(WEST, NORTH))
+HSM = SimpleNamespace(name="prod", id="/prod", all_regions=(WEST, NORTH), private_endpoints=("pe",))
 
 
 def confirm(silent, *, lost="", named="", **state):
@@ -27,7 +33,10 @@ def confirm(silent, *, lost="", named="", **state):
         return region == lost
 
     azure = AzureState(CloudIdentity("AzureCloud", "t", "s", "p"), silent_regions=silent, **state)
-    questions = SimpleNamespace(is_one_region_lost=is_one_region_lost)
+    questions = SimpleNamespace(
+        is_one_region_lost=is_one_region_lost,
+        is_region_lost_unseen=partial(is_one_region_lost, is_known_silent=False),
+    )
     return confirm_lost_region(azure, HSM, named, questions), asked
 
 
@@ -46,6 +55,24 @@ def test_behind_a_private_endpoint_a_person_is_asked_about_both_regions():
 
 def test_behind_a_private_endpoint_another_cause_is_not_delayed_by_questions():
     assert confirm((WEST, NORTH), locked_out={"prod": ["mi"]}) == ("", [])
+
+
+def test_if_the_hsm_does_not_answer_at_all_the_questions_end_with_the_lost_region():
+    assert confirm((), lost=WEST, unresponsive=frozenset({"prod"})) == (WEST, [(WEST, False)])
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"), [({}, False), ({"region": WEST}, False), ({"written_off": "prod"}, True)]
+)
+def test_a_lost_region_does_not_write_off_an_hsm_with_two_regions(given, expected):
+    live = SimpleNamespace(**vars(HSM), location=WEST, provisioning_state="Succeeded")
+    lost = LostHsm("prod", live, None, None, is_unresponsive=True)
+    questions = SimpleNamespace(is_permanently_lost=lambda _: True)
+    assert confirm_write_off(lost, given, questions) is expected
+
+
+def test_the_way_to_a_private_hsm_leads_through_an_endpoint_in_its_other_region():
+    assert "-n pe-prod-northeurope -l northeurope " in advise_network(HSM, WEST)
 
 
 def test_the_input_region_replaces_the_question():
