@@ -45,6 +45,9 @@ class Reporter:
         """Return the arguments that the user typed, for hints that repeat them; may be empty."""
         return []
 
+    def name_kit_in_plans(self, address: str) -> None:
+        """Report the kit that the `plan` commands in this command's output must name."""
+
     def never_block(self) -> None:
         """From now on, keep a slow or closed output from delaying or ending the caller."""
 

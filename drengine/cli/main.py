@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 import click
 
 from drengine import __version__, system
+from drengine.app.status.command_prefix import name_kit_in_plans
 from drengine.cli import output, streams
 from drengine.errors import DrError, InputFileError, UsageError
 from drengine.system import with_home_expanded
@@ -361,6 +362,8 @@ def run(arguments: Sequence[str]) -> int:
 
         output.show_error(record_crash(error), as_json=as_json)
         return 1
+    finally:
+        name_kit_in_plans("")
     return result if isinstance(result, int) else 0
 
 

@@ -12,6 +12,7 @@ import click
 
 from drengine.app.home import Home
 from drengine.app.reporter import Reporter
+from drengine.app.status import command_prefix
 from drengine.cli import output, streams
 from drengine.errors import InputError, UsageError
 from drengine.system import IS_WINDOWS
@@ -66,6 +67,10 @@ class Terminal(Reporter):
     def command_line(self) -> list[str]:
         """Return the arguments of this process."""
         return typed_words()
+
+    def name_kit_in_plans(self, address: str) -> None:
+        """Add `--kit` to the `plan` commands that are printed from now on."""
+        command_prefix.name_kit_in_plans(address)
 
     def never_block(self) -> None:
         """Write standard output and error on a background thread from now on."""

@@ -73,6 +73,7 @@ def open_kit(
             )
             named = KitOptions().at(refusal.known_address, FoundBy.EARLIER_USE)
             kit = stack.enter_context(open_named(home, named, sign_in, use, reporter))
+        reporter.name_kit_in_plans(kit.address)
         yield kit
 
 

@@ -1,8 +1,9 @@
-"""Add the `drengine lab exec` prefix to printed commands when the user works through it.
+"""Complete printed commands, so that they work in the shell where they are read.
 
-The user's shell is outside the lab, so a pasted command without the prefix would use another
-home, or reach Azure. Commands in journals, reports and files get no prefix, because they are read
-elsewhere.
+They get the `drengine lab exec` prefix when the user works through it: the user's shell is outside
+the lab, so a pasted command would use another home, or reach Azure. A printed `plan` command gets
+`--kit` where it wouldn't find this command's kit. Commands in journals, reports and files get
+neither, because they are read elsewhere.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.shell import NextCommand
+from drengine.app.kit.options import CONFIG_FILE
+from drengine.shell import NextCommand, command
 
 VARIABLE: Final = "DRENGINE_PREFIX"
 """`lab exec` sets it to what was typed before the command."""
@@ -51,10 +53,23 @@ _HOLD_COMMANDS: Final = (
     "work_left",
     "task",
 )
+_PLAN: Final = re.compile(r"drengine plan [\w-]+(?= --class )")
+
+_kit_for_plans: Final[list[str]] = []
+"""The address that printed `plan` commands need, if any. All threads of a command share this."""
+
+
+def name_kit_in_plans(address: str) -> None:
+    """Add a kit to the `plan` commands that are printed from now on; an empty address adds none."""
+    # Without a flag, `plan` finds a kit only through the file in the current folder.
+    _kit_for_plans[:] = [address] if address and not Path(CONFIG_FILE).exists() else []
 
 
 def prefixed(text: str) -> str:
     """Return `text` with each command in it as it must be typed in the person's shell."""
+    if _kit_for_plans:
+        option = command(" --kit {}", _kit_for_plans)
+        text = _PLAN.sub(lambda plan: plan[0] + option, text)
     return _with_prefix(text, os.environ.get(VARIABLE, ""))
 
 
@@ -64,9 +79,9 @@ def for_someone_else(text: str) -> str:
     return _with_prefix(text, _of_someone_else(prefix)) if prefix else text
 
 
-def as_typed(command: NextCommand) -> str:
+def as_typed(advised: NextCommand) -> str:
     """Return a command, without its reason, as its person must type it."""
-    return for_someone_else(command.text) if command.typed_by else prefixed(command.text)
+    return for_someone_else(advised.text) if advised.typed_by else prefixed(advised.text)
 
 
 def _with_prefix(text: str, prefix: str) -> str:
@@ -91,7 +106,7 @@ def _of_someone_else(prefix: str) -> str:
 
 def prefixed_json(document: Any) -> Any:
     """Return a JSON document with the prefix added to the members that contain commands."""
-    if not os.environ.get(VARIABLE):
+    if not (os.environ.get(VARIABLE) or _kit_for_plans):
         return document
     if isinstance(document, Mapping):
         return {name: _member(document, name, value) for name, value in document.items()}

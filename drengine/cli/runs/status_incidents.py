@@ -14,6 +14,7 @@ from drengine.app.incident.summary import current, summarize_incidents
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.open import describe_kit
 from drengine.app.kit.options import KitOptions
+from drengine.app.status.command_prefix import name_kit_in_plans
 from drengine.azure.blocking_calls import DaemonThreads
 from drengine.cli import output
 from drengine.errors import DrError
@@ -29,6 +30,9 @@ class Estate:
         self._home, self._options, self._stack, self._stdout = home, options, stack, sys.stdout
         self._index: Index | None = None
         self._reading = DaemonThreads().submit(estate_status.estate_status, home, options)
+        kits = list(candidate_kits(home, options).values())
+        if len(kits) == 1:
+            name_kit_in_plans(kits[0].address)
 
     def name_kits(self) -> None:
         """Print which kits are read, without waiting for them."""

@@ -18,7 +18,10 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.plans.from_kit import kit_for_planning
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
+from drengine.app.status import command_prefix
+from drengine.cli.terminal import Terminal
 from drengine.errors import KitRefused, LabMismatch, UsageError
+from drengine.shell import command
 
 
 class Screen(Reporter):
@@ -270,3 +273,18 @@ def test_a_stored_record_of_a_known_kit_is_read(home):
     (record,) = home.folder.glob("kits/*/known.json")
     shutil.copy(Path(__file__).parents[2] / "replay/kits/known-kit-v1.json", record)
     assert address_found(home, "contoso-hsm2") == "/mnt/dr/kit"
+
+
+@pytest.mark.parametrize("is_beside_file", [False, True])
+def test_a_printed_plan_command_names_the_kit_unless_it_finds_it_through_the_file(
+    site, home, monkeypatch, is_beside_file
+):
+    monkeypatch.setattr(command_prefix, "_kit_for_plans", [])
+    if is_beside_file:
+        Path("drengine.yaml").touch()
+    opened(home, reporter=Terminal(home), address=site.address, has_file=False)
+    task = "drengine plan mhsm-standby-build --class incident"
+    option = "" if is_beside_file else command(" --kit {}", site.address)
+    printed = f"drengine plan mhsm-standby-build{option} --class incident"
+    assert command_prefix.prefixed_json({"command": task}) == {"command": printed}
+    assert command_prefix.prefixed(printed) == printed
