@@ -247,7 +247,7 @@ class _Stage:
     def _missing_protection(self) -> set[str]:
         azure, hsm = self._azure, self._azure.serving_hsm()
         missing = self._protection - read_protection(azure.home, hsm)
-        if self._story.loss == "region-lost":
+        if hsm.endswith("-standby"):  # it serves from its own region
             missing = {what for what in missing if not what.startswith("region ")}
         if (
             self._story.loss in _FORECASTS
