@@ -30,6 +30,7 @@ from drengine.actions.action import (
     known_operation,
 )
 from drengine.actions.common.instances import short_name
+from drengine.actions.common.stopped_instances import revalidate_instance_command
 from drengine.actions.common.target import host_of
 from drengine.actions.permissions import check_permissions
 from drengine.actions.sql.fail_over import is_in_sync
@@ -301,7 +302,7 @@ class _LastResort(Action):
             body = json.dumps({"tdeKeyUri": ctx.before[_TESTED_KEY]})
             return command("az rest --method post --url {} --body {}", url, body)
         if _REVALIDATES in ctx.before:
-            return _revalidate_command(secondary)
+            return revalidate_instance_command(secondary)
         return self.own_command(ctx)
 
     async def examine(self, ctx: StepContext) -> _Examined:
@@ -440,11 +441,6 @@ def _endpoint_error(ctx: StepContext, decision: DropDecision) -> AzureError:
     return error
 
 
-def _revalidate_command(instance: str) -> str:
-    url = f"{instance}/reevaluateInaccessibleDatabaseState?api-version=2025-01-01"
-    return command("az rest --method post --url {}", url)
-
-
 def _protector_command(instance: str) -> str:
     url = f"{instance}/encryptionProtector/current/revalidate?api-version=2025-01-01"
     return command("az rest --method post --url {}", url)
@@ -495,7 +491,7 @@ class RevalidateCopies(_LastResort):
         return Verified((ok(_RULE, f"{short_name(secondary)} has {lost}"),), {_FINISHED: True})
 
     def own_command(self, ctx: StepContext) -> str:
-        return _revalidate_command(_pair(ctx).secondary)
+        return revalidate_instance_command(_pair(ctx).secondary)
 
 
 async def _how_to_give_key(ctx: StepContext) -> str:
@@ -508,7 +504,7 @@ async def _how_to_give_key(ctx: StepContext) -> str:
     commands = (
         link_command(pair.secondary, kid or "KEY_URI"),
         _protector_command(pair.secondary),
-        _revalidate_command(pair.secondary),
+        revalidate_instance_command(pair.secondary),
     )
     return (
         f"Azure drops the copy only if {short_name(pair.secondary)} can use its key. Link and"
