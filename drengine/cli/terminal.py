@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from drengine.app.home import Home
+from drengine.app.kit.options import CONFIG_FILE
 from drengine.app.reporter import Reporter
 from drengine.app.status import command_prefix
 from drengine.cli import output, streams
@@ -70,7 +71,8 @@ class Terminal(Reporter):
 
     def name_kit_in_plans(self, address: str) -> None:
         """Add `--kit` to the `plan` commands that are printed from now on."""
-        command_prefix.name_kit_in_plans(address)
+        # Without a flag, `plan` finds a kit only through the file in the current folder.
+        command_prefix.name_kit_in_plans("" if Path(CONFIG_FILE).exists() else address)
 
     def never_block(self) -> None:
         """Write standard output and error on a background thread from now on."""

@@ -17,7 +17,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.kit.options import CONFIG_FILE
 from drengine.shell import NextCommand, command
 
 VARIABLE: Final = "DRENGINE_PREFIX"
@@ -61,8 +60,7 @@ _kit_for_plans: Final[list[str]] = []
 
 def name_kit_in_plans(address: str) -> None:
     """Add a kit to the `plan` commands that are printed from now on; an empty address adds none."""
-    # Without a flag, `plan` finds a kit only through the file in the current folder.
-    _kit_for_plans[:] = [address] if address and not Path(CONFIG_FILE).exists() else []
+    _kit_for_plans[:] = [address] if address else []
 
 
 def prefixed(text: str) -> str:

@@ -14,9 +14,9 @@ from drengine.app.incident.summary import current, summarize_incidents
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.open import describe_kit
 from drengine.app.kit.options import KitOptions
-from drengine.app.status.command_prefix import name_kit_in_plans
 from drengine.azure.blocking_calls import DaemonThreads
 from drengine.cli import output
+from drengine.cli.terminal import Terminal
 from drengine.errors import DrError
 from drengine.model.ids import RunId
 
@@ -32,7 +32,7 @@ class Estate:
         self._reading = DaemonThreads().submit(estate_status.estate_status, home, options)
         kits = list(candidate_kits(home, options).values())
         if len(kits) == 1:
-            name_kit_in_plans(kits[0].address)
+            Terminal(home).name_kit_in_plans(kits[0].address)
 
     def name_kits(self) -> None:
         """Print which kits are read, without waiting for them."""

@@ -16,6 +16,7 @@ from campaigns.estates.incidents.judge import is_named
 from campaigns.estates.incidents.people import DEPUTY, LEAVER, OWNER, SIGN, People
 from campaigns.estates.incidents.story import Story
 from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
+from campaigns.estates.play import input_options
 from drengine.lab.settings import Settings
 
 NEW_LAPTOP = "olga-new-laptop"
@@ -35,6 +36,7 @@ _NOT_FOR_NOW = re.compile(
 _OTHER_RUNBOOK = re.compile(rf"drengine plan (?!{FOLLOW_UP})")
 _UNREACHABLE = re.compile(r"the run waits until someone creates one.*--input operator_addresses=")
 _BETWEEN_COMMANDS = re.compile(r"(?:;| &&) (?=az )")
+_GONE = re.compile(r"\(it no longer exists\), id ([\w-]+)")
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _LATEST_TURN = {"deleted": 12, "purged": 40, "region-lost": 40}
 """Ctrl-C and kills come within so many waits, so that most come before the end."""
@@ -62,7 +64,7 @@ class Operator:
         self.leaves_follow_up = False
         self.outage: Callable[[], list[str]] = list
         self._story, self._azure, self._room, self._people = story, azure, room, people
-        self._inputs: list[str] = []
+        self._inputs: dict[str, str] = {}
         self._passed_on: set[str] = set()
         self._has_left = self._is_worth_repeating = False
         latest = _LATEST_TURN.get(story.loss, 2)
@@ -101,9 +103,10 @@ class Operator:
         """Repeat `recover` for as long as that, or a task that it prints, leads anywhere."""
         self._has_left = False
         self._passed_on.clear()
+        self._inputs.clear()
         for _ in range(_MOST_ATTEMPTS):
             self._is_worth_repeating = False
-            self._start([*self._command(), *self._inputs])
+            self._start([*self._command(), *input_options(self._inputs)])
             self._attend()
             if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
                 raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
@@ -143,9 +146,9 @@ class Operator:
 
     def _decide_to_start(self, terminal: Terminal) -> str:
         """Start the proposed option, unless the screen says that this machine won't reach it."""
-        if self._inputs or not _UNREACHABLE.search(terminal.text):
+        if "operator_addresses" in self._inputs or not _UNREACHABLE.search(terminal.text):
             return "y"
-        self._inputs = ["--input", f"operator_addresses={Settings().client_address}"]
+        self._inputs["operator_addresses"] = Settings().client_address
         self._is_worth_repeating = True
         return "n"
 
@@ -250,6 +253,10 @@ class Operator:
         if printed and self._people.kit.exists() and DEPUTY not in self._people.admitted:
             self._people.admit_deputy(self.terminal)
             self._people.do(self.machine, *printed[1].split(), *SIGN)
+            return True
+        gone = _GONE.findall(self.terminal.text)
+        if gone and "--input accept_missing=ID" in self.terminal.text:
+            self._inputs["accept_missing"] = ",".join(gone)
             return True
         if "the next follow-up run can" in self.terminal.text:
             return True
