@@ -55,6 +55,7 @@ from drengine.engine.core.retry import (
     quiet_until_ms,
 )
 from drengine.engine.core.scope import first_invalid_gate, why_not_sending
+from drengine.engine.missing_permission import advise_on_permission
 from drengine.engine.taken_over import NOT_DELIVERED_HERE, lacks_delivery, may_have_been_sent
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
 from drengine.model.canonical import JsonObject
@@ -199,6 +200,7 @@ async def _send_request(
     except DrError as error:
         if any(e.sent and not _refused(e.status) for e in exchanges):
             return R.ANSWER_LOST, {"why": error.message}
+        error.hint = advise_on_permission(action, ctx, error)
         return R.ANSWER_REFUSED, {"error": failure_body(active, step_id, error)}
     now = active.env.clock.now_ms()
     if isinstance(result, Operation):

@@ -207,6 +207,9 @@ class ActionSpec:
         tags_target: whether it tags the target HSM as belonging to this run.
         irreversible: when and why it can't be undone. Such a step is a point of no return.
         permissions: the Azure permissions that it needs.
+        may_be_delegated: whether its manual command is offered to someone else if the operator
+            lacks a permission. The step must then find the effect by itself. Never for an action
+            that destroys something or can't be undone: the command has none of its guards.
     """
 
     name: str
@@ -247,6 +250,7 @@ class ActionSpec:
     tags_target: bool = False
     irreversible: Irreversible | None = None
     permissions: Permissions = NO_PERMISSIONS
+    may_be_delegated: bool = False
 
     def __post_init__(self) -> None:
         # `Rule.needs` is a plain tuple, so this is an easy mistake to make in another package.

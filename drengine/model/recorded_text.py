@@ -82,6 +82,14 @@ def is_role_assignment(line: str) -> bool:
     return line.startswith("az keyvault role assignment create ")
 
 
+FOR_SOMEONE_WITH: Final = "for someone who has the permission"
+
+
+def is_delegated(line: str) -> bool:
+    """Return whether a line of an error's hint is a command that the operator may not run."""
+    return line.startswith("az ") and f"# {FOR_SOMEONE_WITH} " in line
+
+
 def is_standing_refusal(reason: str) -> bool:
     """Return whether the engine cancelled a run because its standing approval didn't count."""
     return reason.startswith("refused at ")

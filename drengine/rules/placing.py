@@ -353,12 +353,14 @@ def told_rights(seen: JsonObject, rule: str) -> Findings:
     return (ok(rule, f"{who} has the required permissions on {counted(seen['scopes'], 'scope')}"),)
 
 
+def role_allowing(action: str) -> str:
+    """Return the built-in role that allows a Resource Manager action; empty if none is known."""
+    return next((role for start, role in _ROLES.items() if action.startswith(start)), "")
+
+
 def _name_roles(actions: Collection[str]) -> str:
     """Name the roles for all missing permissions, because a summary shows only the first advice."""
-    roles = {
-        action: next((role for start, role in _ROLES.items() if action.startswith(start)), "")
-        for action in actions
-    }
+    roles = {action: role_allowing(action) for action in actions}
     if len(roles) == 1:
         (role,) = roles.values()
         return f"The role {role} allows it" if role else "Get a role that allows it"

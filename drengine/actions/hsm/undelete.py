@@ -220,6 +220,7 @@ RECOVER_DELETED: Final = RecoverDeleted(
         expected_source="recorded recoveries took 3:37 to 4:01",
         shortest_ms=217_000,
         longest_ms=241_000,
+        may_be_delegated=True,
         recovers=True,
         needs=Needs(("target_hsm",)),
         reads=("hsm.deleted", "hsm.network", "inventory"),

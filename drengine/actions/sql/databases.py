@@ -232,7 +232,7 @@ class Reevaluate(Action):
         return f"{names} is stopped, so this run leaves it as it is"
 
     def manual(self, ctx: StepContext) -> str:
-        instance = member_of(ctx).get("id") or "INSTANCE_ID"
+        instance = ctx.before.get("instance") or member_of(ctx).get("id") or "INSTANCE_ID"
         return (
             f'az rest --method post --url "{instance}/reevaluateInaccessibleDatabaseState'
             '?api-version=2025-01-01"'
@@ -351,6 +351,7 @@ REEVALUATE = Reevaluate(
         settle_ms=7_200_000,
         expected_ms=300_000,
         expected_source="planning value; Business Critical takes longer (restore path)",
+        may_be_delegated=True,
         recovers=True,
         reads=("autoheal_window", "incident_at", "inventory", "target_hsm"),
         permissions=Permissions(

@@ -20,7 +20,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.common.instances import instance_of, keys_if_there, short_name
 from drengine.actions.common.key_users import find_users
-from drengine.actions.common.step_instance import az_instance, key_on_target
+from drengine.actions.common.step_instance import az_instance, key_on_target, member_of
 from drengine.actions.common.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.common.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec
@@ -31,6 +31,7 @@ from drengine.model.cloud import InstanceKey, Operation
 from drengine.model.findings import block, ok, warn
 from drengine.model.gather import each, gather
 from drengine.model.run import WORK_LEFT
+from drengine.shell import subscription_option
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +157,9 @@ class LinkKeys(Action):
         return Verified((found,), more=len(linked) < len(links))
 
     def manual(self, ctx: StepContext) -> str:
-        return f"az sql mi key create {az_instance(ctx)} -k {key_on_target(ctx)}"
+        kid = ctx.before.get("kid") or key_on_target(ctx)
+        subscription = subscription_option(member_of(ctx).get("id"))
+        return f"az sql mi key create {az_instance(ctx)} -k {kid}{subscription}"
 
 
 LINK_KEYS = LinkKeys(
@@ -167,6 +170,7 @@ LINK_KEYS = LinkKeys(
         parameters=(GROUP_INPUT, ROLE_INPUT),
         alters=("keys",),
         alters_one=True,
+        may_be_delegated=True,
         recovers=True,
         needs=Needs(at_times=("source_hsm", "target_hsm")),
         shortest_ms=0,

@@ -41,7 +41,7 @@ from drengine.model.cloud import (
     Protector,
 )
 from drengine.model.findings import Finding, block, ok, warn
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 _NOT_ALLOWED_WHILE_INACCESSIBLE: Final = "CMKOperationNotAllowed"
 _LOOKED_ONCE: Final = 2
@@ -267,7 +267,8 @@ class SetProtector(Action):
         return Verified((block("protector-on-target", found),))
 
     def manual(self, ctx: StepContext) -> str:
-        return f"az sql mi tde-key set {az_instance(ctx)} -t AzureKeyVault -k {key_on_target(ctx)}"
+        text = f"az sql mi tde-key set {az_instance(ctx)} -t AzureKeyVault -k {key_on_target(ctx)}"
+        return text + subscription_option(member_of(ctx).get("id"))
 
 
 def _holds_copies(ctx: StepContext) -> bool:
@@ -379,6 +380,7 @@ SET_PROTECTOR = SetProtector(
         title="Switch the protector to the target's key",
         in_production="switches TDE protectors",
         brings_key_back=True,
+        may_be_delegated=True,
         recovers=True,
         needs=Needs(at_times=("source_hsm", "target_hsm")),
         # After a refusal, it has the instance check its inaccessible databases again.

@@ -23,7 +23,7 @@ from drengine.evidence.facts.purpose import (
 from drengine.installation import runbook_folder
 from drengine.model.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.model.ids import RunId
-from drengine.model.recorded_text import is_fail_back, is_role_assignment
+from drengine.model.recorded_text import is_delegated, is_fail_back, is_role_assignment
 from drengine.model.run import TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
@@ -105,7 +105,7 @@ def _reporting(view: RunView, why: str = "") -> Iterator[NextCommand]:
 
 
 def _removing_causes(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands that fail a group back or assign a role, from a gate or a failed step."""
+    """Yield the commands that fail a group back, assign a role or do what a step may not do."""
     if view.rolls_back:
         return
     for state, step in view.open_steps:
@@ -116,6 +116,7 @@ def _removing_causes(view: RunView) -> Iterator[NextCommand]:
         elif _is_stuck(step) and step.error:
             advice = str(step.error.get("hint", "")).splitlines()
             yield from (recorded_command(line) for line in advice if is_role_assignment(line))
+            yield from (recorded_command(line) for line in advice if is_delegated(line))
         yield from (recorded_command(line) for line in advice if is_fail_back(line))
 
 

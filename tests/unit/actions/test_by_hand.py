@@ -53,3 +53,8 @@ def test_after_a_failover_it_names_the_instance_that_has_the_role_now():
 
 def test_what_a_plan_does_not_know_is_left_to_fill_in():
     assert "-g RG --mi INSTANCE" in told("sql.link_keys", members=[], role="Primary")
+
+
+@pytest.mark.parametrize("action", ["sql.link_keys", "sql.set_protector"])
+def test_a_command_for_another_team_names_the_subscription(action):
+    assert told(action, members=PAIR, role="Primary").endswith(" --subscription s")
