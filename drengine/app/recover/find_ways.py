@@ -79,6 +79,7 @@ from drengine.shell import command
 from drengine.text import unquoted
 
 _NOW: Final = "now"
+_CHECK_FIRST: Final = "Check first that nobody has revoked the access on purpose."
 
 
 @dataclass(frozen=True, slots=True)
@@ -448,9 +449,9 @@ def _refuse_without_safe_way(loss: Loss, ways: Sequence[Way], named_way: str) ->
 
 
 def _remedies(azure: AzureState, hsm: str) -> list[str]:
-    """Return why each consumer of a working HSM lacks its key, and what would restore it."""
+    """Return why each consumer of a working HSM lacks its key or may lack it, and the remedy."""
     production, lines = NamedHsm(hsm, azure.where.hsm_suffix), []
-    for consumer, state in azure.left_by_triage:
+    for consumer, state in (*azure.left_by_triage, *azure.without_proved_role):
         remedy = find_remedy(consumer, state, production, azure.where.subscription)
         name = f"{kind_of(consumer.type).singular} {consumer.name}"
         lines.append(f"{name}: {state.reason}; {remedy.advice}: {remedy.command}")
@@ -525,7 +526,7 @@ def _why_no_way(loss: Loss) -> GuardError:
         )
     remedies = _remedies(azure, name)
     switches = _advise_stranded(loss, name, lost.live.resource_group) if lost.live else []
-    if remedies or switches:
+    if azure.left_by_triage or switches:
         lacking = {consumer.id.lower() for consumer, _ in azure.without_key}
         lacking |= {user_id for stranded in loss.stranded for user_id in stranded.ids}
         count = counted(len(lacking), "consumer lacks its", "consumers lack their")
@@ -533,7 +534,7 @@ def _why_no_way(loss: Loss) -> GuardError:
             f"{name} {lost.state}, but {count} key; nothing was changed",
             hint="\n".join(
                 (
-                    "Check first that nobody has revoked the access on purpose.",
+                    _CHECK_FIRST,
                     *remedies,
                     *switches,
                     *_advise_failback(loss),
@@ -541,6 +542,13 @@ def _why_no_way(loss: Loss) -> GuardError:
                 )
             ),
         )
+    return _why_no_known_outage(loss, remedies)
+
+
+def _why_no_known_outage(loss: Loss, remedies: Sequence[str]) -> GuardError:
+    """Return the error for an HSM that responds, while no consumer is known to lack its key."""
+    azure, proposal = loss.azure, loss.proposal
+    lost, name = proposal.lost, proposal.lost.name
     if len(azure.silent_regions) == 1:
         region = azure.silent_regions[0]
         return GuardError(
@@ -548,30 +556,38 @@ def _why_no_way(loss: Loss) -> GuardError:
             " is lost; nothing was changed",
             hint=f"If it is lost: {proposal.retry('--input', f'region={region}')}",
         )
+    otherwise = f"If something else is wrong, find its runbook: {command('drengine runbooks')}"
     if lost.standby:
-        take_over = command(
-            "drengine plan {} --class incident --input source_hsm={} --input"
-            " standby_hsm={} --input resource_group={}",
+        otherwise = command(
+            "If its keys are wrong or others control it, its standby takes over: drengine plan {}"
+            " --class incident --input source_hsm={} --input standby_hsm={} --input"
+            " resource_group={}",
             *(TAKE_OVER, name, lost.standby.name, lost.standby.resource_group),
-        )
-        return GuardError(
-            f"{name} {lost.state}: it is not lost; nothing was changed",
-            hint=f"If its keys are wrong or others control it, its standby takes over: {take_over}",
         )
     unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
     if azure.silent_regions:
         unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
+    if remedies:
+        count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
+        return GuardError(
+            f"{name} {lost.state}, but {count} key; nothing was changed. Not checked:"
+            f" {named(unchecked)}",
+            hint="\n".join((_CHECK_FIRST, *remedies, f"Then: {proposal.retry()}", otherwise)),
+        )
     if unchecked:
         return GuardError(
             f"{name} {lost.state}, and nothing that could be read lacks its key; nothing was"
             f" changed. Not checked: {named(unchecked)}",
-            hint="If an application is down, check these first. If something else is wrong, find"
-            f" its runbook: {command('drengine runbooks')}",
+            hint=f"If an application is down, check these first. {otherwise}",
+        )
+    if lost.standby:
+        return GuardError(
+            f"{name} {lost.state}: it is not lost; nothing was changed", hint=otherwise
         )
     return GuardError(
         f"{name} {lost.state}, and no instance that uses its keys has an inaccessible database:"
         " there is nothing to recover; nothing was changed",
-        hint=f"If something else is wrong, find its runbook: {command('drengine runbooks')}",
+        hint=otherwise,
     )
 
 

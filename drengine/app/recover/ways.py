@@ -16,7 +16,7 @@ from drengine.model.cloud import Consumer, DeletedHsm, HsmDeletion, HsmResource,
 from drengine.model.consumers import MANAGED_INSTANCE
 from drengine.model.findings import counted, named
 from drengine.model.ids import region_key
-from drengine.model.key_state import HasKey, KeyState
+from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import KeyUsers
 from drengine.model.lineage import Relative
 from drengine.model.outage import InaccessibleDatabase, Outage
@@ -110,6 +110,13 @@ class AzureState:
             for user, state in self.without_key
             if user.type != MANAGED_INSTANCE
             if state.has_inaccessible or state.key_version not in repaired_versions
+        ]
+
+    @property
+    def without_proved_role(self) -> list[tuple[Consumer, KeyState]]:
+        """The consumers that may have lost their role: any unknown principal may be their group."""
+        return [
+            (user, state) for user, state in self.key_states if state.cause is Cause.ROLE_NOT_PROVED
         ]
 
     @property

@@ -16,7 +16,9 @@ from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.ways import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError
-from drengine.model.cloud import DeletedHsm
+from drengine.model.cloud import Consumer, DeletedHsm
+from drengine.model.consumers import DISK_SET
+from drengine.model.key_state import Cause, KeyState
 from drengine.model.lineage import Since, succession
 from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
@@ -81,6 +83,27 @@ def test_a_rebuild_names_the_standby_of_a_predecessor(find, tmp_path, monkeypatc
         monkeypatch.setattr(f"drengine.app.recover.plan_request.{name}", lambda *_, **__: None)
     (warning,) = plan_request(Home(tmp_path / "home"), situation, SignIn(), Answers()).warnings
     assert warning.startswith("spare ")
+
+
+@pytest.mark.parametrize(
+    ("cause", "said", "has_remedy"),
+    [
+        (Cause.NO_ROLE, "1 consumer lacks its key", True),
+        (Cause.ROLE_NOT_PROVED, "1 consumer may lack its key", True),
+        (Cause.UNREADABLE, "Not checked: disks: why", False),
+    ],
+)
+def test_a_standby_does_not_hide_a_consumer_that_may_lack_its_key(find, cause, said, has_remedy):
+    key = "https://prod.managedhsm.azure.net/keys/wrap/1"
+    disks = Consumer("/disks", DISK_SET, "disks", "g", "westeurope", "s", key)
+    states = [(replace(disks, principals=("identity",)), KeyState(cause, "why", key))]
+    spare = target(name="spare", tags=Standby("prod", DELETED_AT, "ready").tags)
+    azure = replace(NOTHING, live=[target(name="prod"), spare], key_states=states)
+    with pytest.raises(GuardError) as refused:
+        find(azure, RecoverRequest("prod"))
+    assert said in refused.value.message
+    before_takeover = refused.value.hint.partition(TAKE_OVER)[0]
+    assert ("az keyvault role assignment create" in before_takeover) is has_remedy
 
 
 @pytest.mark.parametrize(
