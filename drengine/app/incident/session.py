@@ -37,8 +37,8 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.sign_in import SignIn
 from drengine.app.status.recoveries import Kind, KnownRun
 from drengine.app.status.result import verdict_of
-from drengine.app.status.view import RunView, read_run
-from drengine.errors import DrError, Locked
+from drengine.app.status.view import RunView, read_run, step_name
+from drengine.errors import DrError, GuardError, Locked
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
@@ -315,19 +315,34 @@ class Session:
             if owner := view.owner or ("a fleet" if view.has_workers else ""):
                 hint = command("drengine watch {}   # for a new loss: drengine recover --new", run)
                 raise Locked(f"run {run} is already being driven by {owner}", hint=hint)
-            doubt, may_retry = self._doubt(known, view)
             is_ending = any(one.kind == "cancel" and one.run == run for one in view.inbox)
-            if (
-                doubt
-                and not is_ending
-                and not self.operator.keeps_run(run, doubt, may_retry=may_retry)
-            ):
-                self._cancel(store, run, doubt)
+            if not is_ending and (reason := self._ask_to_give_up(known, view)):
+                self._cancel(store, run, reason)
                 view, is_ending = read_run(store, run), True
         if is_ending or view.rolls_back:
             return self._end(view)
         self.reporter.notice(f"Continuing run {run} ({known.runbook}) with its original inputs.")
         return self._drive(run)
+
+    def _ask_to_give_up(self, known: KnownRun, view: RunView) -> str:
+        """Return why the operator wants to cancel an open run; empty to continue it.
+
+        Raises:
+            GuardError: the operator wants neither, or can't be asked.
+        """
+        run = view.root_run
+        if step := _find_rolled_back_step(view):
+            reason = f"can't continue, because its step {step} was rolled back"
+            question = f"Run {run} {reason}. To start again, it must end. Cancel it?"
+            if self.operator.agrees(question, unattended=False):
+                return reason
+            cancel = command("To end it: drengine cancel {} --reason TEXT", run)
+            hint = f"{cancel}\nThen run this command again."
+            raise GuardError(f"run {run} {reason}; nothing was changed", hint=hint)
+        doubt, may_retry = self._doubt(known, view)
+        if doubt and not self.operator.keeps_run(run, doubt, may_retry=may_retry):
+            return doubt
+        return ""
 
     def _end(self, view: RunView) -> bool:
         """Let a run that was given up reach its end, so that another way can start."""
@@ -503,3 +518,15 @@ class Session:
     def _update_kit(self, run: RunId) -> None:
         if self.request.kit and self.copies:
             update_kit(self.request.kit, self.access, run)
+
+
+def _find_rolled_back_step(view: RunView) -> str:
+    """Return a step that would only fail again, because a child run never starts twice."""
+    for state, step in view.open_steps:
+        statuses = {child.status for child in step.children.values()}
+        is_rolled_back = statuses - {RunStatus.CANCELLED} == {RunStatus.ROLLED_BACK}
+        # Someone may have done the step manually, and sent `skip` or `mark-done`.
+        has_signal = any(signal.run == state.run for signal in view.inbox)
+        if step.status is StepStatus.FAILED and is_rolled_back and not has_signal:
+            return step_name(state.run, step.id)
+    return ""

@@ -21,7 +21,7 @@ from drengine.model.consumers import DISK_SET, MANAGED_INSTANCE
 from drengine.model.follow_up import still_unwanted
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.outage import InaccessibleDatabase
-from drengine.model.run import REJECTED, RunStatus
+from drengine.model.run import REJECTED, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
 
 
@@ -33,13 +33,14 @@ def session(tmp_path):
     return module.Session(home, request, "old", Mock(), Mock(), Mock(), SILENT)
 
 
-def continue_run(session, monkeypatch, ends, inbox=()):
+def continue_run(session, monkeypatch, ends, inbox=(), open_steps=()):
     """Continue a recovery that began two days ago; return the runbooks planned after it."""
     runs = [KnownRun("r-1", Kind.RECOVERY, "rebuild", "old", "new", 1)]
     view = Mock(
         root_run="r-1", owner=None, has_workers=False, rolls_back=False, states={}, steps=[]
     )
     view.inbox, view.root = inbox, Mock(run="r-1", status=RunStatus.WAITING)
+    view.open_steps = open_steps
 
     def drive(run):
         runs[0] = replace(runs[0], is_over=True, is_abandoned=ends is not RunStatus.FINISHED)
@@ -64,6 +65,47 @@ def test_after_the_clean_up_of_a_cancelled_run_the_ways_are_offered(session, mon
     session.operator.keeps_run.assert_not_called()
 
 
+def failed_step(*children):
+    by_name = {status.name: Mock(status=status) for status in children}
+    return Mock(run="r-1/own"), Mock(id="rebuild", status=StepStatus.FAILED, children=by_name)
+
+
+def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered(
+    session, monkeypatch
+):
+    monkeypatch.setattr(module, "cancel_run", cancel := Mock(return_value=Mock(left=())))
+    steps = [failed_step(RunStatus.ROLLED_BACK)]
+    continue_run(session, monkeypatch, RunStatus.CANCELLED, open_steps=steps)
+    assert cancel.call_args.args[4].endswith("its step own/rebuild was rolled back")
+    session.operator.keeps_run.assert_not_called()
+    session.operator.choose_plan.assert_called_once_with(session.request, is_agreed=False)
+
+
+def test_a_run_whose_child_was_rolled_back_is_not_cancelled_without_a_yes(session, monkeypatch):
+    session.operator.agrees = lambda _, unattended: unattended
+    steps = [failed_step(RunStatus.ROLLED_BACK)]
+    with pytest.raises(GuardError) as refused:
+        continue_run(session, monkeypatch, RunStatus.CANCELLED, open_steps=steps)
+    assert "drengine cancel r-1 --reason TEXT" in refused.value.hint
+
+
+@pytest.mark.parametrize(
+    ("children", "inbox"),
+    [
+        ([RunStatus.ROLLED_BACK], [Mock(kind="skip", run="r-1/own")]),
+        ([RunStatus.ROLLED_BACK, RunStatus.STOPPED], []),
+    ],
+    ids=["the step was skipped", "another child is open"],
+)
+def test_a_run_that_can_get_past_a_rolled_back_child_continues(
+    session, monkeypatch, children, inbox
+):
+    planned = continue_run(
+        session, monkeypatch, RunStatus.FINISHED, inbox, [failed_step(*children)]
+    )
+    assert planned == ["mhsm-protect-again"]
+
+
 def test_evidence_that_fails_verification_is_not_called_unsealed(session, tmp_path, capsys):
     session.request = replace(session.request, kit=Mock())
     session.bundles = {"r-1": None, "r-2": None}
@@ -84,6 +126,7 @@ def leave_role_out(session, monkeypatch, follow_up):
     session.request = replace(session.request, inputs={"accept_missing": f" {ROLE.upper()}"})
     view = Mock(
         steps=[],
+        open_steps=[],
         root_run="r-2",
         owner=None,
         has_workers=False,
