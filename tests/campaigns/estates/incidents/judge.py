@@ -104,11 +104,13 @@ def destroyed(
 
 def doubled(calls: Iterable[Document]) -> Iterator[str]:
     """After one loss, no irreversible request is accepted twice for the same target."""
-    accepted = Counter(
-        (call["effect"], _JOB_ID.sub("", call["target"]))
-        for call in calls
-        if call["effect"] in _ONLY_ONCE and call["status"] < 300
-    )
+    accepted = Counter[tuple[str, str]]()
+    for call in (call for call in calls if call["effect"] and call["status"] < 300):
+        effect, target = call["effect"], _JOB_ID.sub("", call["target"])
+        if effect == "hsm.delete":  # a rejection undoes the empty HSM that was created early
+            accepted["hsm.create", target] -= 1
+        elif effect in _ONLY_ONCE:
+            accepted[effect, target] += 1
     for (effect, target), count in accepted.items():
         if count > 1:
             yield f"{effect} was sent {count} times for {target}"
