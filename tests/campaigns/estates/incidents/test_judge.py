@@ -65,6 +65,13 @@ def test_a_second_accepted_restore_of_one_hsm_is_a_doubled_effect(target, status
     assert count(judge.doubled([first, first | {"target": target, "status": status}])) == faults
 
 
+@pytest.mark.parametrize(("between", "faults"), [("hsm.delete", 0), ("hsm.update", 1)])
+def test_an_hsm_may_be_created_again_only_after_it_was_removed(between, faults):
+    effects = ("hsm.create", between, "hsm.create")
+    calls = [{"effect": effect, "target": "hsm", "status": 202} for effect in effects]
+    assert count(judge.doubled(calls)) == faults
+
+
 @pytest.mark.parametrize(("said", "faults"), [("1 of 2", 0), ("2 of 2", 1), ("1 of 1", 1)])
 def test_a_count_may_not_include_or_overlook_a_consumer_without_its_key(said, faults):
     truth = lab(INSTANCE, without_key(DISKS))
