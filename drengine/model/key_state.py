@@ -77,6 +77,7 @@ class KeyState:
         key_problem: why that key can't be used, such as "is disabled"; else empty.
         key_version: the version with that problem, even if `key_uri` names none.
         has_inaccessible: whether it has inaccessible databases, whatever the cause is.
+        may_use_cached_key: its databases are online, but its key or its role could not be proved.
     """
 
     cause: Cause
@@ -85,6 +86,7 @@ class KeyState:
     key_problem: str = ""
     key_version: str = ""
     has_inaccessible: bool = False
+    may_use_cached_key: bool = False
 
     @property
     def answer(self) -> HasKey:
@@ -180,6 +182,7 @@ def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
         key_problem=reading.key_problem or "",
         key_version=reading.key_version,
         has_inaccessible=bool(reading.inaccessible),
+        may_use_cached_key=cause is Cause.HEALTHY and bool(reading.unproved),
     )
 
 

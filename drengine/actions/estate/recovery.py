@@ -69,10 +69,11 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     """Return the region that a recovery treated as lost; empty if it treated none so."""
     if region := given_object(recovery.plan, "lost").get("region"):
         return str(region)
-    # A takeover names no region. It writes off the instances in that of its source.
+    # A rebuild or a takeover names no region. It writes off its source, or the instances there.
     inputs: Any = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
-    return source.all_regions[0] if source and inputs.get("written_off_instances") else ""
+    is_written_off = inputs.get("written_off") or inputs.get("written_off_instances")
+    return source.all_regions[0] if source and is_written_off else ""
 
 
 def _loss(ctx: StepContext, recovery: str) -> dict[str, Any]:

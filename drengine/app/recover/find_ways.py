@@ -80,6 +80,9 @@ from drengine.text import unquoted
 
 _NOW: Final = "now"
 _CHECK_FIRST: Final = "Check first that nobody has revoked the access on purpose."
+_CACHED_KEY: Final = (
+    "Databases stay online for up to 10 minutes without their key, so run this again after that."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -567,6 +570,9 @@ def _why_no_known_outage(loss: Loss, remedies: Sequence[str]) -> GuardError:
     unchecked = list(dict.fromkeys([*azure.unchecked, *azure.users.unread]))
     if azure.silent_regions:
         unchecked.insert(0, "whether both regions work (if one is lost, add --input region=REGION)")
+    if cached := [user.name for user, state in azure.key_states if state.may_use_cached_key]:
+        unchecked.insert(0, f"the key access of {named(cached)}")
+        otherwise = f"{_CACHED_KEY} {otherwise}"
     if remedies:
         count = counted(len(remedies), "consumer may lack its", "consumers may lack their")
         return GuardError(

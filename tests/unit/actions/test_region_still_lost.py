@@ -46,10 +46,15 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
 
 @pytest.mark.parametrize(
     ("plan", "written_off", "expected"),
-    [({"lost": {"region": NORTH}}, [], NORTH), ({}, ["mi"], WEST), ({}, [], "")],
+    [
+        ({"lost": {"region": NORTH}}, {}, NORTH),
+        ({}, {"written_off_instances": ["mi"]}, WEST),
+        ({}, {"written_off": "prod"}, WEST),
+        ({}, {}, ""),
+    ],
 )
-def test_a_failover_names_its_lost_region_and_a_takeover_implies_it(plan, written_off, expected):
-    inputs = {"source_hsm": "prod", "written_off_instances": written_off}
+def test_a_failover_names_its_lost_region_and_other_ways_imply_it(plan, written_off, expected):
+    inputs = {"source_hsm": "prod", **written_off}
     recovery: Any = SimpleNamespace(
         plan=plan, state=SimpleNamespace(first_record={"inputs": inputs})
     )

@@ -23,6 +23,8 @@ NEW_LAPTOP = "olga-new-laptop"
 
 _KEY_FILE = "home/me/person.key"
 _ASK_OWNER = "Ask an owner for the twelve words"
+_AGAIN_LATER = "10 minutes without their key, so run this again"
+_NEXT_RUN_CAN = "the next follow-up run can"
 _MOST_ATTEMPTS = 6
 _MOST_CALLS = 6
 _TYPING_MS = 5000
@@ -254,15 +256,24 @@ class Operator:
             self._people.admit_deputy(self.terminal)
             self._people.do(self.machine, *printed[1].split(), *SIGN)
             return True
+        if _AGAIN_LATER in self.terminal.text and self._is_new(_AGAIN_LATER):
+            self._azure.wait(minutes=10)
+            return True
         gone = _GONE.findall(self.terminal.text)
         if gone and "--input accept_missing=ID" in self.terminal.text:
             self._inputs["accept_missing"] = ",".join(gone)
             return True
-        if "the next follow-up run can" in self.terminal.text:
+        if _NEXT_RUN_CAN in self.terminal.text and self._is_new(_NEXT_RUN_CAN):
             return True
         if self.is_protected():
             return False
         return any([self._pass_on_tasks(), self._run_planned_tasks()])
+
+    def _is_new(self, advice: str) -> bool:
+        """Whether this is the first time that the operator gets this advice."""
+        is_new = advice not in self._passed_on
+        self._passed_on.add(advice)
+        return is_new
 
     def _run_planned_tasks(self) -> bool:
         """Carry out the tasks that ask for another runbook, such as a new standby."""
@@ -293,9 +304,8 @@ class Operator:
         said.append(re.findall(r"(?m)^ *(az .*)$", self.terminal.screen))
         has_changed = False
         for command in _find_az_commands(said):
-            if command in self._passed_on or not self._is_for_now(command):
+            if not (self._is_for_now(command) and self._is_new(command)):
                 continue
-            self._passed_on.add(command)
             has_changed |= all(map(self._run_az, _BETWEEN_COMMANDS.split(command)))
         if has_changed:
             self._azure.wait(minutes=15)

@@ -16,9 +16,10 @@ from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.ways import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError
+from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, DeletedHsm
-from drengine.model.consumers import DISK_SET
-from drengine.model.key_state import Cause, KeyState
+from drengine.model.consumers import DISK_SET, SQL_SERVER
+from drengine.model.key_state import Cause, ConsumerReading, KeyHomes, KeyState, decide_key_state
 from drengine.model.lineage import Since, succession
 from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
@@ -104,6 +105,18 @@ def test_a_standby_does_not_hide_a_consumer_that_may_lack_its_key(find, cause, s
     assert said in refused.value.message
     before_takeover = refused.value.hint.partition(TAKE_OVER)[0]
     assert ("az keyvault role assignment create" in before_takeover) is has_remedy
+
+
+@pytest.mark.parametrize(("unproved", "is_named"), [("it may be in a group", True), ("", False)])
+def test_online_databases_dont_show_that_a_role_is_still_there(find, unproved, is_named):
+    key = "https://prod.managedhsm.azure.net/keys/wrap/1"
+    server = Consumer("/shop", SQL_SERVER, "shop", "g", "westeurope", "s", key)
+    reading = ConsumerReading(key, inaccessible=(), unproved=unproved)
+    state = decide_key_state(reading, KeyHomes(NamedHsm("prod", "managedhsm.azure.net"), ()))
+    azure = replace(NOTHING, live=[target(name="prod")], key_states=[(server, state)])
+    with pytest.raises(GuardError) as refused:
+        find(azure, RecoverRequest("prod"))
+    assert ("shop" in refused.value.message) is is_named
 
 
 @pytest.mark.parametrize(
