@@ -207,3 +207,15 @@ def test_a_recovery_without_an_inventory_is_compared_with_the_kits_from_before_t
     path = filled(told, **request.inputs).get("inventory")
     assert (path and json.loads(Path(path).read_bytes())["taken_at"]) == taken
     assert MarkKind.FILE not in [mark.kind for mark in request.kit.marks]
+
+
+@pytest.mark.parametrize("own_container", [None, "https://other.blob.core.windows.net/backups"])
+def test_a_recovery_without_a_backup_container_is_followed_up_with_the_kits(
+    recovery, tmp_path, monkeypatch, own_container
+):
+    told = recovery(inputs={**INPUTS, "source_hsm": "contoso-hsm", "container_url": own_container})
+    monkeypatch.setattr(Home, "open", lambda _: nullcontext(told.store))
+    with Site(tmp_path / "site").open() as kit:
+        request = PlanRequest("mhsm-protect-again", RunClass.INCIDENT, {"recovery": FIRST})
+        inputs = with_kit(kit, request).inputs
+    assert filled(told, **inputs)["container_url"] == (own_container or kit.config.container_url)

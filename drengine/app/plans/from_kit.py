@@ -121,6 +121,7 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
     given = with_own_names(runbook, request.inputs)
     if follows_recovery(runbook):
         found = _follow_up_inputs(kit, runbook, request)
+        found |= _follow_up_storage(kit, runbook, request, hsm)
     else:
         found = kit_inputs(kit, runbook, hsm, given)
     for warning in replaced_defaults(defaults, found):
@@ -229,12 +230,29 @@ def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[
     return {name: path} if path else {}
 
 
-def _recovery_in(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
-    """Return the recovery that a request follows."""
+def _follow_up_storage(
+    kit: Kit, runbook: Runbook, request: PlanRequest, hsm: str
+) -> dict[str, Json]:
+    """Return the kit's backup container for a follow-up whose recovery, like a triage, had none."""
+    with kit.home.open() as store:
+        taken = _with_recovery(store, runbook, request)
+    if any(taken.get(runbook.name_of(name)) for name in ("container_url", *STORAGE_INPUTS)):
+        return {}
+    values = {"container_url": config_for(kit, hsm).container_url, **storage_inputs(kit, hsm, "")}
+    own = {runbook.name_of(name): value for name, value in values.items() if value}
+    return {name: value for name, value in own.items() if name}
+
+
+def _with_recovery(store: JournalStore, runbook: Runbook, request: PlanRequest) -> JsonObject:
+    """Return a request's inputs, completed from the recovery that it follows."""
     given = with_own_names(runbook, request.inputs)
     given.pop(runbook.name_of("inventory"), None)  # it may be a pipe
-    taken = with_inputs_of_recovery(store, runbook, given, request.find_run)
-    return RunId(str(taken[runbook.name_of("recovery")]))
+    return with_inputs_of_recovery(store, runbook, given, request.find_run)
+
+
+def _recovery_in(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
+    """Return the recovery that a request follows."""
+    return RunId(str(_with_recovery(store, runbook, request)[runbook.name_of("recovery")]))
 
 
 def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:

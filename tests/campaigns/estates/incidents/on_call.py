@@ -78,6 +78,7 @@ class Operator:
         self._gates_until_rejection = story.chance("rejected").choice(
             (0, 0, 1) if latest > 2 else (0,)
         )
+        self._left_run = ""
         self._turns = 0
 
     def sit_down(self) -> None:
@@ -183,6 +184,7 @@ class Operator:
     def _next_interruption(self) -> str:
         if self.leaves_follow_up and runbook_of(self.journal.open_runs[-1]) == FOLLOW_UP:
             self.leaves_follow_up, self._has_left = False, True
+            self._left_run = self.journal.open_runs[-1].root_run
             return "going home"
         due = [name for name, turn in self._interruptions.items() if turn <= self._turns]
         return next((name for name in due if name not in self.happened), "")
@@ -202,7 +204,7 @@ class Operator:
         """Let people answer a request; the clock stands still until the run has read the answer."""
         terminal, room, journal = self.terminal, self._room, self.journal
         view = next(view for view in journal.open_runs if request.run in view.states)
-        if runbook_of(view) == FOLLOW_UP and (down := self.outage()):
+        if view.root_run == self._left_run and (down := self.outage()):
             raise DeadEnd(f"recover waits for the old follow-up, while {down[0]} is down again")
 
         def is_answered() -> bool:
