@@ -53,6 +53,11 @@ def first_content(**changed):
     return with_person(replace(content, **changed), "olga", "owner", "operator")
 
 
+# The Azure CLI's library keeps the first profile that a process has loaded, and a worker of
+# pytest meets many labs.
+SIGN_IN = SignIn("environment")
+
+
 @dataclass
 class Site:
     """A kit, and a home for each name."""
@@ -66,7 +71,7 @@ class Site:
         self.root = self.folder / "kit"
         self.root.mkdir(parents=True)
         self.address = self.address or str(self.root)
-        with create_kit(self.home(), self.address, self.content, signer("olga"), SignIn()) as kit:
+        with create_kit(self.home(), self.address, self.content, signer("olga"), SIGN_IN) as kit:
             self.chain = kit.chain
 
     @property
@@ -77,7 +82,7 @@ class Site:
         return Home(self.folder / "homes" / name, self.lab)
 
     def open(self, name="olga", use=Use.CHANGE, **options):
-        return open_kit(self.home(name), KitOptions(address=self.address, **options), SignIn(), use)
+        return open_kit(self.home(name), KitOptions(address=self.address, **options), SIGN_IN, use)
 
     def change(self, change, by="olga", second=""):
         with self.open() as kit:
