@@ -165,6 +165,16 @@ def test_without_a_second_region_a_lost_region_takes_the_hsm_with_it(own_lab: An
     assert own_lab.call("GET", f"{URL}/keys?api-version=7.5")[0] == 200
 
 
+def test_an_instance_in_a_lost_region_can_be_read_but_not_changed(own_lab: Any) -> None:
+    instance = f"{ARM}{group(own_lab)}/providers/Microsoft.Sql/managedInstances/sqlmi-c"
+    protector, version = f"{instance}/encryptionProtector/current", "?api-version=2025-01-01"
+    commands.disaster(own_lab.home, "region-lost")
+    assert own_lab.call("GET", f"{protector}{version}")[0] == 200
+    assert own_lab.call("POST", f"{protector}/revalidate{version}")[0] == 503
+    commands.disaster(own_lab.home, "region-back")
+    assert own_lab.call("POST", f"{protector}/revalidate{version}")[0] == 202
+
+
 def test_writes_may_need_the_primary_region(own_lab: Any) -> None:
     change_hsm(own_lab, regions=[{"name": "uksouth"}])
     commands.down(own_lab.home)
@@ -245,9 +255,10 @@ def test_a_cut_network_is_an_outage_and_no_refusal(own_lab: Any) -> None:
 def test_every_disaster_shows_with_its_own_code(
     own_lab: Any, kind: str, target: str, code: str
 ) -> None:
-    assert validate(own_lab) is None
+    instance = "sqlmi-b" if kind == "region-lost" else "sqlmi-c"  # one in the other region
+    assert validate(own_lab, instance) is None
     commands.disaster(own_lab.home, kind, target)
-    assert validate(own_lab) == code
+    assert validate(own_lab, instance) == code
 
 
 def test_a_stepped_clock_moves_only_when_it_is_told(own_lab: Any) -> None:

@@ -46,17 +46,12 @@ def _not_found(path: str, code: str = "") -> LabFault:
     return LabFault(404, code, f"The Resource 'Microsoft.Network/{kind}/{name}' was not found.")
 
 
-def _require_up(tx: Tx, location: str | None) -> None:
-    if location and regions.is_down(tx, location):
-        raise LabFault(503, "ServiceUnavailable", f"The region '{location}' is not available.")
-
-
 def _top(call: Call) -> dict[str, Any] | None:
     """Return the top-level resource of a request's path; a child's parent must exist."""
     path = "/".join(call.request.path.split("/")[:_TOP_SEGMENTS])
     found = call.tx.get(RESOURCE, path.lower())
     if found is not None:
-        _require_up(call.tx, found["location"])
+        regions.require_up(call.tx, found["location"])
     elif path != call.request.path and call.request.method != "DELETE":
         raise _not_found(path, "ParentResourceNotFound")
     return found
@@ -72,7 +67,7 @@ def _interface(call: Call) -> Response:
     endpoint = endpoints.of_interface(call.tx, call.request.path)
     if endpoint is None:
         raise _not_found(call.request.path)
-    _require_up(call.tx, endpoint["location"])
+    regions.require_up(call.tx, endpoint["location"])
     return json_response(200, endpoints.shown_interface(endpoint))
 
 
@@ -103,7 +98,7 @@ def _require_preconditions(call: Call, old: dict[str, Any] | None) -> None:
 def _put(call: Call) -> Response:
     tx, path, body = call.tx, call.request.path, call.request.json_object()
     top, old, kind = _top(call), tx.get(RESOURCE, path.lower()), network.kind_of(path)
-    _require_up(tx, body.get("location"))
+    regions.require_up(tx, body.get("location"))
     _require_preconditions(call, old)
     if top is not None and network.state_of(tx, top) in {"Updating", "Deleting"}:
         text = f"Another operation on {top['id']} is in progress."

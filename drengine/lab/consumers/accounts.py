@@ -17,6 +17,7 @@ from drengine.lab.azure_regions import region_key
 from drengine.lab.blob import domain as blob
 from drengine.lab.blob import reach
 from drengine.lab.consumers import key_use
+from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes, resource
 from drengine.lab.store import Tx
@@ -116,6 +117,7 @@ def _write(call: Call) -> Response:
     if call.request.method == "PUT" and call.tx.get(blob.ARM_ACCOUNTS, key) is None:
         _create(call, region_key(str(body.get("location") or "")))
     document = called(call)
+    regions.require_up(call.tx, document["location"])
     key_use.set_tags_and_identity(call, document, body)
     requested = (body.get("properties") or {}).get("encryption") or {}
     if str(requested.get("keySource")).lower() == OWN_KEY.lower():

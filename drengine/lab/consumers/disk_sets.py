@@ -82,6 +82,7 @@ def _write(call: Call) -> Response:
     if old is None and not body.get("location"):
         raise LabFault(400, "LocationRequired", "The location property is required.")
     document = old or new(call.request.path, str(body["location"]))
+    regions.require_up(call.tx, document["location"])
     key_use.set_tags_and_identity(call, document, body)
     requested = {
         name: part for name, part in (body.get("properties") or {}).items() if part is not None

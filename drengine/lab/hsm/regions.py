@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from drengine.lab.azure_regions import region_key
+from drengine.lab.http_messages import LabFault
 from drengine.lab.settings import Settings
 from drengine.lab.store import Tx
 
@@ -32,6 +33,12 @@ def split_host(host: str) -> tuple[str, str]:
 def is_down(tx: Tx, region: str) -> bool:
     """Return whether a region is lost at the moment."""
     return tx.get(OUTAGE, region_key(region)) is not None
+
+
+def require_up(tx: Tx, region: str | None) -> None:
+    """Refuse a request that the service in a lost region would have to process."""
+    if region and is_down(tx, region):
+        raise LabFault(503, "ServiceUnavailable", f"The region '{region}' is not available.")
 
 
 def regions_of(hsm: dict[str, Any]) -> list[str]:

@@ -17,6 +17,7 @@ import secrets
 from typing import Any, Final
 
 from drengine.lab.azure_regions import region_key
+from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault
 from drengine.lab.service import Call
 from drengine.lab.sql.faults import fault
@@ -77,6 +78,8 @@ def called_instance(call: Call) -> tuple[str, Doc]:
     doc = find(call.tx, key)
     if doc is None:
         raise not_found(part["type"], part["mi"])
+    if call.request.method != "GET":
+        regions.require_up(call.tx, doc["location"])
     return key, doc
 
 
