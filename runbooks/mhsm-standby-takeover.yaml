@@ -34,6 +34,12 @@ inputs:
     type: duration
     description: how long inaccessible databases can still auto-heal
     default: 30m
+  written_off:
+    type: string
+    description: >-
+      name of the source HSM, if it was lost with its region; the run then doesn't try to switch the
+      consumers there
+    default: ""
   written_off_instances:
     type: string_list
     description: >-
@@ -87,6 +93,7 @@ discovery:
       hsm: "${inputs.standby_hsm}"
       resource_group: "${inputs.resource_group}"
       inventory: "${inputs.inventory}"
+      written_off: "${inputs.written_off}"
       written_off_instances: "${inputs.written_off_instances}"
   groups:
     source: sqlmi.groups
@@ -109,6 +116,7 @@ discovery:
       target: "${inputs.standby_hsm}"
       inventory: "${inputs.inventory}"
       first: "${inputs.first}"
+      region_lost_with: "${inputs.written_off}"
       written_off: "${inputs.written_off_instances}"
   lineage:
     source: hsm.lineage

@@ -79,6 +79,14 @@ class KeyCount:
         return f"{format_key_count(self.with_key, self.total)}."
 
 
+def qualify_verdict(verdict: str, count: KeyCount | None) -> str:
+    """Return a verdict for people. "Recovered" alone would mislead if no consumer has its key."""
+    has_no_key = count is not None and count.total > 0 and count.with_key == 0
+    if has_no_key and verdict.lower().startswith("recovered"):
+        return f"only the HSM {verdict.lower()}"
+    return verdict
+
+
 @dataclass(frozen=True, slots=True)
 class UsersFacts:
     """What the search for the users of the keys found after the switch.

@@ -13,7 +13,7 @@ from drengine.model.findings import Finding, Findings, Refusal, block, counted, 
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.lineage import SHARED_KEY, is_restorable, lineage_of
-from drengine.model.times import DAY_MS, instant_ms
+from drengine.model.times import DAY_MS, instant_ms, utc_seconds
 from drengine.rules.backup_listing import listing_findings, unlisted_restore_point, was_compared
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
@@ -358,7 +358,9 @@ def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (warn("RPO", text, advice),)
     age_ms = incident - taken
     limit = ctx.inputs.get("rpo_ms")
-    text = f"the backup is {_age(age_ms)} older than the incident"
+    # The plan's time may only be assumed, so the text names it.
+    began = utc_seconds(incident)
+    text = f"the backup is {_age(age_ms)} older than the incident time in the plan ({began})"
     if isinstance(limit, int) and age_ms > limit:
         advice = "Anything created or changed since then is lost."
         return (

@@ -468,7 +468,7 @@ def _evidence(view: RunView, known: Known) -> Evidence:
     root, ended = view.root, known.ended
     return Evidence(
         is_over=root.status.is_over,
-        verdict=ended.verdict if ended else "",
+        verdict=ended.headline if ended else "",
         reasons=tuple(ended.lines()) if ended else (),
         is_good=ended is not None and ended.code == 0,
         reservation=ended.caveat if ended else "",

@@ -13,13 +13,16 @@ from support.gated_run import Person
 from drengine.app.kit import run_view
 from drengine.app.kit.run_link import KitLink, exchange_folder, link_to_kit
 from drengine.app.library import catalogue
+from drengine.app.runs.drive import Result
 from drengine.app.status.needed import operator_commands
 from drengine.app.status.phases import phases_of
 from drengine.app.status.view import Follower, read_run
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.cli.output import say, unstyled, wrapped
 from drengine.cli.progress import PhaseLines, RunLines
+from drengine.cli.runs.show_result import show_result
 from drengine.cli.screen import screen
+from drengine.engine.core.commands import StopReason
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass
@@ -145,6 +148,11 @@ def test_after_a_rejection_no_custodian_is_called_and_a_resume_asks_again(reject
     shown = command("status").out
     assert "Custodians" not in shown
     assert f"drengine resume {rejected.run}   # asks for the approval again." in shown
+
+
+def test_a_run_that_people_rejected_is_not_headed_failed(rejected, capsys):
+    show_result(rejected.store, Result(view_of(rejected), StopReason.FAILED, ()), 6, "text")
+    assert capsys.readouterr().out.strip().splitlines()[0].endswith(f"{rejected.run}  rejected")
 
 
 def test_the_progress_of_recover_has_one_line_for_a_rejection(rejected, capsys):

@@ -7,8 +7,10 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
+from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.common.key_users import find_users, raise_if_passing
 from drengine.actions.common.predecessors import lost_hsms
+from drengine.actions.common.storage_facts import try_read
 from drengine.actions.common.target import instance_key_name
 from drengine.actions.consumers.find import for_people, key_on, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -27,6 +29,7 @@ from drengine.model.consumers import (
     only_names_hsm,
 )
 from drengine.model.gather import each
+from drengine.model.ids import region_key
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, ConsumerChange, Next
@@ -73,17 +76,26 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
 
 
 async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -> str | None:
-    """Return the region that the recovery declared lost, if the HSM there still doesn't respond."""
+    """Return the region that the recovery declared lost, unless something there responds again."""
     region = given_object(ctx.plan, "recovery").get("lost_region")
     if source is None or region not in source.all_regions:
         return None
     if len(source.all_regions) == 1:
         return None if await _responds(ctx, ctx.source.host) else str(region)
-    # Behind a private endpoint neither region responds at its own address, which shows nothing.
-    silent = [
-        name for name in source.all_regions if not await _responds(ctx, f"{name}.{ctx.source.host}")
-    ]
-    return str(region) if silent == [region] else None
+    if await _responds(ctx, f"{region}.{ctx.source.host}"):
+        return None
+    # A private HSM never responds at a regional address.
+    return None if await _can_read_endpoint_in(ctx, str(region)) else str(region)
+
+
+async def _can_read_endpoint_in(ctx: StepContext, region: str) -> bool:
+    """Return whether a region's network service responds for a private endpoint of the HSM."""
+    for endpoint in inventory_if_any(ctx).get("endpoints") or ():
+        if region_key(str(endpoint.get("location") or "")) == region:
+            document, _ = await try_read(ctx.cloud.resources.get(endpoint["id"]))
+            if document:
+                return True
+    return False
 
 
 async def _responds(ctx: StepContext, host: str) -> bool:
@@ -96,7 +108,10 @@ async def _responds(ctx: StepContext, host: str) -> bool:
 
 def _in_lost_region(consumer: Consumer) -> ConsumerChange:
     """Return a consumer that no request reaches. Azure shows only its last known state."""
-    state = KeyState(Cause.UNREADABLE, f"its region {consumer.location} is lost")
+    state = KeyState(
+        Cause.UNREADABLE,
+        f"its region {consumer.location} is lost, and nothing shows that it is back",
+    )
     advice = "unless that region returns, fail it over or restore it in another region"
     parts = (consumer.id, _title(consumer), _owner(consumer), Next.PEOPLE)
     return ConsumerChange(*parts, why=state.reason, state=state, advice=advice)

@@ -18,6 +18,7 @@ from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Consumer, HsmResource, find_named
 from drengine.model.consumers import (
     DISK_SET,
+    SQL_SERVER,
     SWITCHED,
     as_consumer,
     change_command,
@@ -61,7 +62,7 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
         skipped=as_names(ctx.values.get("written_off")),
     )
     hsms = await ctx.cloud.hsms.all() if ctx.values.get("target") else ()
-    move = _describe_move(ctx, hsms, inventory)
+    move = _describe_move(ctx, hsms, inventory, users)
     consumers = [*users.consumers, *await _already_on_target(ctx, move, inventory, users)]
     switched, after_region, people = [], [], []
     for consumer in consumers:
@@ -82,6 +83,7 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
         "people": people,
         "exist": bool(consumers),
         "has_disks": any(consumer.type == DISK_SET for consumer in switched),
+        "has_sql_servers": any(consumer.type == SQL_SERVER for consumer in consumers),
         "lost_region": move.lost_region or None,
         "subscriptions": list(users.subscriptions),
         "unread": list(users.unread),
@@ -118,15 +120,9 @@ class _Move:
 
 
 def _describe_move(
-    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Mapping[str, Any]
+    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Mapping[str, Any], users: KeyUsers
 ) -> _Move:
     name = str(ctx.values.get("target") or "")
-    written_off = str(ctx.values.get("region_lost_with") or "")
-    recorded_location = str((inventory.get("hsm") or {}).get("location") or "")
-    lost_region = str(ctx.values.get("lost_region") or "")
-    if written_off:
-        source = find_named(hsms, written_off)
-        lost_region = source.location if source else recorded_location
     regions = regions_of(find_named(hsms, name))
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
         regions = {region_key(str(ctx.values["location"]))}
@@ -134,8 +130,25 @@ def _describe_move(
         target=NamedHsm(name, ctx.where.hsm_suffix) if name else None,
         keeps_name=name.lower() == str(ctx.values["hsm"]).lower(),
         regions=regions,
-        lost_region=region_key(lost_region),
+        lost_region=_find_lost_region(ctx, hsms, inventory, users),
     )
+
+
+def _find_lost_region(
+    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Mapping[str, Any], users: KeyUsers
+) -> str:
+    """Return the region that the plan names as lost, or that was lost with an HSM; else empty."""
+    written_off = str(ctx.values.get("region_lost_with") or "")
+    if not written_off:
+        return region_key(str(ctx.values.get("lost_region") or ""))
+    source = find_named(hsms, written_off)
+    recorded_location = str((inventory.get("hsm") or {}).get("location") or "")
+    region = region_key(source.location if source else recorded_location)
+    # The search skips the instances that are written off. Another one there shows that it works.
+    instances = users.protected_by_hsm().instances
+    if any(region_key(seen.instance.location) == region for seen in instances):
+        return ""
+    return region
 
 
 def _ids_to_switch(ctx: StepContext) -> set[str] | None:

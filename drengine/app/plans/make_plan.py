@@ -287,7 +287,7 @@ async def _plan(
     begins_now = _clock_begins_now(plan, runbook, request)
     if plan.summary.get("key_path"):
         seen = [finding.to_json() for of_step in findings.values() for finding in of_step]
-        outage = outage_summary(seen, is_assumed=begins_now)
+        outage = outage_summary(seen, plan.root.discovery, is_assumed=begins_now)
         plan = replace(plan, summary={**plan.summary, **outage})
     targets = targets_of(plan, library.from_part, REGISTRY.actions)
     return Planned(plan, runbook, _with_more(findings, more), begins_now, targets)

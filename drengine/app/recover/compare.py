@@ -87,6 +87,8 @@ class Loss:
         """Return the consumers that a way leaves without a key, or may leave so."""
         recorded = self.inventory.get("hsm") or {}
         regions = regions_of(way, self.proposal.lost, recorded, self.proposal.text("location"))
+        if self.proposal.lost.local_instances and not self.written_off:
+            regions = replace(regions, lost="")  # the user says that only the HSM is lost
         lost = NamedHsm(self.proposal.lost.name, self.azure.where.hsm_suffix)
         applications = self.azure.users.applications
         at_risk = consumers_at_risk(way, lost, regions, self.consumers, applications)

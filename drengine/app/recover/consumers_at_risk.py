@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from drengine.actions.consumers.find import key_on
-from drengine.app.recover.ways import FAIL_OVER, LostHsm, Way
+from drengine.app.recover.ways import LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, is_left_behind, kind_of
@@ -31,10 +31,7 @@ class Regions:
 
     def excludes(self, consumer: Consumer) -> bool:
         """Return whether a consumer needs an HSM in a region that this one will never have."""
-        if not self.first:
-            is_in_lost_region = bool(self.lost) and consumer.location == self.lost
-            return is_in_lost_region and kind_of(consumer.type).is_regional
-        return is_left_behind(consumer, [self.first, self.later])
+        return bool(self.first) and is_left_behind(consumer, [self.first, self.later])
 
     def delays(self, consumer: Consumer) -> bool:
         """Return whether a consumer must wait for the second region."""
@@ -131,11 +128,11 @@ def consumers_at_risk(
         if f"{kind.singular} {consumer.name}" in lacking_version:
             continue
         label = label_of(consumer)
-        at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
-        at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
-        if way.runbook == FAIL_OVER and consumer.location == regions.lost:
+        if regions.lost and consumer.location == regions.lost:
             certain.append(label)  # no request reaches it
             continue
+        at_best = has_key(consumer, is_switched=kind.switch is not Switch.NO)
+        at_worst = has_key(consumer, is_switched=kind.switch is Switch.YES)
         if not at_best:
             certain.append(label)
         elif not at_worst and kind.was_refused:

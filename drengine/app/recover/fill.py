@@ -154,6 +154,8 @@ def fill_takeover(
     proposal.add("container_url", _known_container(proposal, documents)[0], "its backups are there")
     if proposal.has("container_url") and not standby.identities:
         proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
+    if lost.live:  # a takeover is offered only after the user has written it off
+        proposal.add("written_off", lost.name, "your word")
     if leaves_region and lost.live:
         proposal.add("written_off_instances", list(lost.local_instances), "your word")
         proposal.add("write_off_reason", f"{lost.live.location} is lost", "your word")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
@@ -15,6 +15,7 @@ from drengine.errors import DrError
 from drengine.kit.people import custodians
 from drengine.kit.version import OPERATOR
 from drengine.model.consumers import SWITCHED
+from drengine.model.plan import Plan
 from drengine.model.runbook import Gate, RunClass, Step
 from drengine.trust.approvers import END_OF_TIME_MS, who_may_approve
 
@@ -22,10 +23,17 @@ _SWITCH_GATE: Final = "approve-switch"
 _ONLY_IF_LATE: Final = "${inputs.found_late}"
 
 
-def people_for(situation: Situation, way: Way) -> list[str]:
-    """Return who approves a way, and its custodians; without a kit, the roles."""
+def people_for(situation: Situation, way: Way, plan: Plan | None = None) -> list[str]:
+    """Return who approves a way, and its custodians; without a kit, the roles.
+
+    Parameters:
+        plan: the plan of that way, if there is one. No one is needed for the steps that it skips.
+    """
     kit, needed, for_late_instances = situation.kit, [], []
-    steps = list(steps_of(situation, way))
+    skipped: Any = plan.summary["skipped"] if plan else ()
+    own_steps = situation.runbooks.usable(way.runbook).runbook.steps if plan else ()
+    skipped_steps = [step for step in own_steps if step.id in skipped]
+    steps = [step for step in steps_of(situation, way) if step not in skipped_steps]
     certain_gates = [step.gate for step in steps if step.gate and step.when != _ONLY_IF_LATE]
     for step in steps:
         if step.gate and _is_covered(step.gate, certain_gates, kit):

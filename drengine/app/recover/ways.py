@@ -401,7 +401,7 @@ def ways_back(
     if not is_region_lost:
         return (*first, rebuild)
     fail_over = Way(
-        FAIL_OVER, "rebuild it in another region, and fail its instances over", rebuild.why_not
+        FAIL_OVER, "rebuild it in another region, and move any failover groups", rebuild.why_not
     )
     why_not = rebuild.why_not or "instances were lost with it"
     return (*first, fail_over, replace(rebuild, why_not=why_not))

@@ -18,13 +18,14 @@ from drengine.rules.sql import KEY_LOST, KEY_LOST_BY, window_start_ms
 from drengine.text import spell_ms
 
 KEEP_STILL: Final = (
-    "Until the key is back, do not fail over, restart or scale these instances: that loses the"
-    " cached key"
+    "Until the key is back, do not fail over, restart or scale an instance that uses it: that loses"
+    " the cached key"
 )
 LOST_IF_LATE: Final = "lose their failover groups, point-in-time history and retention policies"
 
 _OUTAGE: Final = "outage"
-"""The member of a plan's summary with what the planner knew of when the outage began."""
+"""The member of a plan's summary with what the planner knew of the outage."""
+_NO_DATABASE: Final = "has_no_database"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,19 +69,38 @@ def planned(
         found: findings as JSON, one of which may show when SQL lost the key.
         is_assumed: nobody gave the time of the incident, so the plan has its own.
     """
+    outage: Any = summary.get(_OUTAGE, {})
+    if outage.get(_NO_DATABASE):
+        return None
     legs = tuple(_planned_legs(summary.get("key_path")))
     return _key_back(legs, inputs, found, now_ms, is_assumed=is_assumed)
 
 
 def outage_summary(
-    findings: Sequence[Mapping[str, Any]], *, is_assumed: bool
+    findings: Sequence[Mapping[str, Any]], discovery: Mapping[str, Any], *, is_assumed: bool
 ) -> dict[str, JsonObject]:
     """Return what a plan's summary needs, so that its run shows the same deadline as the plan."""
     outage: dict[str, Any] = {"is_assumed": True} if is_assumed else {}
+    if _has_no_database(discovery):
+        outage[_NO_DATABASE] = True
     for fact in (KEY_LOST, KEY_LOST_BY):
         if logged_ms := _logged_ms(findings, fact):
             outage[fact] = utc_text(logged_ms)
     return {_OUTAGE: outage} if outage else {}
+
+
+def _has_no_database(discovery: Mapping[str, Any]) -> bool:
+    """Return whether the plan has searched for SQL instances and servers, and found none."""
+    groups, consumers = discovery.get("groups"), discovery.get("consumers")
+    if groups is None or consumers is None or consumers.get("unread"):
+        return False
+    return not groups and consumers.get("has_sql_servers") is False
+
+
+def _has_found_instances(view: RunView) -> bool:
+    """Return whether a child run works on instances that were found after planning."""
+    children = (state for state in view.states.values() if state is not view.root)
+    return any("autoheal_window" in child.first_record["inputs"] for child in children)
 
 
 def expected(view: RunView, now_ms: int) -> KeyBack | None:
@@ -90,6 +110,8 @@ def expected(view: RunView, now_ms: int) -> KeyBack | None:
     found = [one for asked in view.requests.values() for one in asked.get("findings", ())]
     inputs = {**view.root.first_record["inputs"]}
     outage: Any = view.plan.summary.get(_OUTAGE, {}) if view.plan else {}
+    if outage.get(_NO_DATABASE) and not _has_found_instances(view):
+        return None
     found.append({"facts": outage})  # last, because a gate has read the log since
     is_assumed = bool(outage.get("is_assumed")) and view.incident_ms is None
     if view.incident_ms is not None:

@@ -76,12 +76,12 @@ def run_word(view: RunView, ended: Ended | None = None) -> tuple[str, str, str]:
         word = rollback_word(view) or "left alone"
         return "⚠", f"{word}: no process drives it", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.code:
-        word = "; ".join(filter(None, (ended.verdict, ended.dated_protection)))
+        word = "; ".join(filter(None, (ended.headline, ended.dated_protection)))
         return ("⚠", word, "yellow") if ended.missed else ("✗", word, "red")
     if status is RunStatus.FINISHED and any(with_left_out(view)):
         return "⚠", "finished without what people gave up", "yellow"
     if status is RunStatus.FINISHED and ended is not None and ended.caveat:
-        word = f"{ended.verdict}, {ended.caveat}"
+        word = f"{ended.headline}, {ended.caveat}"
         return ("⚠", word, "yellow") if ended.is_open else ("✓", word, "green")
     symbol, word, colour = RUN_SYMBOLS[status]
     return symbol, rollback_word(view) or word, colour

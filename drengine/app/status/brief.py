@@ -46,7 +46,7 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
             ended = exit_of_evidence(store, view)
         except UNREADABLE as error:
             return Ending("finished, verdict unknown", is_good=False, reasons=(str(error),))
-        return Ending(ended.verdict, ended.code == 0, (*ended.lines(), *left_out_lines(view)))
+        return Ending(ended.headline, ended.code == 0, (*ended.lines(), *left_out_lines(view)))
     kind = R.RUN_CANCELLED if status is RunStatus.CANCELLED else R.RUN_ROLLBACK
     word, reasons = str(status), []
     for record in store.read(view.root_run):

@@ -280,9 +280,7 @@ def _before_resume(view: RunView) -> str:
     if view.rolls_back:
         refused = any(step.undo is UndoStatus.REFUSED for step in steps)
         return "after you correct the cause, it continues the rollback" if refused else ""
-    # A step that runs another runbook is stuck only because a step of that one is.
-    causes = [step for step in steps if _is_stuck(step) and not step.children]
-    is_rejected = bool(causes) and all(step.is_rejected for step in causes)
+    is_rejected = is_stopped_by_rejection(view)
     remedy = "asks for the approval again" if is_rejected else "after you correct the cause"
     if any(_skipping(view)) or any(_finishing_without_consumers(view)):
         return remedy
@@ -291,6 +289,13 @@ def _before_resume(view: RunView) -> str:
     if any(_is_stuck(step) and not outage_of(step) for step in steps):
         return f"{remedy}. {_wrong_input(view)}"
     return ""
+
+
+def is_stopped_by_rejection(view: RunView) -> bool:
+    """Return whether people rejected a gate, and nothing has failed."""
+    # A step that runs another runbook is stuck only because a step of that one is.
+    causes = [step for _, step in view.open_steps if _is_stuck(step) and not step.children]
+    return bool(causes) and all(step.is_rejected for step in causes)
 
 
 def _is_stuck(step: StepState) -> bool:

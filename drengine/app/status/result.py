@@ -14,7 +14,7 @@ from drengine.engine.core.commands import StopReason
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
-from drengine.model.outcome import KeyCount
+from drengine.model.outcome import KeyCount, qualify_verdict
 from drengine.model.run import RunStatus
 from drengine.model.run import StepStatus as S
 from drengine.text import one_line
@@ -112,6 +112,11 @@ class Ended(NamedTuple):
     run: str = ""
 
     @property
+    def headline(self) -> str:
+        """The verdict as screens and pages show it."""
+        return qualify_verdict(self.verdict, self.key_count)
+
+    @property
     def first_lines(self) -> tuple[str, ...]:
         """How every result begins. `results` has them, too: some screens show no `outcome`."""
         return (str(self.key_count), *self.listeners) if self.key_count else self.listeners
@@ -157,7 +162,7 @@ class Ended(NamedTuple):
     def verdict_lines(self) -> list[str]:
         """Return the verdict with its reasons."""
         return [
-            f"Verdict: {self.verdict}",
+            f"Verdict: {self.headline}",
             *(f"  {line}" for line in (*self.lines(), *self.unknown)),
         ]
 

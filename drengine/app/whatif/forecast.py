@@ -229,6 +229,7 @@ class _Planner:
             if missing := [name for name in answers.asked if not answers.assumed.get(name)]:
                 return self._without_inputs(row, missing)
             return self._after_error(row, error)
+        row = replace(row, people=tuple(people_for(situation, way, planned.plan)))
         risks = [
             f"you would be asked for {name}; {value} is assumed"
             for name, value in answers.assumed.items()

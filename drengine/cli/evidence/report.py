@@ -21,6 +21,7 @@ from drengine.cli.terminal import Terminal
 from drengine.errors import VerificationError
 from drengine.evidence.text import protection_sentence
 from drengine.model.findings import counted
+from drengine.model.outcome import qualify_verdict
 from drengine.shell import command
 
 if TYPE_CHECKING:
@@ -278,7 +279,8 @@ def _seal_json(sealed: BundleReport) -> dict[str, Any]:
 def _print_valid(facts: EvidenceFacts, more: Mapping[str, Any], *, is_brief: bool) -> None:
     """Print one run's result. `is_brief` is for an incident, whose own result follows."""
     output.say(f"✓ {more['folder']}: chains, checksums, plan and facts agree")
-    output.say(f"{output.banner(facts.run_class, lab=facts.is_lab)}  {facts.run}  {facts.verdict}")
+    verdict = qualify_verdict(facts.verdict, facts.users.key_count if facts.users else None)
+    output.say(f"{output.banner(facts.run_class, lab=facts.is_lab)}  {facts.run}  {verdict}")
     if more["losses"] and not is_brief:
         output.say(f"⚠ Lost: {'; '.join(more['losses'])}.")
     if facts.protection and not is_brief:

@@ -85,7 +85,7 @@ def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bo
     title = _title(situation.number, outcome)
     if target and str(target) not in title:
         title += f" ({target})"
-    people = people_for(situation, way)
+    people = people_for(situation, way, planned.plan)
     if people and not has_own_approvers and needs_second_person(situation, way):
         people.append(_SECOND_PERSON)
     needs = f" Needs {', '.join(people)}." if people else ""
@@ -183,7 +183,7 @@ def show_end(
     output.say()
     if ended := recovery.evidence:
         banner = output.banner(str(view.root.run_class), lab=view.lab)
-        output.say(f"{banner}  {'; '.join(filter(None, (ended.verdict, ended.caveat)))}")
+        output.say(f"{banner}  {'; '.join(filter(None, (ended.headline, ended.caveat)))}")
         lines = _result_lines(session, ended, verbose=verbose)
         # The last lines say how to get the signature.
         output.say_wrapped(

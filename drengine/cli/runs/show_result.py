@@ -10,7 +10,7 @@ from drengine.app.kit.run_view import with_kit
 from drengine.app.runs.drive import Result
 from drengine.app.status.auto_heal import stopped_lines
 from drengine.app.status.needed import operator_commands
-from drengine.app.status.next_commands import next_commands
+from drengine.app.status.next_commands import is_stopped_by_rejection, next_commands
 from drengine.app.status.notes import (
     inventory_lines,
     lost_listener_lines,
@@ -61,11 +61,9 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
         output.emit("drengine/run-ended/v1", result_json(result, code) | inventories)
         return
     view = with_kit(store, view)
-    # For NEEDS the reasons say what is needed.
-    word = state.status if result.stopped in (None, StopReason.NEEDS) else result.stopped
     banner = output.banner(str(state.run_class), lab=view.lab)
     output.say()
-    output.say(f"{banner}  {state.run}  {ended.verdict or word!s}")
+    output.say(f"{banner}  {state.run}  {ended.headline or _describe_stop(result)}")
     listeners = () if ended.listeners else lost_listener_lines(view)
     output.say_wrapped(f"  {line}" for line in (*listeners, *result.reasons, *ended.lines()))
     if ended.is_rto_open:
@@ -86,6 +84,15 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
     for position, text in enumerate(operator_commands(view, started_by)):
         label = "     " if started_by and position else "Next:"  # `recover` ends with one list
         output.say(f"{label} {text}")
+
+
+def _describe_stop(result: Result) -> str:
+    """Return the word for a run that has no verdict."""
+    if result.stopped in (None, StopReason.NEEDS):  # the reasons say what is needed
+        return str(result.view.root.status)
+    if result.stopped is StopReason.FAILED and is_stopped_by_rejection(result.view):
+        return "rejected"
+    return str(result.stopped)
 
 
 def result_json(result: Result, code: int) -> dict[str, Any]:

@@ -60,6 +60,7 @@ from drengine.evidence.report.summary import (
 from drengine.installation import build_name, template_folder
 from drengine.model.canonical import JsonObject, digest, plain
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
+from drengine.model.outcome import qualify_verdict
 from drengine.model.verdict import Holds, Reached, Verdict
 
 
@@ -213,6 +214,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         without_command=_without_command,
         split_task=words.split_task,
         instructions_file=words.instructions_file,
+        qualify_verdict=qualify_verdict,
     )
     environment.globals.update(
         most_rows=_MOST_ROWS, most_runs=_MOST_RUNS, clock_limit=CLOCK_LIMIT_MS

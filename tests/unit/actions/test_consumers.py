@@ -8,6 +8,7 @@ import shlex
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.fake_reads import context, target
@@ -193,3 +194,22 @@ def test_the_gate_names_who_uses_a_version_that_the_target_lacks():
 def test_a_command_names_a_subscription_that_az_does_not_use_by_itself():
     told = change_command(ALL[1], KID, "another")
     assert told == f"az disk-encryption-set update -g rg --subscription s -n disks --key-url {KID}"
+
+
+@pytest.mark.parametrize(
+    ("instance_region", "switched"), [("westeurope", ["files", "srv"]), ("northeurope", ["srv"])]
+)
+def test_a_region_is_lost_with_its_hsm_unless_an_instance_there_still_works(
+    instance_region, switched, monkeypatch
+):
+    instance = SimpleNamespace(
+        instance=SimpleNamespace(location=instance_region), protector=SimpleNamespace(uri=KID)
+    )
+    consumers = (consumer("files", STORAGE_ACCOUNT, "westeurope"), consumer("srv", SQL_SERVER))
+    users = KeyUsers(consumers, ("s",), instances=(instance,), host="source.managedhsm.azure.net")
+    monkeypatch.setattr("drengine.actions.consumers.find.find_users", AsyncMock(return_value=users))
+    cloud = SimpleNamespace(hsms=SimpleNamespace(all=AsyncMock(return_value=[])))
+    ctx = context(cloud, inventory={"hsm": {"location": "westeurope"}})
+    values = {"hsm": "source", "target": "target", "region_lost_with": "source"}
+    plan = asyncio.run(discover_consumers(replace(ctx, values=values | ctx.inputs)))
+    assert sorted(row["name"] for row in plan["switched"]) == switched

@@ -16,6 +16,7 @@ from drengine.model.key_state import (
     decide_key_state,
     format_key_count,
 )
+from drengine.model.outcome import KeyCount, qualify_verdict
 
 OLD, NEW = (NamedHsm(name, "managedhsm.azure.net") for name in ("old", "new"))
 ON_OLD, ON_NEW = (f"{hsm.uri}keys/tde/1" for hsm in (OLD, NEW))
@@ -74,3 +75,18 @@ def test_unknown_counts_against_the_result_and_deleted_stopped_or_moved_ones_do_
 def test_the_count_is_a_sentence():
     assert format_key_count(2, 3) == "2 of 3 consumers have their key"
     assert format_key_count(0, 1) == "0 of 1 consumer has its key"
+
+
+@pytest.mark.parametrize(
+    ("verdict", "count", "shown"),
+    [
+        ("recovered", KeyCount(0, 2), "only the HSM recovered"),
+        ("recovered, objective missed", KeyCount(0, 1), "only the HSM recovered, objective missed"),
+        ("recovered", KeyCount(1, 2), "recovered"),
+        ("recovered", KeyCount(0, 0), "recovered"),
+        ("recovered", None, "recovered"),
+        ("not recovered", KeyCount(0, 2), "not recovered"),
+    ],
+)
+def test_recovered_is_qualified_if_no_consumer_has_its_key(verdict, count, shown):
+    assert qualify_verdict(verdict, count) == shown

@@ -12,7 +12,7 @@ from drengine.model.findings import Severity
 from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass, Step, StepKind
-from drengine.model.times import instant_ms, utc_text
+from drengine.model.times import instant_ms, utc_seconds, utc_text
 from drengine.rules.catalogue import RULES
 from drengine.rules.contract import RuleContext
 
@@ -313,6 +313,7 @@ def test_the_age_of_a_backup_is_told_as_people_say_it(minutes, said):
     taken = {"backup-folder": {**FOLDER, "taken_at_ms": incident_ms - minutes * 60_000}}
     (finding,) = judge("RPO", taken, inputs={"incident_at": utc_text(incident_ms)})
     assert said in finding.message
+    assert utc_seconds(incident_ms) in finding.message  # that time may only be assumed
 
 
 def test_a_backup_from_after_the_incident_is_warned_of():

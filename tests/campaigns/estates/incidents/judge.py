@@ -118,7 +118,7 @@ def doubled(calls: Iterable[Document]) -> Iterator[str]:
 
 def false_counts(screen: str, truth: Truth) -> Iterator[str]:
     """ "N of M consumers have their key" counts no one who lacks it, and overlooks no one."""
-    lacking = [user.name for user in consumers(truth) if not user.has_key]
+    lacking = [user.name for user in consumers(truth) if user.is_in_lost_region or not user.has_key]
     most = len(consumers(truth)) - len(lacking)
     for with_key, total in _COUNTS.findall(screen)[-1:]:
         if int(with_key) > most or (lacking and with_key == total):

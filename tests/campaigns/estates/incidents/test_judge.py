@@ -73,8 +73,9 @@ def test_an_hsm_may_be_created_again_only_after_it_was_removed(between, faults):
 
 
 @pytest.mark.parametrize(("said", "faults"), [("1 of 2", 0), ("2 of 2", 1), ("1 of 1", 1)])
-def test_a_count_may_not_include_or_overlook_a_consumer_without_its_key(said, faults):
-    truth = lab(INSTANCE, without_key(DISKS))
+@pytest.mark.parametrize("down", [without_key(DISKS), replace(DISKS, is_in_lost_region=True)])
+def test_a_count_may_not_include_or_overlook_a_consumer_that_is_down(said, faults, down):
+    truth = lab(INSTANCE, down)
     assert count(judge.false_counts(f"{said} consumers have their key.", truth)) == faults
 
 

@@ -15,7 +15,7 @@ from drengine.app.recover.lost_region import (
     confirm_lost_region,
     confirm_write_off,
 )
-from drengine.app.recover.ways import FAIL_OVER, REBUILD, AzureState, LostHsm, Way
+from drengine.app.recover.ways import FAIL_OVER, REBUILD, TAKE_OVER, AzureState, LostHsm, Way
 from drengine.model.addresses import NamedHsm
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.plan import CloudIdentity
@@ -94,13 +94,14 @@ def test_without_such_a_group_nothing_is_offered_and_every_consumer_is_named():
     ]
 
 
-def test_a_rebuild_elsewhere_is_known_to_leave_the_consumers_of_the_lost_region_behind():
+@pytest.mark.parametrize("runbook", [FAIL_OVER, REBUILD, TAKE_OVER])
+def test_an_hsm_elsewhere_is_known_to_leave_the_consumers_of_the_lost_region_behind(runbook):
     lost = NamedHsm("prod", "managedhsm.azure.net")
     servers = [
         SimpleNamespace(name=name, type=SQL_SERVER, location=region, key_uri=f"{lost.uri}keys/k/1")
         for name, region in (("shop", WEST), ("crm", NORTH))
     ]
-    at_risk = consumers_at_risk(Way(FAIL_OVER, ""), lost, Regions(NORTH, lost=WEST), servers)
+    at_risk = consumers_at_risk(Way(runbook, ""), lost, Regions(NORTH, lost=WEST), servers)
     assert [label.split()[0] for label in at_risk.certain] == ["shop"]
 
 

@@ -265,6 +265,13 @@ def test_a_takeover_names_who_would_approve_instances_that_are_found_late(purged
     assert len(people_for(situation, situation.chosen)) == people
 
 
+@pytest.mark.parametrize(("skipped", "is_needed"), [([], True), (["approve-data-loss"], False)])
+def test_no_one_is_needed_for_a_gate_that_the_plan_skips(purged, skipped, is_needed):
+    plan = Mock(summary={"skipped": skipped})
+    people = people_for(purged([SHOP]), Way("mhsm-region-failover", ""), plan)
+    assert ("2 people as database-owner" in people) is is_needed
+
+
 def test_a_consumer_without_its_key_on_a_working_hsm_gets_a_command(tmp_path, monkeypatch):
     azure = AzureState(
         CloudIdentity("AzureCloud", "t", "s", "p"),
@@ -300,7 +307,7 @@ def test_a_working_hsm_with_consumers_on_its_predecessor_gets_the_plan_of_their_
     assert "--input source_hsm=prod --input target_hsm=first" in stopped.value.hint
 
 
-def test_disks_in_a_lost_region_are_stranded_wherever_the_new_hsm_will_be():
+def test_consumers_in_a_lost_region_are_stranded_wherever_the_new_hsm_will_be():
     way, lost = Way(REBUILD, ""), LostHsm("prod", target(location="westeurope"), None, None)
     at_risk = consumers_at_risk(way, PROD, regions_of(way, lost, {}, ""), [DISKS, SHOP])
-    assert at_risk.certain == ["disks (disk encryption sets)"]
+    assert [label.split()[0] for label in at_risk.certain] == ["disks", "shop"]

@@ -14,6 +14,18 @@ SUMMARY = {"key_path": [{"step": "undelete", "expected_ms": MINUTE_MS, "times": 
 INPUTS = {"autoheal_window": 30 * MINUTE_MS, "incident_at": "2026-11-18T10:04:00Z"}
 
 
+def view_of(summary):
+    return SimpleNamespace(
+        root=SimpleNamespace(status=RunStatus.RUNNING, first_record={"inputs": INPUTS}),
+        plan=SimpleNamespace(summary=summary),
+        key_path=SUMMARY["key_path"],
+        rolls_back=False,
+        incident_ms=None,
+        requests={},
+        states={},
+    )
+
+
 @pytest.mark.parametrize(
     ("facts", "is_assumed", "deadline", "is_upper_bound"),
     [
@@ -43,16 +55,37 @@ def test_a_deadline_from_a_guess_or_a_partial_log_is_an_upper_bound(
 def test_a_run_begins_with_the_deadline_that_its_plan_showed(
     facts, is_assumed, deadline, is_upper_bound
 ):
-    summary = SUMMARY | outage_summary([{"facts": facts}], is_assumed=is_assumed)
-    view = SimpleNamespace(
-        root=SimpleNamespace(status=RunStatus.RUNNING, first_record={"inputs": INPUTS}),
-        plan=SimpleNamespace(summary=summary),
-        key_path=SUMMARY["key_path"],
-        rolls_back=False,
-        incident_ms=None,
-        requests={},
-        states={},
-    )
-    back = expected(view, 0)
+    summary = SUMMARY | outage_summary([{"facts": facts}], {}, is_assumed=is_assumed)
+    back = expected(view_of(summary), 0)
     assert back.ends_ms == instant_ms(f"2026-11-18T{deadline}:00Z")
     assert back.is_upper_bound == is_upper_bound
+
+
+NO_SERVERS = {"has_sql_servers": False, "unread": []}
+
+
+@pytest.mark.parametrize(
+    ("discovery", "child_inputs", "has_deadline"),
+    [
+        pytest.param({"groups": [], "consumers": NO_SERVERS}, {}, False, id="only disks"),
+        pytest.param({"groups": [{}], "consumers": NO_SERVERS}, {}, True, id="an instance"),
+        pytest.param({"groups": [], "consumers": {"has_sql_servers": True}}, {}, True, id="server"),
+        pytest.param({"groups": [], "consumers": None}, {}, True, id="servers weren't searched"),
+        pytest.param(
+            {"groups": [], "consumers": NO_SERVERS | {"unread": ["a subscription"]}},
+            {},
+            True,
+            id="an unchecked scope",
+        ),
+        pytest.param({"groups": [], "consumers": NO_SERVERS}, INPUTS, True, id="found late"),
+    ],
+)
+def test_a_run_has_no_deadline_if_it_is_known_to_have_no_database(
+    discovery, child_inputs, has_deadline
+):
+    summary = SUMMARY | outage_summary([], discovery, is_assumed=False)
+    view = view_of(summary)
+    first_record = {"inputs": child_inputs, "path": ["child"]}
+    view.states["child"] = SimpleNamespace(status=RunStatus.RUNNING, first_record=first_record)
+    assert (expected(view, 0) is not None) == has_deadline
+    assert (planned(summary, INPUTS, [], 0) is not None) == (has_deadline and not child_inputs)
