@@ -1,6 +1,7 @@
 """The built-in Azure Policies for HSMs that a lab can have, with the effect Deny.
 
-A create is refused, and a check beforehand reports it. Changes are not checked.
+A create is refused, and a check beforehand reports it. Changes are not checked. A resource group
+can be exempted from an assignment.
 """
 
 from __future__ import annotations
@@ -8,7 +9,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import Call, arm_routes
+from drengine.lab.service import GROUP, Call, arm_routes, resource
+
+_EXEMPTION: Final = "arm.policy-exemption"
 
 
 def _denying(call: Call, body: dict[str, Any]) -> list[str]:
@@ -28,7 +31,11 @@ def _denying(call: Call, body: dict[str, Any]) -> list[str]:
     }
     subscription = call.request.path.split("/")[2]
     place = f"/subscriptions/{subscription}/providers/Microsoft.Authorization/policyAssignments"
-    return [f"{place}/{name}" for name, denies in found.items() if denies]
+    denying = [f"{place}/{name}" for name, denies in found.items() if denies]
+    group = "/".join(call.request.path.lower().split("/")[:5])
+    exemptions = call.tx.find(_EXEMPTION, f"{group}/")
+    waived = {exemption["policyAssignmentId"].lower() for _, exemption in exemptions}
+    return [assignment for assignment in denying if assignment.lower() not in waived]
 
 
 def require_allowed(call: Call, body: dict[str, Any]) -> None:
@@ -66,8 +73,15 @@ def _check(call: Call) -> Response:
     return json_response(200, {"fieldRestrictions": [], "contentEvaluationResult": content})
 
 
-_PATH: Final = (
-    "/subscriptions/[^/]+/resourceGroups/[^/]+"
-    "/providers/Microsoft\\.PolicyInsights/checkPolicyRestrictions"
+def _exempt(call: Call) -> Response:
+    path, properties = call.request.path, call.request.json_object().get("properties") or {}
+    if not isinstance(properties.get("policyAssignmentId"), str):
+        raise LabFault(400, "InvalidRequestContent", "The exemption has no policyAssignmentId.")
+    call.tx.put(_EXEMPTION, path.lower(), properties)
+    return json_response(201, resource(path, properties=properties))
+
+
+ROUTES: Final = arm_routes(
+    ("POST", GROUP + r"/providers/Microsoft\.PolicyInsights/checkPolicyRestrictions", _check),
+    ("PUT", GROUP + r"/providers/Microsoft\.Authorization/policyExemptions/[^/]+", _exempt),
 )
-ROUTES: Final = arm_routes(("POST", _PATH, _check))

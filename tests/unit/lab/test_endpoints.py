@@ -228,6 +228,16 @@ def test_the_required_tag_and_locks_apply_to_endpoints(arm: Arm) -> None:
     assert arm.refusal("DELETE", OLD) == "409 ScopeLocked"
 
 
+@pytest.mark.parametrize(("assignment", "status"), [("require-tag", 201), ("hsm-private", 403)])
+def test_an_exemption_lifts_only_its_own_policy(arm: Arm, assignment: str, status: int) -> None:
+    arm.change(policy_requires_tag="cost")
+    subscription, provider = GROUP.partition("/resourceGroups")[0], "Microsoft.Authorization"
+    waived = f"{subscription}/providers/{provider}/policyAssignments/{assignment}"
+    exemption = {"properties": {"policyAssignmentId": waived, "exemptionCategory": "Waiver"}}
+    assert arm.send("PUT", f"{GROUP}/providers/{provider}/policyExemptions/dr", exemption)[0] == 201
+    assert arm.send("PUT", NEW, endpoint())[0] == status
+
+
 def test_a_lock_on_its_hsm_makes_the_deletion_of_an_endpoint_fail(arm: Arm) -> None:
     lock = f"{HSM}/providers/Microsoft.Authorization/locks/keep"
     arm.send("PUT", lock, {"properties": {"level": "CanNotDelete"}})
