@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
+from drengine.actions.common.hsm_response import responds
 from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.common.key_users import find_users, raise_if_passing
 from drengine.actions.common.predecessors import lost_hsms
@@ -80,9 +81,8 @@ async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -
     region = given_object(ctx.plan, "recovery").get("lost_region")
     if source is None or region not in source.all_regions:
         return None
-    if len(source.all_regions) == 1:
-        return None if await _responds(ctx, ctx.source.host) else str(region)
-    if await _responds(ctx, f"{region}.{ctx.source.host}"):
+    host = ctx.source.host if len(source.all_regions) == 1 else f"{region}.{ctx.source.host}"
+    if await responds(ctx.cloud, f"https://{host}/"):
         return None
     # A private HSM never responds at a regional address.
     return None if await _can_read_endpoint_in(ctx, str(region)) else str(region)
@@ -96,14 +96,6 @@ async def _can_read_endpoint_in(ctx: StepContext, region: str) -> bool:
             if document:
                 return True
     return False
-
-
-async def _responds(ctx: StepContext, host: str) -> bool:
-    try:
-        await ctx.cloud.hsm(f"https://{host}/").ask()
-    except AzureError as error:
-        return bool(error.status) and not error.transient  # a refusal is a response, too
-    return True
 
 
 def _in_lost_region(consumer: Consumer) -> ConsumerChange:

@@ -72,8 +72,15 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     # A rebuild or a takeover names no region. It writes off its source, or the instances there.
     inputs: Any = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
-    is_written_off = inputs.get("written_off") or inputs.get("written_off_instances")
-    return source.all_regions[0] if source and is_written_off else ""
+    if source is None:
+        return ""
+    if inputs.get("written_off_instances"):
+        return source.all_regions[0]
+    if not inputs.get("written_off"):
+        return ""
+    # The plan has no lost region if instances there still worked.
+    consumers = given_object(recovery.plan, "consumers")
+    return str(consumers.get("lost_region", source.all_regions[0]) or "")
 
 
 def _loss(ctx: StepContext, recovery: str) -> dict[str, Any]:

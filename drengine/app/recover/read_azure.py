@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
+from drengine.actions.common.hsm_response import TIMEOUT_SECONDS, responds
 from drengine.actions.common.instances import is_among
 from drengine.actions.common.key_users import find_users
 from drengine.actions.common.lineage import doubt_about, find_relatives, list_backups, may_be_first
@@ -59,9 +60,6 @@ _AT_ONCE: Final = 16
 
 _FORECAST_SECONDS: Final = 5.0
 """Instances in a lost region may never respond, and a forecast must not delay the recovery."""
-
-_TIMEOUT_SECONDS: Final = 30.0
-"""How long an HSM or a container may take to respond."""
 
 _MAX_BACKUPS: Final = 8
 """How many backups from before the loss are listed, the newest first."""
@@ -328,7 +326,7 @@ async def _read_outage(
 
 
 async def _unresponsive(cloud: Cloud, hsms: Sequence[HsmResource]) -> frozenset[str]:
-    results = await each(lambda hsm: _responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
+    results = await each(lambda hsm: responds(cloud, hsm.uri), hsms, at_once=_AT_ONCE)
     return frozenset(hsm.name.lower() for hsm, does in zip(hsms, results, strict=True) if not does)
 
 
@@ -337,8 +335,8 @@ async def _silent_regions(cloud: Cloud, hsm: HsmResource) -> tuple[str, ...]:
     regions, host = hsm.all_regions, urlsplit(hsm.uri).hostname
     if len(regions) == 1:
         return ()
-    results = await each(lambda region: _responds(cloud, f"https://{region}.{host}/"), regions)
-    return tuple(region for region, responds in zip(regions, results, strict=True) if not responds)
+    results = await each(lambda region: responds(cloud, f"https://{region}.{host}/"), regions)
+    return tuple(region for region, is_up in zip(regions, results, strict=True) if not is_up)
 
 
 async def read_versions(
@@ -385,22 +383,10 @@ async def _regions(cloud: Cloud) -> dict[str, str]:
     return {region: geographies.get(region, "") for region in (offer.regions if offer else ())}
 
 
-async def _responds(cloud: Cloud, uri: str) -> bool:
-    """Return whether an HSM responds at all; a refusal counts as a response."""
-    try:
-        async with asyncio.timeout(_TIMEOUT_SECONDS):
-            await cloud.hsm(uri).ask()
-    except AzureError as error:
-        return bool(error.status) and not error.transient
-    except TimeoutError:
-        return False
-    return True
-
-
 async def can_reach(cloud: Cloud, hsm: HsmResource) -> bool:
     """Return whether any response arrives. An HSM that is busy with a restore sends one, too."""
     try:
-        async with asyncio.timeout(_TIMEOUT_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             await cloud.hsm(hsm.uri).ask()
     except AzureError as error:
         return bool(error.status) or not error.transient
@@ -519,7 +505,7 @@ async def _backups(
         known: the container and the lost region; each is empty if there is none.
     """
     container_url, lost_region = known
-    both_seconds = 2.5 * _TIMEOUT_SECONDS  # a secondary is tried after its primary's timeout
+    both_seconds = 2.5 * TIMEOUT_SECONDS  # a secondary is tried after its primary's timeout
     found: dict[str, Sequence[str]] = {}
     searched: set[str] = set()
 
@@ -639,7 +625,7 @@ async def _read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[
 
 async def _try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
     """Return the result of a read, or `otherwise` if it fails or takes too long."""
-    seconds = seconds or _TIMEOUT_SECONDS
+    seconds = seconds or TIMEOUT_SECONDS
     try:
         async with asyncio.timeout(seconds):
             return await read

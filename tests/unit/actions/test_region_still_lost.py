@@ -59,6 +59,8 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
         ({"lost": {"region": NORTH}}, {}, NORTH),
         ({}, {"written_off_instances": ["mi"]}, WEST),
         ({}, {"written_off": "prod"}, WEST),
+        ({"consumers": {"lost_region": WEST}}, {"written_off": "prod"}, WEST),
+        ({"consumers": {"lost_region": None}}, {"written_off": "prod"}, ""),
         ({}, {}, ""),
     ],
 )
