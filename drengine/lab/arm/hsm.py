@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from drengine.lab.arm import addresses, connections, policies, providers, regions, rights, scope
 from drengine.lab.arm import resource as hsms
+from drengine.lab.arm.tags import TAGS_PATH, merge_requested_tags, respond_with_tags
 from drengine.lab.hsm import exchange, network, state
+from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
 
@@ -92,6 +94,7 @@ def _put(call: Call) -> Response:
     resource = hsms.new_resource(body, _arm_id(call), call.lab.tenant)
     require_sku(resource["sku"], call.request.query.get("api-version", ""))
     providers.require_offered(call, resource["location"])
+    require_up(call.tx, resource["location"])
     rights.require_assignable(call, _attached(body))
     policies.require_allowed(call, body)
     _check_quota(call, resource["location"])
@@ -160,6 +163,15 @@ def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Respo
     call.tx.put(hsms.HSM, document["resource"]["id"].lower(), document)
     network.log_if_open(call.tx, document["resource"]["name"])
     return _begin(call, action, seconds, document)
+
+
+def _merge_tags(call: Call) -> Response:
+    document = _find(call)
+    resource = document["resource"]
+    resource["tags"] = merge_requested_tags(call, resource.get("tags"))
+    call.tx.put(hsms.HSM, resource["id"].lower(), document)
+    call.effect, call.target = "hsm.update", resource["name"]
+    return respond_with_tags(call, resource["tags"])
 
 
 def _check_protection(call: Call, resource: dict[str, Any], body: dict[str, Any]) -> None:
@@ -351,6 +363,7 @@ ROUTES: Final = arm_routes(
     ("GET", _HSM, lambda call: _json(200, _shown(call, _find(call)))),
     ("PUT", _HSM, _put),
     ("PATCH", _HSM, lambda call: _update(call, _find(call), call.request.json_object())),
+    ("PATCH", _HSM + TAGS_PATH, _merge_tags),
     ("DELETE", _HSM, _delete),
     ("GET", _HSM + "/regions", _regions),
     ("GET", _HSM + "/privateLinkResources", connections.link_resources),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from drengine.lab.arm.tags import merge_requested_tags, respond_with_tags
 from drengine.lab.azure_regions import region_key
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import Call, Handler, Lab
@@ -53,14 +54,10 @@ def change(call: Call) -> Response:
 def merge_tags(call: Call) -> Response:
     """Answer Resource Manager's PATCH of an instance's tags, which `az tag update` sends."""
     key, doc = state.called_instance(call)
-    body = call.request.json_object()
-    if str(body.get("operation")).lower() != "merge":
-        raise LabFault(400, "InvalidParameterValue", "The lab only merges tags.")
+    tags = merge_requested_tags(call, doc.get("tags"))
     call.effect, call.target = "sql.mi.update", doc["name"]
-    tags = {**(doc.get("tags") or {}), **((body.get("properties") or {}).get("tags") or {})}
     state.store(call.tx, key, {**doc, "tags": tags})
-    resource = {"id": call.request.path, "name": "default", "type": "Microsoft.Resources/tags"}
-    return json_response(200, {**resource, "properties": {"tags": tags}})
+    return respond_with_tags(call, tags)
 
 
 def _accept_change(call: Call, key: str, doc: state.Doc, body: dict[str, Any]) -> Response:

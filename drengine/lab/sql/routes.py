@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from drengine.lab.arm.tags import TAGS_PATH
 from drengine.lab.http_messages import arm_fault
 from drengine.lab.service import Route, arm_routes
 from drengine.lab.sql import (
@@ -83,7 +84,7 @@ ROUTES: Final = (
         ("PUT", _SERVER, instances.write_server),
         ("PATCH", _SERVER, instances.write_server),
         ("PATCH", _MI, instances.change),
-        ("PATCH", _MI + r"/providers/Microsoft\.Resources/tags/default", instances.merge_tags),
+        ("PATCH", _MI + TAGS_PATH, instances.merge_tags),
         ("POST", _MI + "/stop", instances.stop),
         ("POST", _MI + "/start", instances.start),
         ("GET", _MI + "/recoverableDatabases", instances.list_nothing),
