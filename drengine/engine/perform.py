@@ -163,6 +163,8 @@ def _poll_record(
                 "transient": status.error_code in TRANSIENT_CODES,
                 **patience_of(status.error_code),
             }
+            if status.patience_ms:
+                error |= {"transient": True, "patience_ms": status.patience_ms}
             return R.OPERATION_FAILED, {"error": error}
 
 

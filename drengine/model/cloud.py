@@ -85,6 +85,7 @@ class OperationStatus(Fact):
         result: the relevant part of the final response, such as the URL of a backup's folder.
         retry_after_ms: the response's `Retry-After`; None if it had none.
         hint: what to do about a failure, if the action knows more than the error code says.
+        patience_ms: how long to retry a failure that the action knows to be temporary.
     """
 
     state: OperationState
@@ -93,6 +94,7 @@ class OperationStatus(Fact):
     result: str = ""
     retry_after_ms: int | None = None
     hint: str = ""
+    patience_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,6 +327,9 @@ def expiry_text(validity_seconds: int | None, now_ms: int) -> str:
     expires = expiry_after(validity_seconds, now_ms)
     return "" if expires is None else utc_seconds(1000 * expires)
 
+
+REPLICATED_MS: Final = 6 * 60_000
+"""So long a write takes at most to reach the other region. Source: the documents on replication."""
 
 SQL_KEY_BITS: Final = (2048, 3072)
 """The lengths of RSA keys that Azure SQL accepts."""

@@ -21,6 +21,7 @@ _INACCESSIBLE: Final = "inaccessible"
 DISABLED: Final = "is disabled"
 EXPIRED: Final = "has expired"
 NOT_VALID_YET: Final = "is not valid yet"
+NO_OWN_ROLE: Final = "it has no role assignment of its own, but may have one through a group"
 
 
 class HasKey(StrEnum):
@@ -78,6 +79,7 @@ class KeyState:
         key_version: the version with that problem, even if `key_uri` names none.
         has_inaccessible: whether it has inaccessible databases, whatever the cause is.
         may_use_cached_key: its databases are online, but its key or its role could not be proved.
+        has_no_own_role: only a group can have given its identity the role, and none is known to.
     """
 
     cause: Cause
@@ -87,6 +89,7 @@ class KeyState:
     key_version: str = ""
     has_inaccessible: bool = False
     may_use_cached_key: bool = False
+    has_no_own_role: bool = False
 
     @property
     def answer(self) -> HasKey:
@@ -183,6 +186,7 @@ def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
         key_version=reading.key_version,
         has_inaccessible=bool(reading.inaccessible),
         may_use_cached_key=cause is Cause.HEALTHY and bool(reading.unproved),
+        has_no_own_role=reading.unproved == NO_OWN_ROLE,
     )
 
 

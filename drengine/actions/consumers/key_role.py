@@ -26,6 +26,7 @@ from drengine.model.hsm_roles import (
     WRAPPING,
     find_key_operations,
 )
+from drengine.model.key_state import NO_OWN_ROLE
 from drengine.model.key_users import key_and_version, key_of_role
 
 _ASSIGNMENT: Final = ("name", "scope", "role", "principal")
@@ -162,5 +163,5 @@ def decide_role(
             "it uses the shared identity of Cosmos DB, and doesn't report access to its key",
         )
     if others:
-        return None, "it has no role assignment of its own, but may have one through a group"
+        return None, NO_OWN_ROLE
     return False, ""

@@ -69,7 +69,13 @@ def find_remedy(
         regions: those of the production HSM; empty if they are not known.
     """
     remedy = _remove_cause(consumer, state, hsm, subscription, regions)
-    if not state.has_inaccessible or state.cause not in (Cause.KEY_UNUSABLE, Cause.NO_ROLE):
+    if not state.has_inaccessible:
+        return remedy
+    if state.cause is Cause.INACCESSIBLE and state.has_no_own_role and consumer.principals:
+        scope = f"/keys/{key_and_version(state.key_uri)[0]}"
+        grant = grant_command(hsm.name, consumer.principals[0], scope)
+        remedy = Remedy("unless a group gives its identity a role on the key, assign one", grant)
+    elif state.cause not in (Cause.KEY_UNUSABLE, Cause.NO_ROLE):
         return remedy
     # After the auto-heal window, databases stay inaccessible although the key is back.
     revalidate = revalidate_command(consumer)

@@ -327,7 +327,7 @@ def _list_task(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
     consumer = _consumer(ctx)
     if state.cause is Cause.ON_LOST_HSM:
         return list_failed_switch(ctx, consumer, problem, REPOINT.manual(ctx))
-    if state.cause is Cause.INACCESSIBLE:
+    if state.cause is Cause.INACCESSIBLE and not state.has_no_own_role:
         return list_failed_switch(ctx, consumer, problem, REVALIDATE.manual(ctx))
 
     if (

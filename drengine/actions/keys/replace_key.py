@@ -20,12 +20,11 @@ from drengine.actions.common.losing import Retiring
 from drengine.actions.common.target import instance_key_name
 from drengine.actions.common.target_keys import why_unusable
 from drengine.actions.keys.retiring import observe_use
-from drengine.actions.regions.add_region import REPLICATED_MS
 from drengine.actions.sql.protectors import GROUP_INPUT, no_longer_rotating
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import KeyVersion, Operation, expiry_after, expiry_text
+from drengine.model.cloud import REPLICATED_MS, KeyVersion, Operation, expiry_after, expiry_text
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.times import utc_seconds

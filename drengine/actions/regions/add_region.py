@@ -30,15 +30,12 @@ from drengine.actions.hsm.prove_keys import KEYS
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import HsmResource, Operation, find_named
+from drengine.model.cloud import REPLICATED_MS, HsmResource, Operation, find_named
 from drengine.model.findings import Finding, block, named, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.run import PROVED_BY_USE, WORK_LEFT
 from drengine.shell import command, subscription_option
-
-REPLICATED_MS: Final = 6 * 60_000
-"""So long a write takes at most to reach the other region. Source: the documents on replication."""
 
 _AT_ONCE: Final = 4
 _AGAIN_MS: Final = 30_000

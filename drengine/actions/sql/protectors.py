@@ -29,21 +29,31 @@ from drengine.actions.common.instances import (
     short_name,
 )
 from drengine.actions.common.step_instance import az_instance, key_on_target, member_of
+from drengine.actions.common.storage_facts import try_read
 from drengine.actions.common.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.common.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ROLES, ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import (
+    REPLICATED_MS,
     Operation,
     OperationState,
     OperationStatus,
     Protector,
+    find_named,
 )
 from drengine.model.findings import Finding, block, ok, warn
+from drengine.model.times import MINUTE_MS
 from drengine.shell import command, subscription_option
 
 _NOT_ALLOWED_WHILE_INACCESSIBLE: Final = "CMKOperationNotAllowed"
+_KEY_STATE_CODES: Final = (
+    "AkvKeyDeleted",
+    "AkvKeyDisabled",
+    "AzureKeyVaultInvalidExpirationDate",
+    "AzureKeyVaultKeyDisabled",
+)
 _LOOKED_ONCE: Final = 2
 """Sends of a switch that was refused, and of the look at the databases after it."""
 
@@ -130,6 +140,18 @@ class Validate(Action):
         if not ctx.cloud.sql.tries_keys():
             return {}
         return await ctx.cloud.sql.start_validate(instance, kid) or {}
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Retry a refusal of the key while a change of it may still be replicating."""
+        status = await ctx.cloud.operations.poll(operation)
+        if status.error_code not in _KEY_STATE_CODES:
+            return status
+        hsms, _ = await try_read(ctx.cloud.hsms.all())
+        hsm = find_named(hsms or (), ctx.target.name)
+        if hsm is None or len(hsm.all_regions) == 1:
+            return status
+        detail = f"{status.detail} A change of a key takes up to 6 minutes to reach both regions."
+        return replace(status, detail=detail, patience_ms=REPLICATED_MS + MINUTE_MS)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """The operation's success is the answer, where there was a key to ask for."""

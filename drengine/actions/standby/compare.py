@@ -227,10 +227,12 @@ def _build(ctx: StepContext, hsms: Sequence[HsmResource], group: str, region: st
     """Return the commands that plan a new standby where an earlier one was."""
     serving, name = find_named(hsms, ctx.target.name), ctx.target.name
     own = region_key(serving.location) if serving else ""
+    recovery: Any = ctx.plan["recovery"]
     region = region_key(region) or own
+    if region == recovery.get("lost_region"):
+        region = "REGION"  # people choose another one, unless it is back
     names = (f"{name[:20].rstrip('-')}-sb{number}" for number in range(1, 10))
     taken = {*_recorded(ctx), ctx.source.name.lower(), *(hsm.name.lower() for hsm in hsms)}
-    recovery: Any = ctx.plan["recovery"]
     domain = recovery.get("sd_file") or "SECURITY_DOMAIN_FILE"
     if not group or (serving and group_of(serving.id).lower() == group.lower()):
         group = f"{group_of(serving.id) if serving else ctx.inputs['resource_group']}-standby"

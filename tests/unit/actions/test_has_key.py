@@ -210,8 +210,9 @@ def test_an_instance_is_revalidated_without_writing_its_protector():
     )
 
 
-def test_a_sql_server_gets_its_role_back_before_it_is_revalidated():
-    azure = Azure(replace(DISKS, type=SQL_SERVER), statuses=("Inaccessible",), roles=[])
+@pytest.mark.parametrize("roles", [[], [role("perhaps-a-group")]])
+def test_a_sql_server_gets_its_role_back_before_it_is_revalidated(roles):
+    azure = Azure(replace(DISKS, type=SQL_SERVER), statuses=("Inaccessible",), roles=roles)
     grant, revalidate = remedy_command(azure).split(" && ")
     assert grant.startswith("az keyvault role assignment create --hsm-name target")
     assert revalidate.startswith("az sql server tde-key revalidate")

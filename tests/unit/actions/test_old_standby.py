@@ -299,3 +299,12 @@ def test_the_remedy_for_a_missing_standby_leaves_out_what_the_kit_supplies():
     line = one_line(asyncio.run(standby_changes(replace(ctx, signed=SignedEstate("kit", 1)))))
     assert "mhsm-standby-build" in line
     assert [word for word in ("inventory", "sd_file") if word in line] == []
+
+
+def test_a_new_standby_is_not_planned_in_the_lost_region():
+    estate = Estate([hsm("target", "source", "taken-over")])
+    before = {"hsm": hsm("source", location="westeurope").to_json()}
+    recovery = {**RECOVERY, "lost_region": "westeurope"}
+    (change,) = estate.changes(before, plan={"recovery": recovery})
+    assert "--input against=region " in one_line([change])
+    assert "--input location=REGION " in one_line([change])

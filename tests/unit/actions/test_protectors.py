@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from support.fake_consumers import FakeConsumers
-from support.fake_reads import context, ours
+from support.fake_reads import context, ours, target
 
 from drengine.actions.action import Absent, Present
 from drengine.actions.registry import REGISTRY
@@ -24,6 +25,8 @@ from drengine.model.cloud import (
     KeyVersion,
     Operation,
     OperationKind,
+    OperationState,
+    OperationStatus,
     Protector,
 )
 from drengine.model.findings import Severity, all_hold
@@ -361,3 +364,23 @@ def test_a_group_of_other_members_than_planned_is_told_as_it_is():
 def test_roles_that_nobody_can_tell_for_certain_are_not_guessed(north, west, error, said):
     with pytest.raises(error, match=said):
         Regions(north=north, west=west).roles()
+
+
+@pytest.mark.parametrize(
+    ("code", "more_regions", "patience_minutes"),
+    [
+        ("AzureKeyVaultKeyDisabled", ("uksouth",), 7),
+        ("AzureKeyVaultKeyDisabled", (), 0),
+        ("AzureKeyVaultRsaKeyNotSupported", ("uksouth",), 0),
+    ],
+)
+def test_a_key_that_was_just_enabled_gets_time_to_reach_the_second_region(
+    code, more_regions, patience_minutes
+):
+    failed = OperationStatus(OperationState.FAILED, error_code=code)
+    cloud = SimpleNamespace(
+        operations=SimpleNamespace(poll=AsyncMock(return_value=failed)),
+        hsms=SimpleNamespace(all=AsyncMock(return_value=[target(regions=more_regions)])),
+    )
+    status = asyncio.run(REGISTRY.actions["sql.validate"].poll(context(cloud), Mock()))
+    assert (status.state, status.patience_ms) == (OperationState.FAILED, patience_minutes * 60_000)
