@@ -195,6 +195,13 @@ def test_the_first_screen_says_what_lacks_its_key_and_what_is_not_counted(night,
     assert shown(folder, "service-back").startswith("Service back Not confirmed")
 
 
+def test_service_is_not_back_while_no_consumer_has_its_key(night):
+    night.estate.follow_up(night.estate.recover(), LOCK, consumers={"with_key": 0, "total": 2})
+    folder = night.folder()
+    assert shown(folder, "result").startswith("Only the HSM is recovered")
+    assert shown(folder, "service-back").startswith("Service back Not yet")
+
+
 def test_an_auditor_is_told_where_to_get_the_keys_and_can_name_the_export(night, protected):
     refusal = night.command("verify", protected.folder, name="auditor", code=2)
     assert "drengine people --export FOLDER" in refusal
