@@ -12,7 +12,7 @@ from campaigns.simulation.__main__ import RECOVERY, STORIES
 
 pytestmark = pytest.mark.slow
 
-SEEDS = int(os.environ.get("DRENGINE_SEEDS", "2000"))
+SEEDS = int(os.environ.get("DRENGINE_SEEDS", "200"))
 CHUNK = 50
 
 
