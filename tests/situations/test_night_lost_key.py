@@ -11,7 +11,7 @@ from support.night import ROLES, Night
 
 from drengine.model.kit_version import is_version_note
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
 
 LAST_ROLE = "hsm-administrator"
 SECRET = ("--passphrase", "env:PASS")
@@ -44,7 +44,7 @@ class NightOfTheLostKey(Night):
             assert self.terminal.keep_reading()
 
 
-@pytest.mark.parametrize("as_child", [False, pytest.param(True, marks=pytest.mark.situations)])
+@pytest.mark.parametrize("as_child", [False, True])
 def test_a_new_key_and_a_new_role_count_in_the_open_run(tmp_path, as_child):
     with NightOfTheLostKey.in_lab(tmp_path) as night:
         options = night.with_recovery_as_child() if as_child else ()

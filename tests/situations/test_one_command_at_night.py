@@ -9,7 +9,7 @@ from support.night import ROLES, TOKEN, Night
 
 from drengine.lab import commands
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.situations, pytest.mark.slow, pytest.mark.timeout(900)]
 
 OUR_RECOVERY = """\
 apiVersion: drengine/v1
@@ -47,7 +47,6 @@ def night(tmp_path):
         yield started
 
 
-@pytest.mark.situations
 def test_a_rebuild_takes_seven_commands_and_no_kill_at_a_wait_doubles_anything(night):
     night.protect("connected")
     night.recover(kills=True)
@@ -83,14 +82,12 @@ def test_a_company_s_steps_run_once_and_in_place_in_a_drill_and_a_killed_recover
     assert [path for path in files if TOKEN.encode() in path.read_bytes()] == []
 
 
-@pytest.mark.situations
 def test_a_runbook_with_the_recovery_as_its_child_ends_protected(night):
     night.protect("connected", *night.with_recovery_as_child())
     night.recover(kills=True)
     assert night.counts() == (7, 0)
 
 
-@pytest.mark.situations
 def test_a_takeover_takes_two_commands(night):
     commands.disaster(night.lab, "standby-built")
     night.protect("offline")
