@@ -8,10 +8,8 @@ from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
 from drengine.actions.common.hsm_response import responds
-from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.common.key_users import find_users, raise_if_passing
 from drengine.actions.common.predecessors import lost_hsms
-from drengine.actions.common.storage_facts import try_read
 from drengine.actions.common.target import instance_key_name
 from drengine.actions.consumers.find import for_people, key_on, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -30,7 +28,6 @@ from drengine.model.consumers import (
     only_names_hsm,
 )
 from drengine.model.gather import each
-from drengine.model.ids import region_key
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, ConsumerChange, Next
@@ -77,25 +74,13 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
 
 
 async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -> str | None:
-    """Return the region that the recovery declared lost, unless something there responds again."""
+    """Return the region that the recovery declared lost, unless the HSM responds there again."""
     region = given_object(ctx.plan, "recovery").get("lost_region")
     if source is None or region not in source.all_regions:
         return None
     host = ctx.source.host if len(source.all_regions) == 1 else f"{region}.{ctx.source.host}"
-    if await responds(ctx.cloud, f"https://{host}/"):
-        return None
-    # A private HSM never responds at a regional address.
-    return None if await _can_read_endpoint_in(ctx, str(region)) else str(region)
-
-
-async def _can_read_endpoint_in(ctx: StepContext, region: str) -> bool:
-    """Return whether a region's network service responds for a private endpoint of the HSM."""
-    for endpoint in inventory_if_any(ctx).get("endpoints") or ():
-        if region_key(str(endpoint.get("location") or "")) == region:
-            document, _ = await try_read(ctx.cloud.resources.get(endpoint["id"]))
-            if document:
-                return True
-    return False
+    # A private HSM never responds at a regional address, so its region stays lost.
+    return None if await responds(ctx.cloud, f"https://{host}/") else str(region)
 
 
 def _in_lost_region(consumer: Consumer) -> ConsumerChange:

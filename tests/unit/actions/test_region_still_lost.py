@@ -25,8 +25,7 @@ WEST, NORTH, HOST = "westeurope", "northeurope", "prod.managedhsm.azure.net"
         pytest.param("", (WEST,), (), None, id="only the HSM was written off"),
         pytest.param(WEST, (WEST, NORTH), (f"{NORTH}.{HOST}",), WEST, id="one of two is silent"),
         pytest.param(WEST, (WEST, NORTH), (f"{WEST}.{HOST}",), None, id="one of two is back"),
-        pytest.param(WEST, (WEST, NORTH), (HOST, NORTH), WEST, id="a private HSM shows nothing"),
-        pytest.param(WEST, (WEST, NORTH), (HOST, WEST), None, id="its endpoint there is back"),
+        pytest.param(WEST, (WEST, NORTH), (HOST,), WEST, id="a private HSM shows nothing"),
     ],
 )
 def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
@@ -39,14 +38,7 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
 
         return SimpleNamespace(ask=ask)
 
-    async def read_endpoint(endpoint_id: str) -> dict[str, str]:
-        if endpoint_id not in responding:
-            raise AzureError("the region is not available", status=503, transient=True)
-        return {"id": endpoint_id}
-
-    cloud = SimpleNamespace(hsm=data_plane, resources=SimpleNamespace(get=read_endpoint))
-    endpoints = [{"id": region, "location": region} for region in regions]
-    ctx = context(cloud, inventory={"endpoints": endpoints})
+    ctx = context(SimpleNamespace(hsm=data_plane))
     inputs = {**ctx.inputs, "source_hsm": "prod"}
     ctx = replace(ctx, plan={"recovery": {"lost_region": declared}}, inputs=inputs)
     source: Any = SimpleNamespace(all_regions=regions)
