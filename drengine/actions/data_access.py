@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Iterable, Sequence
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.permissions import observe_groups
 from drengine.errors import DrError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix

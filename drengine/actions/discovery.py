@@ -13,16 +13,16 @@ from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.cached_reads import later
-from drengine.actions.common.inventory import missing_members, read_inventory
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.lineage import (
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.inventory import missing_members, read_inventory
+from drengine.actions.lookup.lineage import (
     doubt_about,
     find_relatives,
     list_backups,
     may_be_first,
     tagged_lineage,
 )
-from drengine.actions.common.storage import (
+from drengine.actions.lookup.storage import (
     LIST_RIGHT,
     RIGHTS,
     archive_facts,

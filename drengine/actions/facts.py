@@ -11,24 +11,24 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.find_hsm import find_listed_hsm, find_recorded_hsm
-from drengine.actions.common.instances import roles_for_writes, roles_now
-from drengine.actions.common.inventory import given_inventory, inventory_if_any, source_region
-from drengine.actions.common.storage import folder_facts, writable
-from drengine.actions.common.storage_facts import (
+from drengine.actions.hsm.create import READY_STATES
+from drengine.actions.hsm.network import needs_endpoint
+from drengine.actions.hsm.planned_roles import planned_groups
+from drengine.actions.hsm.security_domain import unstable_key
+from drengine.actions.key_use.instances import roles_for_writes, roles_now
+from drengine.actions.lookup.find_hsm import find_listed_hsm, find_recorded_hsm
+from drengine.actions.lookup.inventory import given_inventory, inventory_if_any, source_region
+from drengine.actions.lookup.storage import folder_facts, writable
+from drengine.actions.lookup.storage_facts import (
     try_read,
 )
-from drengine.actions.common.target import (
+from drengine.actions.lookup.target import (
     RUN_TAG,
     is_elsewhere,
     is_successor,
     refuse_unless_ours,
     target_hsm,
 )
-from drengine.actions.hsm.create import READY_STATES
-from drengine.actions.hsm.network import needs_endpoint
-from drengine.actions.hsm.planned_roles import planned_groups
-from drengine.actions.hsm.security_domain import unstable_key
 from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.errors import AzureError, GuardError
 from drengine.model.catalogue import Needs

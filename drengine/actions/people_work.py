@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.compare_endpoints import endpoints_before, lets_instances_in
-from drengine.actions.common.compare_extensions import diagnostic_changes, lock_changes
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.target import target_hsm
 from drengine.actions.estate.put_back import explain_failure, survey
+from drengine.actions.inventory.compare_endpoints import endpoints_before, lets_instances_in
+from drengine.actions.inventory.compare_extensions import diagnostic_changes, lock_changes
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import target_hsm
 from drengine.errors import AzureError, Waiting
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named

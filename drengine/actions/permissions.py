@@ -12,12 +12,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.compare_endpoints import replacement_permissions
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.target import subscription_of_identity
 from drengine.actions.consumers import repoint_consumer
 from drengine.actions.hsm import create
+from drengine.actions.inventory.compare_endpoints import replacement_permissions
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.target import subscription_of_identity
 from drengine.actions.sql import protectors
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.switching import switched_groups

@@ -11,7 +11,6 @@ from typing import Any, Final
 from drengine.actions import closing, discovery, facts, people_work, permissions, run_command
 from drengine.actions.action import Action, DiscoverySpec, FactSpec, Registry
 from drengine.actions.backups import backup, living
-from drengine.actions.common import storage_facts
 from drengine.actions.consumers import find, prove_users, repoint_consumer
 from drengine.actions.deliveries import NOTE, check_file, check_note
 from drengine.actions.drills import practice, readiness, rehearsal, remove_copy
@@ -41,6 +40,7 @@ from drengine.actions.hsm import (
     undelete,
 )
 from drengine.actions.keys import backups, replace_key, retire_key, retiring, standbys
+from drengine.actions.lookup import storage_facts
 from drengine.actions.other_packages import load_others
 from drengine.actions.regions import add_region, region_lost
 from drengine.actions.regions import compare as compare_regions

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import Action, Observer, Registry, StepContext, Verified
-from drengine.actions.common.target import target_hsm
 from drengine.actions.deliveries import NOTE, check_note
+from drengine.actions.lookup.target import target_hsm
 from drengine.errors import DrError, InternalError, JournalError
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.catalogue import COMMANDS, Repeat

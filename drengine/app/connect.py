@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from drengine.actions.action import Objects
-from drengine.actions.common.inventory import read_inventory
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.azure_session import open_azure_session
 from drengine.app.command_needs import CommandSecrets

@@ -5,7 +5,7 @@ Terraform change tags with a PUT of the whole resource. A PUT is the more danger
 creates an HSM that is missing, and may reset each property that it leaves out.
 
 An update takes minutes, so the step that sent it compares the other settings when it reads the
-result back (`actions/common/hsm_update`).
+result back (`actions/lookup/hsm_update`).
 
 Source: github.com/Azure/azure-powershell/issues/28396
 """

@@ -24,8 +24,8 @@ from drengine.actions.action import (
 )
 from drengine.actions.cached_reads import CachedReads, later
 from drengine.actions.commands import CommandFailed
-from drengine.actions.common.hsm_update import settings_of, side_effects
-from drengine.actions.common.target import (
+from drengine.actions.lookup.hsm_update import settings_of, side_effects
+from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     has_moved,

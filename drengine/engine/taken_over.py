@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from drengine.actions.common.target import has_moved
+from drengine.actions.lookup.target import has_moved
 from drengine.engine.context import RunContext
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import parse_canonical

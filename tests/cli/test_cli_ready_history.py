@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
 from drengine.app.home import Home
 from drengine.app.plans.make_plan import load_runbook
 from drengine.app.plans.previous_inventory import with_previous_inventory

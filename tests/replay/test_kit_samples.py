@@ -29,7 +29,7 @@ from replay.promised.story import ROLES, plain_environment
 from support import webhook
 from support.card import commands_on, text_of_page
 
-from drengine.actions.common.inventory import parse_inventory
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.home import Home
 from drengine.app.kit.durations import measured
 from drengine.app.kit.history import History

@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.errors import NotAuthorized
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import HsmResource

@@ -28,8 +28,9 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.storage import (
+from drengine.actions.hsm.grants import ROLE_SETTLE_MS
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage import (
     BACKUP_RIGHTS,
     RESTORE_RIGHTS,
     RIGHTS,
@@ -39,8 +40,7 @@ from drengine.actions.common.storage import (
     storage_of,
     writable,
 )
-from drengine.actions.common.target import our_target
-from drengine.actions.hsm.grants import ROLE_SETTLE_MS
+from drengine.actions.lookup.target import our_target
 from drengine.errors import AzureError, DrError, GuardError, NotAuthorized
 from drengine.model.backup_folders import (
     UNLISTED,

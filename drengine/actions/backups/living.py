@@ -32,20 +32,20 @@ from drengine.actions.backups.backup import (
     RestoreHsm,
     folders_if_listed,
 )
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import gap_task
-from drengine.actions.common.losing import users_of_lost
-from drengine.actions.common.storage import (
+from drengine.actions.discovery import LATEST, NAME_THE_FOLDER, discover_backup
+from drengine.actions.hsm.failback import key_versions
+from drengine.actions.key_use.key_users import gap_task
+from drengine.actions.key_use.losing import users_of_lost
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage import (
     RESTORE_RIGHTS,
     az_options,
     only_hsm_reaches,
     storage_of,
     writable,
 )
-from drengine.actions.common.target import key_parts, living_tag, refuse_if_superseded, was_sent
-from drengine.actions.discovery import LATEST, NAME_THE_FOLDER, discover_backup
-from drengine.actions.hsm.failback import key_versions
+from drengine.actions.lookup.target import key_parts, living_tag, refuse_if_superseded, was_sent
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject, digest

@@ -7,16 +7,16 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
-from drengine.actions.common.hsm_response import responds
-from drengine.actions.common.key_users import find_users, raise_if_passing
-from drengine.actions.common.predecessors import lost_hsms
-from drengine.actions.common.target import instance_key_name
 from drengine.actions.consumers.find import for_people, key_on, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.known_consumers import list_known_consumers, recorded_consumers
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDATE
 from drengine.actions.consumers.unknown_predecessors import find_predecessor_gaps
+from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.lookup.hsm_response import responds
+from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.target import instance_key_name
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Consumer, HsmResource, Operation, find_named

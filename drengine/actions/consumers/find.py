@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
-from drengine.actions.common.inventory import read_inventory
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.target import instance_key_name, key_parts, kid_on
-from drengine.actions.common.target_keys import read_target_keys
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.inventory import read_inventory
+from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
+from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat

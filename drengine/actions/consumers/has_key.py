@@ -15,12 +15,12 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.key_users import affects_everything
-from drengine.actions.common.stopped_instances import instance_as_consumer
-from drengine.actions.common.target_keys import why_unusable
 from drengine.actions.consumers.find import regions_of
 from drengine.actions.consumers.key_role import BeforeLoss, KeyRoles, decide_role
+from drengine.actions.key_use.key_users import affects_everything
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
+from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.azure.ports import Cloud, HsmData
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.key_users import KeyUsers

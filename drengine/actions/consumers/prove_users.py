@@ -11,22 +11,22 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.instances import SECONDARY, is_among, short_name
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import (
-    affects_everything,
-    find_users,
-    gap_task,
-    with_roles_of,
-)
-from drengine.actions.common.predecessors import known_lineage
-from drengine.actions.common.stopped_instances import revalidate_instance_command, stopped_task
-from drengine.actions.common.storage_facts import try_read
 from drengine.actions.consumers.find import regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.known_consumers import list_known_consumers
 from drengine.actions.consumers.remedy import IF_REFUSED, find_remedy
 from drengine.actions.consumers.unknown_predecessors import find_predecessor_gaps
+from drengine.actions.key_use.instances import SECONDARY, is_among, short_name
+from drengine.actions.key_use.key_users import (
+    affects_everything,
+    find_users,
+    gap_task,
+    with_roles_of,
+)
+from drengine.actions.key_use.stopped_instances import revalidate_instance_command, stopped_task
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.predecessors import known_lineage
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.actions.sql.databases import copies_in, lost_before
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm, is_on_host

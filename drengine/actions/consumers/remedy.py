@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.stopped_instances import (
+from drengine.actions.consumers.find import ADD_REGION, advise_region, key_on
+from drengine.actions.hsm.grants import grant_command
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.stopped_instances import (
     remedy_for_stopped,
     revalidate_instance_command,
 )
-from drengine.actions.consumers.find import ADD_REGION, advise_region, key_on
-from drengine.actions.hsm.grants import grant_command
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import (

@@ -18,13 +18,13 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.target import instance_key_name, is_elsewhere, key_parts, kid_on
-from drengine.actions.common.target_keys import TargetKeys, read_target_keys
 from drengine.actions.consumers.find import key_on
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy, revalidate_command
 from drengine.actions.consumers.switch_task import list_failed_switch
 from drengine.actions.hsm.grants import grant_command
+from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
+from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import no_longer_rotating
 from drengine.errors import AzureError, GuardError
 from drengine.model.addresses import NamedHsm

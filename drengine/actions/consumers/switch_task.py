@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, kind_of

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.key_users import with_roles_of
-from drengine.actions.common.lineage import hsm_of_key
-from drengine.actions.common.storage_facts import try_read
+from drengine.actions.key_use.key_users import with_roles_of
+from drengine.actions.lookup.lineage import hsm_of_key
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.model.key_users import KeyUsers
 
 

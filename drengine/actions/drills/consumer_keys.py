@@ -7,13 +7,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.actions.consumers.find import regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.known_consumers import recorded_consumers
 from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
+from drengine.actions.lookup.inventory import inventory_of
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, HsmResource, find_named
 from drengine.model.consumers import kind_of

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.storage import sas_facts
-from drengine.actions.common.target import used_keys
+from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.lookup.storage import sas_facts
+from drengine.actions.lookup.target import used_keys
 from drengine.model.findings import Finding, named, warn
 from drengine.model.times import DAY_MS, typed_ms, utc_seconds
 from drengine.shell import command

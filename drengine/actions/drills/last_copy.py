@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from drengine.actions.action import StepContext, Verified
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.target import against_own, was_sent
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.target import against_own, was_sent
 from drengine.errors import AzureError, Waiting
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import warn

@@ -21,7 +21,6 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.backups.backup import BACKUP
-from drengine.actions.common.target import CREATE_ACTION, our_target, quick_spec
 from drengine.actions.drills.remove_copy import (
     DELETE_ACTION,
     DELETE_BACKUPS,
@@ -31,6 +30,7 @@ from drengine.actions.drills.remove_copy import (
 )
 from drengine.actions.drills.trial_update import TRY_UPDATE
 from drengine.actions.hsm import create, grants, security_domain
+from drengine.actions.lookup.target import CREATE_ACTION, our_target, quick_spec
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Permissions
 from drengine.model.cloud import (

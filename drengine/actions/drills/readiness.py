@@ -25,17 +25,17 @@ from drengine.actions.action import (
 )
 from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
 from drengine.actions.backups.survival import survival_findings
-from drengine.actions.common import storage_facts
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.predecessors import earlier_inventory
-from drengine.actions.common.storage import BACKUP_RIGHTS, RIGHTS, writable
-from drengine.actions.common.storage import storage_of as place_of
-from drengine.actions.common.take_inventory import inventory_bytes, take_inventory
 from drengine.actions.drills.consumer_keys import check_consumers
 from drengine.actions.drills.expiry import expiring, undated
 from drengine.actions.drills.standby_keys import standby_findings
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
+from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
+from drengine.actions.lookup import storage_facts
+from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.lookup.predecessors import earlier_inventory
+from drengine.actions.lookup.storage import BACKUP_RIGHTS, RIGHTS, writable
+from drengine.actions.lookup.storage import storage_of as place_of
 from drengine.actions.sql import switching
 from drengine.actions.sql.groups import discover_groups
 from drengine.errors import AzureError, DrError, JournalError, Waiting

@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
-from drengine.actions.common.canaries import make_canary, outcome_of_refusal, use_canary
-from drengine.actions.common.inventory import public_digest
-from drengine.actions.common.target import kid_on
 from drengine.actions.drills.remove_copy import DELETE_COPY, PURGE_COPY
 from drengine.actions.hsm.prove_keys import KEYS
+from drengine.actions.inventory.canaries import make_canary, outcome_of_refusal, use_canary
+from drengine.actions.lookup.inventory import public_digest
+from drengine.actions.lookup.target import kid_on
 from drengine.actions.permissions import check_permissions
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError

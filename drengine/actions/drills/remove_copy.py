@@ -25,12 +25,20 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.cached_reads import later
-from drengine.actions.common.compare_endpoints import planned_endpoints
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import users_of
-from drengine.actions.common.storage import RIGHTS, only_hsm_reaches, storage_of
-from drengine.actions.common.target import (
+from drengine.actions.drills.last_copy import (
+    could_replace_source,
+    is_kept,
+    kept,
+    stop_if_source_is_lost,
+    was_kept,
+)
+from drengine.actions.hsm.create import CREATE, is_newer
+from drengine.actions.inventory.compare_endpoints import planned_endpoints
+from drengine.actions.key_use.key_users import users_of
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage import RIGHTS, only_hsm_reaches, storage_of
+from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,
     RUN_TAG,
@@ -42,14 +50,6 @@ from drengine.actions.common.target import (
     target_hsm,
     was_sent,
 )
-from drengine.actions.drills.last_copy import (
-    could_replace_source,
-    is_kept,
-    kept,
-    stop_if_source_is_lost,
-    was_kept,
-)
-from drengine.actions.hsm.create import CREATE, is_newer
 from drengine.errors import GuardError, NotAuthorized
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of

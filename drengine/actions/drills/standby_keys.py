@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.target import used_keys
+from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.lookup.target import used_keys
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmResource

@@ -12,8 +12,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import Absent, Present, ProbeResult, StepContext, Verified
-from drengine.actions.common.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
-from drengine.actions.common.target import (
+from drengine.actions.drills.remove_copy import TRIAL_ACTION
+from drengine.actions.lookup.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
+from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     against_own,
@@ -21,7 +22,6 @@ from drengine.actions.common.target import (
     our_target,
     target_hsm,
 )
-from drengine.actions.drills.remove_copy import TRIAL_ACTION
 from drengine.errors import AzureError, GuardError, InputError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.actions.common.compare_endpoints import connection_of
+from drengine.actions.inventory.compare_endpoints import connection_of
 from drengine.ceremony.documents.terraform import Managed, hcl
 from drengine.model.cloud import FailoverGroup, HsmResource, Protector, RoleAssignment
 from drengine.model.endpoints import Endpoint, connection_in

@@ -6,13 +6,13 @@ from dataclasses import replace
 from functools import partial
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import SECONDARY, short_name
-from drengine.actions.common.predecessors import lost_hsms
-from drengine.actions.common.stopped_instances import instance_as_consumer
-from drengine.actions.common.target import kid_on
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.estate.plan_reseed import is_still_written_off
+from drengine.actions.key_use.instances import SECONDARY, short_name
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
+from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.target import kid_on
 from drengine.actions.sql.compare_rotation import (
     PROTECTOR_PATH,
     group_members,

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.predecessors import earlier_inventory, earlier_losses
-from drengine.actions.common.target import target_hsm
 from drengine.actions.estate import code_changes as code
 from drengine.actions.estate.code_instructions import instructions
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.predecessors import earlier_inventory, earlier_losses
+from drengine.actions.lookup.target import target_hsm
 from drengine.ceremony.documents.terraform import Managed, managed_resources
 from drengine.errors import AzureError, GuardError, InputFileError
 from drengine.files import read_file

@@ -14,18 +14,18 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.common.compare_endpoints import (
+from drengine.actions.estate.put_back import survey_planned
+from drengine.actions.hsm.network import is_private_hsm, recorded_rules
+from drengine.actions.inventory.compare_endpoints import (
     commands_for,
     connects_to,
     is_abandoned_in,
     planned_endpoints,
 )
-from drengine.actions.common.inventory import read_inventory
-from drengine.actions.common.read_endpoints import address_of, has_unknown_dns, read_endpoints
-from drengine.actions.common.refusals import find_target_locks
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.estate.put_back import survey_planned
-from drengine.actions.hsm.network import is_private_hsm, recorded_rules
+from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dns, read_endpoints
+from drengine.actions.inventory.refusals import find_target_locks
+from drengine.actions.lookup.inventory import read_inventory
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter

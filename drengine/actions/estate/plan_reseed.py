@@ -8,10 +8,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
-from drengine.actions.common.instances import SECONDARY, is_among, is_stopped_now, short_name
-from drengine.actions.common.inventory import inventory_if_any, read_inventory
-from drengine.actions.common.predecessors import earlier_inventory
 from drengine.actions.estate.reseed import refusals
+from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
+from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
+from drengine.actions.lookup.predecessors import earlier_inventory
 from drengine.actions.sql.compare_settings import added_instances
 from drengine.actions.sql.fail_over import FAIL_OVER, is_in_sync
 from drengine.actions.sql.forced_failovers import INSTANCE_ID, primary_views

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_not_current
-from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.consumers.remedy import IF_REFUSED
 from drengine.actions.estate.put_back import KINDS, survey
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Repeat
 from drengine.model.findings import counted, named, ok, warn

@@ -21,27 +21,6 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.compare_endpoints import (
-    GIVEN_UP,
-    endpoint_changes,
-    first_endpoint_changes,
-    given_up,
-    left_out_changes,
-    planned_network,
-)
-from drengine.actions.common.compare_extensions import (
-    azure_role_changes,
-    diagnostic_changes,
-    lock_changes,
-)
-from drengine.actions.common.compare_hsm import tag_and_identity_changes
-from drengine.actions.common.hsm_settings import send_setting, setting_changes
-from drengine.actions.common.refusals import (
-    add_remedy,
-    around_locks,
-    find_known_code,
-    unlock_target,
-)
 from drengine.actions.consumers.compare_consumers import (
     consumer_changes,
     rotation_changes,
@@ -51,6 +30,27 @@ from drengine.actions.drills.readiness import ended, problem_of
 from drengine.actions.estate.compare_instances import serving_key_changes
 from drengine.actions.estate.plan_reseed import group_changes
 from drengine.actions.hsm.network import firewall_changes
+from drengine.actions.inventory.compare_endpoints import (
+    GIVEN_UP,
+    endpoint_changes,
+    first_endpoint_changes,
+    given_up,
+    left_out_changes,
+    planned_network,
+)
+from drengine.actions.inventory.compare_extensions import (
+    azure_role_changes,
+    diagnostic_changes,
+    lock_changes,
+)
+from drengine.actions.inventory.compare_hsm import tag_and_identity_changes
+from drengine.actions.inventory.hsm_settings import send_setting, setting_changes
+from drengine.actions.inventory.refusals import (
+    add_remedy,
+    around_locks,
+    find_known_code,
+    unlock_target,
+)
 from drengine.actions.permissions import check_permissions
 from drengine.actions.regions.compare import region_changes
 from drengine.actions.sql.compare_rotation import (

@@ -29,9 +29,9 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.stopped_instances import revalidate_instance_command
-from drengine.actions.common.target import host_of
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.stopped_instances import revalidate_instance_command
+from drengine.actions.lookup.target import host_of
 from drengine.actions.permissions import check_permissions
 from drengine.actions.sql.fail_over import is_in_sync
 from drengine.actions.sql.forced_failovers import GROUPS

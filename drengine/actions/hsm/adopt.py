@@ -24,8 +24,9 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.hsm_update import UpdateTarget
-from drengine.actions.common.target import (
+from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
+from drengine.actions.lookup.hsm_update import UpdateTarget
+from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     against_own,
@@ -36,7 +37,6 @@ from drengine.actions.common.target import (
     target_hsm,
     was_sent,
 )
-from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.errors import DomainError, GuardError, HandedOver, InputError
 from drengine.model.canonical import JsonObject

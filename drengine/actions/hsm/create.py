@@ -18,10 +18,10 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import instances_path, users_of
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.target import (
+from drengine.actions.key_use.key_users import instances_path, users_of
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,
     RUN_TAG,

@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.target import key_parts
-from drengine.actions.common.target_keys import read_target_keys
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import key_parts
+from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Operation, OperationState, OperationStatus, RoleAssignment

@@ -12,14 +12,14 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, Kept, ReadAction, StepContext, Verified
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import find_users, with_roles_of
-from drengine.actions.common.losing import users_of_lost
-from drengine.actions.common.stopped_instances import stopped_task
-from drengine.actions.common.target import RUN_TAG, is_same_time
-from drengine.actions.common.target_keys import why_unusable
 from drengine.actions.hsm.adopt import ADOPT, AdoptHsm
+from drengine.actions.key_use.key_users import find_users, with_roles_of
+from drengine.actions.key_use.losing import users_of_lost
+from drengine.actions.key_use.stopped_instances import stopped_task
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import RUN_TAG, is_same_time
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm

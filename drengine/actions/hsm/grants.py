@@ -16,13 +16,6 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.target import (
-    keys_of,
-    named_target,
-    our_target,
-    quick_spec,
-)
 from drengine.actions.hsm.entra_groups import (
     VALID,
     VALIDATION,
@@ -31,6 +24,13 @@ from drengine.actions.hsm.entra_groups import (
     start_validation,
     used_key,
     validation_for,
+)
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import (
+    keys_of,
+    named_target,
+    our_target,
+    quick_spec,
 )
 from drengine.errors import GuardError, NotAuthorized
 from drengine.model.canonical import JsonObject

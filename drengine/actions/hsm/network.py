@@ -20,11 +20,11 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.actions.common.compare_endpoints import endpoint_changes, planned_network
-from drengine.actions.common.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
-from drengine.actions.common.inventory import inventory_of
-from drengine.actions.common.target import hsm_update_spec, our_target, target_hsm
 from drengine.actions.hsm.create import firewall
+from drengine.actions.inventory.compare_endpoints import endpoint_changes, planned_network
+from drengine.actions.lookup.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
+from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.lookup.target import hsm_update_spec, our_target, target_hsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.cloud import HsmResource, Operation

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.find_hsm import find_recorded_hsm
-from drengine.actions.common.target import against_own, has_old_name
+from drengine.actions.lookup.find_hsm import find_recorded_hsm
+from drengine.actions.lookup.target import against_own, has_old_name
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.catalogue import Needs
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.hsm.grants import needed_grants
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.known_inputs import given_object
 

@@ -10,14 +10,14 @@ from secrets import token_bytes
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.canaries import (
+from drengine.actions.inventory.canaries import (
     make_canary,
     outcome_of_refusal,
     place_of,
     use_canary,
     used_versions,
 )
-from drengine.actions.common.inventory import (
+from drengine.actions.lookup.inventory import (
     given_inventory,
     inventory_if_any,
     is_older_than_backup,

@@ -6,15 +6,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
-from drengine.actions.common.inventory import (
+from drengine.actions.hsm.prove_keys import looked_in, why_gone
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.inventory import (
     inventory_if_any,
     inventory_of,
     is_older_than_backup,
     keys_with_roles,
 )
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.target import keys_of
-from drengine.actions.hsm.prove_keys import looked_in, why_gone
+from drengine.actions.lookup.target import keys_of
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of

@@ -12,8 +12,8 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.actions.common.hsm_update import PURGE_PROTECTION, UpdateTarget
-from drengine.actions.common.target import hsm_update_spec, our_target
+from drengine.actions.lookup.hsm_update import PURGE_PROTECTION, UpdateTarget
+from drengine.actions.lookup.target import hsm_update_spec, our_target
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Irreversible, Needs
 from drengine.model.cloud import Operation

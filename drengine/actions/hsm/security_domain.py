@@ -27,10 +27,10 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.compare_endpoints import endpoint_changes, planned_network
-from drengine.actions.common.refusals import add_remedy
-from drengine.actions.common.target import host_of, our_target, target_hsm
 from drengine.actions.hsm.network import is_private
+from drengine.actions.inventory.compare_endpoints import endpoint_changes, planned_network
+from drengine.actions.inventory.refusals import add_remedy
+from drengine.actions.lookup.target import host_of, our_target, target_hsm
 from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.errors import AzureError, DrError, GuardError
 from drengine.model.canonical import JsonObject

@@ -23,10 +23,10 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.compare_endpoints import planned_endpoints
-from drengine.actions.common.find_hsm import find_hsm, find_listed_hsm, find_recorded_hsm
-from drengine.actions.common.storage_facts import try_read
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
+from drengine.actions.inventory.compare_endpoints import planned_endpoints
+from drengine.actions.lookup.find_hsm import find_hsm, find_listed_hsm, find_recorded_hsm
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat

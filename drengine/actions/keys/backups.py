@@ -21,10 +21,9 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.key_users import raise_if_passing
-from drengine.actions.common.losing import Retiring, with_keys
-from drengine.actions.common.target import quick_spec
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.key_users import raise_if_passing
+from drengine.actions.key_use.losing import Retiring, with_keys
 from drengine.actions.keys.backup_needs import (
     History,
     Need,
@@ -34,6 +33,7 @@ from drengine.actions.keys.backup_needs import (
 )
 from drengine.actions.keys.retiring import planned_users
 from drengine.actions.keys.unchecked_backups import unchecked_backups
+from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Permissions

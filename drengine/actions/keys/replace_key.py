@@ -15,11 +15,11 @@ from drengine.actions.action import (
     known_operation,
 )
 from drengine.actions.backups.living import living_hsm
-from drengine.actions.common.instances import PRIMARY, SECONDARY, roles_for_writes, short_name
-from drengine.actions.common.losing import Retiring
-from drengine.actions.common.target import instance_key_name
-from drengine.actions.common.target_keys import why_unusable
+from drengine.actions.key_use.instances import PRIMARY, SECONDARY, roles_for_writes, short_name
+from drengine.actions.key_use.losing import Retiring
 from drengine.actions.keys.retiring import observe_use
+from drengine.actions.lookup.target import instance_key_name
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.actions.sql.protectors import GROUP_INPUT, no_longer_rotating
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject

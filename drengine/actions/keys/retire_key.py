@@ -23,9 +23,9 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import keys_if_there, short_name
-from drengine.actions.common.key_users import gap_task
-from drengine.actions.common.losing import Retiring
+from drengine.actions.key_use.instances import keys_if_there, short_name
+from drengine.actions.key_use.key_users import gap_task
+from drengine.actions.key_use.losing import Retiring
 from drengine.actions.keys.retiring import find_lost, observe_gaps
 from drengine.actions.keys.standbys import planned_standbys, work_on_standbys
 from drengine.actions.sql.protectors import link_spec

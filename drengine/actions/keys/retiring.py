@@ -9,17 +9,17 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.inventory import inventory_if_any, public_digest
-from drengine.actions.common.key_users import find_users, instances_path, users_of, with_roles_of
-from drengine.actions.common.losing import (
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.key_users import find_users, instances_path, users_of, with_roles_of
+from drengine.actions.key_use.losing import (
     Retiring,
     consumers_of,
     find_hidden_partners,
     instances_needing,
 )
-from drengine.actions.common.stranded import describe_stranded, find_on_lost_predecessors
+from drengine.actions.key_use.stranded import describe_stranded, find_on_lost_predecessors
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any, public_digest
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import Needs, Parameter

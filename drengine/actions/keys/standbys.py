@@ -18,9 +18,9 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.losing import Retiring, consumers_of, instances_needing
-from drengine.actions.common.target import quick_spec
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.key_use.losing import Retiring, consumers_of, instances_needing
+from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject

@@ -21,12 +21,12 @@ from drengine.actions.action import (
     known_operation,
 )
 from drengine.actions.backups.living import living_hsm
-from drengine.actions.common.hsm_update import REGIONS, UpdateHsm
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.target import host_of
 from drengine.actions.drills.rehearsal import prove_key
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.actions.hsm.prove_keys import KEYS
+from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
+from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.target import host_of
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.backups.living import living_hsm
-from drengine.actions.common.inventory import inventory_if_any
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.regions.add_region import PROVE_REGION, observe_extension
 from drengine.model.catalogue import Parameter
 from drengine.model.findings import Severity

@@ -15,8 +15,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import PRIMARY, short_name
-from drengine.actions.common.target import key_parts
+from drengine.actions.key_use.instances import PRIMARY, short_name
+from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.compare_settings import (
     INSTANCES,
     TEAM,

@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import is_stopped_now, short_name
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import affects_everything, find_users, raise_if_passing
-from drengine.actions.common.predecessors import lost_hsms
+from drengine.actions.key_use.instances import is_stopped_now, short_name
+from drengine.actions.key_use.key_users import affects_everything, find_users, raise_if_passing
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.predecessors import lost_hsms
 from drengine.errors import AzureError
 from drengine.model.cloud import Database, Instance, Operation
 from drengine.model.gather import each

@@ -20,15 +20,15 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import (
+from drengine.actions.key_use.instances import (
     SECONDARY,
     as_instance,
     is_stopped_now,
     roles_now,
     short_name,
 )
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.step_instance import member_of
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.step_instance import member_of
 from drengine.actions.sql.former_roles import former_roles
 from drengine.actions.sql.group_history import fail_back_hint
 from drengine.actions.sql.lost_settings import lost_listener

@@ -22,7 +22,7 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.instances import PRIMARY, as_instance, short_name
+from drengine.actions.key_use.instances import PRIMARY, as_instance, short_name
 from drengine.actions.sql.protectors import GROUP_INPUT
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject

@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import SECONDARY, as_instance, short_name
+from drengine.actions.key_use.instances import SECONDARY, as_instance, short_name
 from drengine.actions.sql.fail_over import is_primary
 from drengine.errors import AzureError
 from drengine.model.cloud import FailoverGroup

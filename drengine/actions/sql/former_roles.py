@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import SECONDARY
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.key_use.instances import SECONDARY
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.forced_failovers import recorded_groups
 from drengine.model.catalogue import READ_ROLES
 from drengine.model.gather import each

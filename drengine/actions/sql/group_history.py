@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.forced_failovers import RecordedGroup, find_failovers, recorded_groups
 from drengine.errors import AzureError
 from drengine.model.fail_back import (

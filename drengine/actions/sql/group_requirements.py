@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import short_name
+from drengine.actions.key_use.instances import short_name
 from drengine.actions.sql.lost_copies import Pair, link_command
 from drengine.errors import AzureError
 from drengine.model.gather import gather

@@ -8,15 +8,15 @@ from operator import attrgetter
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
-from drengine.actions.common.instances import (
+from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
     is_among,
     keys_if_there,
     short_name,
 )
-from drengine.actions.common.inventory import read_inventory
-from drengine.actions.common.key_users import find_users, instances_path
+from drengine.actions.key_use.key_users import find_users, instances_path
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.errors import AzureError, InputError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import Parameter

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.target import host_of
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.target import host_of
 from drengine.actions.sql.forced_failovers import LOG_KEPT_MS
 from drengine.actions.sql.lost_copies import Pair
 from drengine.errors import AzureError

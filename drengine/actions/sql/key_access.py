@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
-from drengine.actions.common.compare_endpoints import lets_instances_in
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.target import key_parts
-from drengine.actions.common.target_keys import NOT_THERE, TargetKeys, read_target_keys
 from drengine.actions.hsm.grants import had_group_role, lacking_roles
+from drengine.actions.inventory.compare_endpoints import lets_instances_in
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.target import key_parts
+from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys, read_target_keys
 from drengine.actions.sql.compare_settings import tags_of
 from drengine.actions.sql.switching import switched_groups
 from drengine.errors import AzureError, NotAuthorized

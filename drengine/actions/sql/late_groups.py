@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import find_users
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.groups import describe_groups
 from drengine.model.canonical import canonical
 from drengine.model.catalogue import ActionSpec, Parameter, Repeat

@@ -18,11 +18,11 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import instance_of, keys_if_there, short_name
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.step_instance import az_instance, key_on_target, member_of
-from drengine.actions.common.target import instance_key_name, is_elsewhere, kid_on
-from drengine.actions.common.target_keys import TargetKeys, read_target_keys
+from drengine.actions.key_use.instances import instance_of, keys_if_there, short_name
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
+from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
+from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import short_name
+from drengine.actions.key_use.instances import short_name
 from drengine.actions.sql.fail_over import is_primary
 from drengine.actions.sql.forced_failovers import (
     LOG_KEPT_MS,

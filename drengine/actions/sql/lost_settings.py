@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.common.instances import (
+from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
     as_instance,
@@ -19,7 +19,7 @@ from drengine.actions.common.instances import (
     roles_now,
     short_name,
 )
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.compare_settings import (
     Recorded,
     Tags,

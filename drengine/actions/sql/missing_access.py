@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.target import key_parts, keys_of
-from drengine.actions.common.target_keys import NOT_THERE, TargetKeys
 from drengine.actions.hsm.grants import grant_command, had_group_role, lacking_roles
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.target import key_parts, keys_of
+from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 

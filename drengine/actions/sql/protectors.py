@@ -21,17 +21,17 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import (
+from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
     instance_of,
     roles_now,
     short_name,
 )
-from drengine.actions.common.step_instance import az_instance, key_on_target, member_of
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.target import instance_key_name, is_elsewhere, kid_on
-from drengine.actions.common.target_keys import read_target_keys
+from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
+from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
+from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ROLES, ActionSpec, Needs, Parameter, Permissions, Repeat

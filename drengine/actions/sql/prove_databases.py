@@ -13,11 +13,15 @@ from math import ceil
 from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext, Verified
-from drengine.actions.common.instances import is_among, is_stopped_now, short_name
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.step_instance import az_instance
-from drengine.actions.common.stopped_instances import find_started, remedy_after_start, stopped_task
-from drengine.actions.common.target import is_elsewhere, kid_on, was_lost
+from drengine.actions.key_use.instances import is_among, is_stopped_now, short_name
+from drengine.actions.key_use.stopped_instances import (
+    find_started,
+    remedy_after_start,
+    stopped_task,
+)
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.step_instance import az_instance
+from drengine.actions.lookup.target import is_elsewhere, kid_on, was_lost
 from drengine.actions.sql.databases import copies_in, lost_before, still_lost, to_be_seeded
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject

@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import Absent, Action, Present, ProbeResult, StepContext, Verified
-from drengine.actions.common.target import quick_spec
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS, grant_command
+from drengine.actions.lookup.target import quick_spec
 from drengine.actions.sql.key_access import read_access
 from drengine.errors import GuardError, Waiting
 from drengine.model.canonical import JsonObject

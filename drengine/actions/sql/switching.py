@@ -16,17 +16,17 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.instances import SECONDARY, as_instance, is_among, short_name
-from drengine.actions.common.inventory import inventory_if_any, source_region
-from drengine.actions.common.stopped_instances import find_started
-from drengine.actions.common.target import is_elsewhere, key_parts, target_hsm
-from drengine.actions.common.target_keys import (
+from drengine.actions.hsm.grants import crowded_scopes, grant_command, missing_grants
+from drengine.actions.key_use.instances import SECONDARY, as_instance, is_among, short_name
+from drengine.actions.key_use.stopped_instances import find_started
+from drengine.actions.lookup.inventory import inventory_if_any, source_region
+from drengine.actions.lookup.target import is_elsewhere, key_parts, target_hsm
+from drengine.actions.lookup.target_keys import (
     NOT_THERE,
     TargetKeys,
     read_target_keys,
     with_lengths,
 )
-from drengine.actions.hsm.grants import crowded_scopes, grant_command, missing_grants
 from drengine.actions.sql.prove_databases import dropped_databases
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm

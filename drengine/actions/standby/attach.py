@@ -20,12 +20,12 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.hsm_update import UpdateTarget
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import find_users, raise_if_passing, with_roles_of
-from drengine.actions.common.target import hsm_update_spec, target_hsm
 from drengine.actions.hsm.create import READY_STATES
 from drengine.actions.hsm.failback import key_versions
+from drengine.actions.key_use.key_users import find_users, raise_if_passing, with_roles_of
+from drengine.actions.lookup.hsm_update import UpdateTarget
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.standby.mark import tag_command
 from drengine.actions.standby.refresh_facts import standby_users
 from drengine.errors import GuardError

@@ -11,10 +11,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.target import target_hsm, used_keys
 from drengine.actions.hsm.failback import key_versions
 from drengine.actions.hsm.prove_keys import KEYS, ProveKeys
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, block, counted, named, ok, warn

@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.predecessors import lost_hsms
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.predecessors import lost_hsms
 from drengine.actions.standby.attach import is_attached, observe_old_standby
 from drengine.actions.standby.mark import tag_command
 from drengine.errors import AzureError

@@ -22,12 +22,12 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.hsm_update import UpdateTarget
-from drengine.actions.common.inventory import inventory_if_any, source_region
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.target import hsm_update_spec, target_hsm
 from drengine.actions.hsm.create import READY_STATES
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.hsm_update import UpdateTarget
+from drengine.actions.lookup.inventory import inventory_if_any, source_region
+from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.regions.region_lost import answer_of
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.backup_folders import folder_time_ms

@@ -25,10 +25,10 @@ from drengine.actions.action import (
 )
 from drengine.actions.backups.backup import BACKUP, RESTORE, CheckRestore, RestoreHsm, grown_old
 from drengine.actions.backups.living import BACK_UP_LIVING, CHECK_LIVING, BackUpLiving, OfLivingHsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.storage import writable
-from drengine.actions.common.target import living_tag, refuse_if_superseded, target_hsm, was_sent
 from drengine.actions.hsm.failback import key_versions
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage import writable
+from drengine.actions.lookup.target import living_tag, refuse_if_superseded, target_hsm, was_sent
 from drengine.actions.regions.region_lost import observe_answer
 from drengine.actions.standby.catch_up import PROVE_KEYS, caught_up, needed_versions
 from drengine.actions.standby.mark import is_catch_up

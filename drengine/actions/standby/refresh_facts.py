@@ -7,10 +7,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import find_users, raise_if_passing
-from drengine.actions.common.target import target_hsm
 from drengine.actions.hsm.failback import key_versions, observe_key_difference
+from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import target_hsm
 from drengine.actions.regions.region_lost import observe_answer
 from drengine.actions.standby.mark import is_catch_up
 from drengine.model.catalogue import Needs

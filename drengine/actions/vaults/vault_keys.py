@@ -14,7 +14,7 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.actions.common.target import RUN_TAG, quick_spec
+from drengine.actions.lookup.target import RUN_TAG, quick_spec
 from drengine.actions.vaults.vault_pair import (
     ABSENT,
     DELETED,

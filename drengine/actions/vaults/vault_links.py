@@ -20,9 +20,9 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
-from drengine.actions.common.instances import instance_of, short_name
-from drengine.actions.common.step_instance import az_instance, member_of
-from drengine.actions.common.target import host_of, instance_key_name, key_parts, kid_on
+from drengine.actions.key_use.instances import instance_of, short_name
+from drengine.actions.lookup.step_instance import az_instance, member_of
+from drengine.actions.lookup.target import host_of, instance_key_name, key_parts, kid_on
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec, protector_spec
 from drengine.actions.vaults.vault_keys import PairAction
 from drengine.actions.vaults.vault_pair import (

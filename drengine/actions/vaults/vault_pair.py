@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.common.instances import PRIMARY, SECONDARY
-from drengine.actions.common.target import RUN_TAG, host_of, key_parts
+from drengine.actions.key_use.instances import PRIMARY, SECONDARY
+from drengine.actions.lookup.target import RUN_TAG, host_of, key_parts
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.catalogue import Needs, Parameter

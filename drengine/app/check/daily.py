@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
-from drengine.actions.common.inventory import parse_inventory
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.check import findings
 from drengine.app.check.ahead import Ahead
 from drengine.app.check.fleet_database import with_fleet_database

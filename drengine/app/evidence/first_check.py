@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from drengine.actions.common.inventory import read_inventory
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.app.status.recoveries import list_runs
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore

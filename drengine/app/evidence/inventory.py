@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.actions.backups.survival import storage_findings
-from drengine.actions.common.canaries import used_versions
-from drengine.actions.common.storage import is_shut_out
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.take_inventory import inventory_bytes, take_inventory
+from drengine.actions.inventory.canaries import used_versions
+from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
+from drengine.actions.lookup.storage import is_shut_out
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
 from drengine.app.plans.choose_inventory import choose_inventory, read_back_to

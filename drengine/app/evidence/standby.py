@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from drengine.actions.common.key_users import find_users, raise_if_passing
-from drengine.actions.common.target import used_keys
 from drengine.actions.drills.standby_keys import READ_ADVICE, compare_keys, needed_versions
+from drengine.actions.key_use.key_users import find_users, raise_if_passing
+from drengine.actions.lookup.target import used_keys
 from drengine.app.connect import signed_in
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.common.take_inventory import inventory_bytes
+from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.init import find, roles
 from drengine.app.init.draft import Draft
 from drengine.app.init.permissions import Access

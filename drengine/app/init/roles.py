@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from drengine.actions.common.canaries import needs_signing
+from drengine.actions.inventory.canaries import needs_signing
 from drengine.actions.permissions import Needed, needed
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from drengine.actions.common.inventory import parse_inventory
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.kit.kit import Kit
 from drengine.errors import InputError
 from drengine.model.times import DAY_MS, instant_ms

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from drengine.actions.common.take_inventory import inventory_bytes
+from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from drengine.actions.common.inventory import missing_members, parse_inventory
+from drengine.actions.lookup.inventory import missing_members, parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.errors import DrError, InputFileError
 from drengine.files import read_file

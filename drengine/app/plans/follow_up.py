@@ -9,8 +9,8 @@ from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.common.inventory import parse_inventory, read_inventory
-from drengine.actions.common.take_inventory import inventory_bytes
+from drengine.actions.inventory.take_inventory import inventory_bytes
+from drengine.actions.lookup.inventory import parse_inventory, read_inventory
 from drengine.app.status.planned import runbook_of
 from drengine.app.status.recoveries import KnownRun, follow_ups, hsms_in, list_runs
 from drengine.app.status.view import read_run

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.common.inventory import parse_inventory
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.kit.inventories import is_signed_inventory
 from drengine.app.kit.kit import Kit

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from drengine.actions.action import PastRun
-from drengine.actions.common.lineage import lineage_of_run
+from drengine.actions.lookup.lineage import lineage_of_run
 from drengine.app.status.planned import runbook_of
 from drengine.engine.context import by_action
 from drengine.engine.core.fold import fold

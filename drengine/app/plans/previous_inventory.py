@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from drengine.actions.common.inventory import parse_inventory
-from drengine.actions.common.take_inventory import inventory_bytes
+from drengine.actions.inventory.take_inventory import inventory_bytes
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.home import Home
 from drengine.errors import DrError

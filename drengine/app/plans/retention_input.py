@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from drengine.actions.common.inventory import read_inventory
 from drengine.actions.hsm.create import retention_in
+from drengine.actions.lookup.inventory import read_inventory
 from drengine.app.connect import keep_file
 from drengine.errors import InputFileError
 from drengine.journal.store import JournalStore

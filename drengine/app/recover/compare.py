@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from drengine.actions.common.instances import is_among
-from drengine.actions.common.key_users import find_users
+from drengine.actions.key_use.instances import is_among
+from drengine.actions.key_use.key_users import find_users
 from drengine.app.connect import SignedIn
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.recover.consumers_at_risk import ConsumersAtRisk, consumers_at_risk, regions_of

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from drengine.actions.common.stopped_instances import instance_as_consumer
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.key_role import BeforeLoss
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.app.recover.ways import AzureState
 from drengine.azure.ports import Cloud
 from drengine.model.addresses import NamedHsm

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
-from drengine.actions.common.storage import is_shut_out
+from drengine.actions.lookup.storage import is_shut_out
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.backup_folders import FOLDER_START, account_of, is_secondary, secondary_url

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from drengine.actions.common.canaries import place_of
-from drengine.actions.common.target_keys import why_unusable
+from drengine.actions.inventory.canaries import place_of
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.app.recover.backups import Backup
 from drengine.model.cloud import KeyVersion
 from drengine.model.times import instant_ms

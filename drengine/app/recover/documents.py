@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA, parse_inventory
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
 from drengine.app.plans.choose_inventory import Inventory, as_inventory, read_back_to
 from drengine.app.plans.past_run import past_lineage

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from drengine.actions.common.key_users import find_users
+from drengine.actions.key_use.key_users import find_users
 from drengine.azure.ports import Cloud
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, Instance

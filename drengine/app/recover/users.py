@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from drengine.actions.common.instances import as_instance, is_among
-from drengine.actions.common.lineage import hsm_of_key
+from drengine.actions.key_use.instances import as_instance, is_among
+from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.app.recover.coverage import KeyInUse
 from drengine.model.addresses import is_on_host
 from drengine.model.cloud import Instance, RoleAssignment

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.app.recover.backups import Backup
 from drengine.app.recover.coverage import Coverage, refine_by_standby
 from drengine.app.recover.stranded import Stranded

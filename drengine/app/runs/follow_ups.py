@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterator
 from typing import Any
 
-from drengine.actions.common.target import was_sent
+from drengine.actions.lookup.target import was_sent
 from drengine.actions.standby.refresh import RestoreStandby
 from drengine.app.status.view import read_run
 from drengine.engine.core.fold import fold

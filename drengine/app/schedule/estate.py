@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from drengine.actions.common.key_users import find_users
-from drengine.actions.common.read_endpoints import read_endpoints
+from drengine.actions.inventory.read_endpoints import read_endpoints
+from drengine.actions.key_use.key_users import find_users
 from drengine.app.connect import signed_in
 from drengine.app.kit.kept_resources import previous_inventory
 from drengine.app.kit.kit import Kit

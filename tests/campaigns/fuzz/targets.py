@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from campaigns.ceremony_damage.mutations import NOW, Scene
 from campaigns.fuzz.changes import Draw, change, changed_bytes, changed_json, near, written
-from drengine.actions.common.storage import sas_facts, sas_problems
+from drengine.actions.lookup.storage import sas_facts, sas_problems
 from drengine.actions.registry import CATALOGUE
 from drengine.azure.answers import MAX_RETRY_AFTER_SECONDS, retry_after_seconds, service_error
 from drengine.ceremony.crypto.checks import check_contribution

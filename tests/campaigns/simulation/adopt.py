@@ -10,7 +10,7 @@ from campaigns.simulation.repeats import doubled
 from campaigns.simulation.scene import ABANDONED, ADMIN, IDENTITY, ME, plan
 from campaigns.simulation.verdict import unsafe
 from campaigns.simulation.world import Simulation, Story
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.model.cloud import NewHsm, RoleAssignment
 from drengine.model.run import RunStatus
 

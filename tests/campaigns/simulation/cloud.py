@@ -20,7 +20,7 @@ from campaigns.simulation.subscription import SimSubscription
 from campaigns.simulation.trace import QUIET_MS, Changed, Request, Trace, Written
 from campaigns.simulation.troubles import SILENT_SECONDS, Kind, Lasting, Outage
 from campaigns.simulation.watch import STEP_OF
-from drengine.actions.common.target import host_of
+from drengine.actions.lookup.target import host_of
 from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.cloud import (
     BlobItem,

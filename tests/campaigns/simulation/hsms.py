@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from campaigns.simulation.fate import CURRENT
 from campaigns.simulation.trace import Request
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import (
     BlobItem,

@@ -14,7 +14,7 @@ from campaigns.simulation.sql import (
     planned_groups,
 )
 from campaigns.simulation.trace import Request
-from drengine.actions.common.target import instance_key_name
+from drengine.actions.lookup.target import instance_key_name
 from drengine.errors import AzureError
 from drengine.model.cloud import KeyVersion, Operation, OperationKind, Vault
 from drengine.model.ids import RunId

@@ -10,7 +10,7 @@ from campaigns.simulation.pair import NEW, VAULTS, PairedSql, SimVaults
 from campaigns.simulation.repeats import doubled, unlooked
 from campaigns.simulation.scene import plan
 from campaigns.simulation.world import Simulation, Story
-from drengine.actions.common.target import instance_key_name
+from drengine.actions.lookup.target import instance_key_name
 from drengine.model.run import RunStatus
 
 POINTS = 250

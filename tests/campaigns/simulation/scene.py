@@ -13,7 +13,7 @@ from campaigns.simulation.pair import planned_pair
 from campaigns.simulation.renamed import renamed, shipped
 from campaigns.simulation.retiring import planned_retirement
 from campaigns.simulation.sql import lost_region, planned_groups
-from drengine.actions.common.target import instance_key_name
+from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import CATALOGUE
 from drengine.app.library import Library
 from drengine.model.canonical import digest, sha256_hex

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from campaigns.simulation.hsms import NEVER_MS, SUFFIX
 from campaigns.simulation.trace import Request
-from drengine.actions.common.target import host_of, instance_key_name, kid_on
+from drengine.actions.lookup.target import host_of, instance_key_name, kid_on
 from drengine.errors import AzureError
 from drengine.model.cloud import (
     Database,

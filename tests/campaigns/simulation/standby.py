@@ -12,7 +12,7 @@ from campaigns.simulation.repeats import doubled, unlooked
 from campaigns.simulation.scene import plan, source_keys, source_roles
 from campaigns.simulation.sql import SimSql
 from campaigns.simulation.world import Simulation, Story
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.model.cloud import NewHsm
 from drengine.model.ids import RunId, child_id
 from drengine.model.run import WORK_LEFT, RunStatus

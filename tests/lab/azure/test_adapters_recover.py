@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.x509 import load_der_x509_certificate
 
-from drengine.actions.common.canaries import make_canary, use_canary
+from drengine.actions.inventory.canaries import make_canary, use_canary
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.hsm_keys import from_base64url
 from drengine.azure.request_log import collect_exchanges

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.common.key_users import find_users
+from drengine.actions.key_use.key_users import find_users
 from drengine.azure.cloud import AzureCloud
 from drengine.lab import commands
 from drengine.lab.spec import ConsumerSpec, EstateSpec, InstanceSpec

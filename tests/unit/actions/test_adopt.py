@@ -11,8 +11,8 @@ import pytest
 from support.fake_reads import RUN, context, target
 
 from drengine.actions.action import Kept, PastRun
-from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.hsm.adopt import ADOPT, discover_abandoned, observe_abandoned
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Operation, OperationKind, RoleAssignment
 from drengine.model.findings import all_hold

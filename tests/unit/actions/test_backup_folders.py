@@ -12,8 +12,8 @@ from support.fake_reads import CONTAINER, context, ours
 
 from drengine.actions.action import Absent, Present
 from drengine.actions.cached_reads import CachedReads
-from drengine.actions.common.take_inventory import _backups
 from drengine.actions.discovery import discover_backup
+from drengine.actions.inventory.take_inventory import _backups
 from drengine.actions.registry import REGISTRY
 from drengine.errors import GuardError, InputError
 from drengine.model.backup_folders import folder_time_ms

@@ -13,10 +13,10 @@ from support.fake_reads import CONTAINER, context
 from drengine.actions.action import Absent
 from drengine.actions.backups.living import discover_earlier
 from drengine.actions.backups.survival import survival_findings
-from drengine.actions.common.storage import folder_facts, is_shut_out, writable
-from drengine.actions.common.storage_facts import observe_storage_access
-from drengine.actions.common.take_inventory import _backups
 from drengine.actions.discovery import discover_backup
+from drengine.actions.inventory.take_inventory import _backups
+from drengine.actions.lookup.storage import folder_facts, is_shut_out, writable
+from drengine.actions.lookup.storage_facts import observe_storage_access
 from drengine.actions.registry import REGISTRY
 from drengine.azure.subscription import storage_account_of
 from drengine.errors import AzureError, InputError, NotAuthorized

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine.actions.common.canaries import (
+from drengine.actions.inventory.canaries import (
     make_canary,
     outcome_of_refusal,
     unb64,

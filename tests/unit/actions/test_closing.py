@@ -12,8 +12,8 @@ from support.fake_reads import CONTAINER, context, ours
 
 from drengine.actions.action import Absent, Verified
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING
-from drengine.actions.common.inventory import given_inventory
-from drengine.actions.common.target import RUN_TAG
+from drengine.actions.lookup.inventory import given_inventory
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.actions.registry import CATALOGUE
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.backup_folders import folder_time_ms

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from support.fake_reads import context, target
 
-from drengine.actions.common.hsm_settings import read_settings
 from drengine.actions.consumers.find import discover_consumers
 from drengine.actions.estate.put_back import KINDS
+from drengine.actions.inventory.hsm_settings import read_settings
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Consumer, Database, KeyVersion, RoleAssignment
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT

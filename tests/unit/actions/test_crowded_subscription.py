@@ -11,7 +11,7 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context
 
-from drengine.actions.common.key_users import MANY_INSTANCES, find_users
+from drengine.actions.key_use.key_users import MANY_INSTANCES, find_users
 from drengine.actions.registry import REGISTRY
 from drengine.model.cloud import Instance, InstanceKey, Protector
 from drengine.model.run import WORK_LEFT

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from support.fake_reads import context, target
 
-from drengine.actions.common.target import RUN_TAG
 from drengine.actions.hsm.failback import (
     discover_original,
     observe_key_difference,
     observe_original,
 )
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import KeyVersion, NameCheck, RoleAssignment
 

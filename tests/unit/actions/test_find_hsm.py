@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context, target
 
 from drengine.actions.action import Undecidable
-from drengine.actions.common.find_hsm import find_hsm, find_recorded_hsm
+from drengine.actions.lookup.find_hsm import find_hsm, find_recorded_hsm
 from drengine.actions.registry import REGISTRY
 from drengine.errors import InputError, NotAuthorized
 from drengine.model.cloud import (

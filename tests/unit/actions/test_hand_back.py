@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.common.compare_extensions import diagnostic_changes, lock_changes
 from drengine.actions.estate import code_changes as code
 from drengine.actions.estate.code_instructions import instructions
+from drengine.actions.inventory.compare_extensions import diagnostic_changes, lock_changes
 from drengine.actions.registry import REGISTRY
 from drengine.ceremony.documents.terraform import Managed, managed_resources
 from drengine.errors import InputFileError, NotAuthorized

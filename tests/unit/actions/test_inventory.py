@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from support.fake_reads import context
 
-from drengine.actions.common.inventory import parse_inventory
 from drengine.actions.hsm.create import CREATE
+from drengine.actions.lookup.inventory import parse_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.errors import InputFileError
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from drengine.actions.common.target import instance_key_name, key_parts, kid_on
+from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.errors import InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.ids import HSM_NAME

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.common.target import HOLDER_TAG, our_target
+from drengine.actions.lookup.target import HOLDER_TAG, our_target
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind

@@ -11,7 +11,7 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context
 
-from drengine.actions.common.key_users import instances_path
+from drengine.actions.key_use.key_users import instances_path
 from drengine.actions.registry import REGISTRY
 from drengine.actions.sql.groups import discover_groups
 from drengine.errors import AzureError, InputError

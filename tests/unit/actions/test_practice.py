@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Present, StepContext
-from drengine.actions.common.inventory import given_inventory
+from drengine.actions.lookup.inventory import given_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.errors import GuardError, InputFileError
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind

@@ -11,9 +11,9 @@ import pytest
 from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Busy, Present
-from drengine.actions.common.read_endpoints import read_endpoints
 from drengine.actions.estate.put_back import survey
 from drengine.actions.hsm.create import new_hsm
+from drengine.actions.inventory.read_endpoints import read_endpoints
 from drengine.actions.permissions import restriction_findings
 from drengine.actions.registry import REGISTRY
 from drengine.azure.subscription import lock_of

@@ -27,7 +27,7 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
 )
-from drengine.actions.common.target import RUN_TAG, instance_key_name
+from drengine.actions.lookup.target import RUN_TAG, instance_key_name
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.canonical import digest

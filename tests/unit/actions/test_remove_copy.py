@@ -12,8 +12,8 @@ import pytest
 from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
-from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.drills.remove_copy import observe_copy
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, Waiting
 from drengine.model.cloud import (

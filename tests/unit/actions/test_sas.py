@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.actions.common.storage import sas_facts, sas_problems
+from drengine.actions.lookup.storage import sas_facts, sas_problems
 from drengine.model.canonical import canonical
 from drengine.model.secret import Secret
 

@@ -14,7 +14,7 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context, target
 
-from drengine.actions.common.take_inventory import inventory_bytes, short_entry, take_inventory
+from drengine.actions.inventory.take_inventory import inventory_bytes, short_entry, take_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.canonical import canonical, sha256_hex

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from support.fake_reads import context
 
-from drengine.actions.common.instances import as_instance
-from drengine.actions.common.read_retention import read_retention
 from drengine.actions.estate.put_back import KINDS
+from drengine.actions.inventory.read_retention import read_retention
+from drengine.actions.key_use.instances import as_instance
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Database, FailoverGroup, Instance, InstanceKey, Protector
 from drengine.model.resources import Change, Next

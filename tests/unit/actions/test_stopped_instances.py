@@ -12,10 +12,10 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context
 
-from drengine.actions.common.key_users import find_users, users_of
-from drengine.actions.common.losing import Retiring, instances_needing
-from drengine.actions.common.stopped_instances import instance_as_consumer, stopped_task
 from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.key_use.key_users import find_users, users_of
+from drengine.actions.key_use.losing import Retiring, instances_needing
+from drengine.actions.key_use.stopped_instances import instance_as_consumer, stopped_task
 from drengine.actions.regions.region_lost import discover_lost_region
 from drengine.actions.registry import REGISTRY
 from drengine.actions.sql.compare_rotation import protector_changes, set_protector_command

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.common.storage import az_options, sas_facts
 from drengine.actions.discovery import discover_backup
+from drengine.actions.lookup.storage import az_options, sas_facts
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import sha256_hex

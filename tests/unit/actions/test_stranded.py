@@ -12,8 +12,8 @@ import pytest
 from support.fake_reads import context, target
 from support.key_estate import NEW, OLD, Estate, Keys, consumer, kid, version
 
-from drengine.actions.common.losing import users_of_lost
-from drengine.actions.common.take_inventory import take_inventory
+from drengine.actions.inventory.take_inventory import take_inventory
+from drengine.actions.key_use.losing import users_of_lost
 from drengine.actions.keys.retiring import discover_retiring, observe_use
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError

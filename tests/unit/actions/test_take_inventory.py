@@ -10,7 +10,7 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context, target
 
-from drengine.actions.common.take_inventory import take_inventory
+from drengine.actions.inventory.take_inventory import take_inventory
 from drengine.errors import AzureError, InputError, NotAuthorized, Throttled
 from drengine.model.endpoints import Endpoint
 from drengine.model.standby import OF_TAG, STATE_TAG

@@ -13,8 +13,8 @@ import pytest
 from support.fake_reads import RUN, context, ours, target
 
 from drengine.actions.action import Absent, Busy, Present, Undecidable
-from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.hsm.create import CREATE
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.errors import GuardError, HandedOver
 from drengine.model.cloud import RoleAssignment

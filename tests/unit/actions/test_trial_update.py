@@ -14,8 +14,8 @@ from support.fake_reads import context, ours
 
 import drengine
 from drengine.actions.action import Absent, Present, StepContext
-from drengine.actions.common.hsm_update import settings_of
 from drengine.actions.drills.remove_copy import against_delete, against_purge
+from drengine.actions.lookup.hsm_update import settings_of
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, UnknownOutcome
 from drengine.model.cloud import (

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
-from drengine.actions.common.target import instance_key_name
+from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.cloud import (

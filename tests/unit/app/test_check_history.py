@@ -11,8 +11,8 @@ import pytest
 from support.gated_run import NOW
 from support.kits import CONFIG, Site, first_content, signer, with_person
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA
-from drengine.actions.common.take_inventory import inventory_bytes
+from drengine.actions.inventory.take_inventory import inventory_bytes
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
 from drengine.app.check import findings
 from drengine.app.check.estate_status import estate_status
 from drengine.app.evidence.readiness import ReadinessRequest, accept_findings, assess_readiness

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.actions.backups import backup
-from drengine.actions.common import instances
+from drengine.actions.key_use import instances
 from drengine.actions.sql import protectors
 from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from drengine.actions.common.instances import keys_if_there
+from drengine.actions.key_use.instances import keys_if_there
 from drengine.azure.endpoints import Endpoints
 from drengine.azure.versions import HSM, KEY_VAULT, SQL, ApiVersions
 from drengine.errors import AzureError, InputError

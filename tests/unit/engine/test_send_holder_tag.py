@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from support.fake_reads import target
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
 from drengine.engine.core.fold import apply, fold
 from drengine.engine.send import PendingSend, may_send
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, UnknownOutcome

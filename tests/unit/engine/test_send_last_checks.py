@@ -11,7 +11,7 @@ from support.fake_reads import target
 from support.two_step_run import FAN, ONE, RUN, SPEC, Change, Small, told
 
 from drengine.actions.action import Absent, InProgress, Present, Undecidable
-from drengine.actions.common.target import HOLDER_TAG, RUN_TAG
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.engine.core.commands import StopReason
 from drengine.engine.driver import Outcome
 from drengine.errors import AzureError, Fenced, StoreFailed, UnknownOutcome

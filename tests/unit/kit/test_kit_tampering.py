@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from support.kits import CONFIG, Site, first_content, public_key, signer, with_person
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA, missing_members
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.kit.config_file import load_config, save_config
 from drengine.app.kit.inventories import put_inventory
 from drengine.app.kit.lock import write_lock

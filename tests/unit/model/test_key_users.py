@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from drengine.actions.common.key_users import without_key_use
+from drengine.actions.key_use.key_users import without_key_use
 from drengine.errors import AzureError
 from drengine.model.cloud import Consumer, Instance, InstanceKey, Protector, RoleAssignment
 from drengine.model.consumers import STORAGE_ACCOUNT

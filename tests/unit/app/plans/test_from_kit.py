@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.kits import CONFIG, GROUP, Site, first_content, signer
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA, missing_members
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.kit.open import Use
 from drengine.app.library import find_shipped
 from drengine.app.plans.from_kit import with_kit

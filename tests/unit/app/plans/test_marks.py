@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from support.kits import CONFIG, GROUP, Site, first_content, signer
 
-from drengine.actions.common.inventory import INVENTORY_SCHEMA, missing_members
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, missing_members
 from drengine.app.decisions.prose import describe_request
 from drengine.app.init.draft import Draft, with_inventory
 from drengine.app.kit.inventories import put_inventory

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.actions.common.stopped_instances import instance_as_consumer
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.app.plans.choose_inventory import Inventory, choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
 from drengine.app.recover.documents import Domain, choose_domain

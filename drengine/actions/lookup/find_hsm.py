@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import TypeVar
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import find_named
 from drengine.model.gather import gather

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any, read_inventory
+from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.errors import InputFileError, JournalDamaged
 from drengine.model.addresses import NamedHsm
 from drengine.model.known_inputs import given_object

@@ -13,8 +13,8 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from drengine.actions.common.target import key_parts
-from drengine.actions.common.target_keys import why_unusable
+from drengine.actions.lookup.target import key_parts
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError, DrError
 from drengine.model.cloud import KeyVersion

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.target import subscription_of_identity, target_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.target import subscription_of_identity, target_hsm
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import named
 from drengine.model.ids import group_of

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import JsonObject

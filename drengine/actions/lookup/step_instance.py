@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.target import kid_on
+from drengine.actions.lookup.target import kid_on
 from drengine.errors import InputError
 from drengine.model.catalogue import READ_ROLES
 from drengine.shell import command

@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 from typing import Any, Final, TypeVar
 
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.common.storage import (
+from drengine.actions.lookup.storage import (
     RIGHTS,
     is_minted,
     is_shut_out,
@@ -16,7 +16,7 @@ from drengine.actions.common.storage import (
     storage_of,
     writable,
 )
-from drengine.actions.common.target import subscription_of_identity
+from drengine.actions.lookup.target import subscription_of_identity
 from drengine.errors import AzureError
 from drengine.model.backup_folders import account_of, is_secondary
 from drengine.model.catalogue import Needs

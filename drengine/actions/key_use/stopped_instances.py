@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import short_name
-from drengine.actions.common.target import kid_on
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.target import kid_on
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer

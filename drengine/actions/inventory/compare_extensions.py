@@ -13,10 +13,10 @@ from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.read_extensions import own_documents
-from drengine.actions.common.storage_facts import try_read
-from drengine.actions.common.target import target_hsm
+from drengine.actions.inventory.read_extensions import own_documents
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.target import target_hsm
 from drengine.errors import AzureError
 from drengine.model.cloud import find_named
 from drengine.model.extensions import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock

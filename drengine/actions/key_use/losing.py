@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import keys_if_there
-from drengine.actions.common.key_users import users_of
-from drengine.actions.common.stranded import describe_stranded, find_on_lost_predecessors
-from drengine.actions.common.target import key_parts
+from drengine.actions.key_use.instances import keys_if_there
+from drengine.actions.key_use.key_users import users_of
+from drengine.actions.key_use.stranded import describe_stranded, find_on_lost_predecessors
+from drengine.actions.lookup.target import key_parts
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, FailoverGroup, Instance, KeyVersion
 from drengine.model.gather import each

@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.find_hsm import find_hsm
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.key_users import find_users, raise_if_passing, with_roles_of
-from drengine.actions.common.lineage import hsm_of_key, tagged_lineage
+from drengine.actions.key_use.key_users import find_users, raise_if_passing, with_roles_of
+from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.lineage import hsm_of_key, tagged_lineage
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm, is_on_host

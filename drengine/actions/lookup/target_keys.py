@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.target import key_parts, kid_on
+from drengine.actions.lookup.target import key_parts, kid_on
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import SQL_KEY_BITS, KeyVersion, expiry_text

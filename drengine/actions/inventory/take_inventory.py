@@ -11,30 +11,30 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from drengine.actions.common.canaries import make_canary, used_versions
-from drengine.actions.common.hsm_settings import read_settings
-from drengine.actions.common.inventory import INVENTORY_SCHEMA, WHERE_IT_IS_LOST, public_digest
-from drengine.actions.common.key_users import (
-    affects_everything,
-    find_users,
-    instances_path,
-    without_key_use,
-)
-from drengine.actions.common.read_endpoints import (
+from drengine.actions.inventory.canaries import make_canary, used_versions
+from drengine.actions.inventory.hsm_settings import read_settings
+from drengine.actions.inventory.read_endpoints import (
     DnsRecords,
     endpoints_with_records,
     has_unknown_dns,
     read_records,
 )
-from drengine.actions.common.read_extensions import read_backup_account, read_extensions
-from drengine.actions.common.read_retention import read_retention
-from drengine.actions.common.storage import (
+from drengine.actions.inventory.read_extensions import read_backup_account, read_extensions
+from drengine.actions.inventory.read_retention import read_retention
+from drengine.actions.key_use.key_users import (
+    affects_everything,
+    find_users,
+    instances_path,
+    without_key_use,
+)
+from drengine.actions.key_use.stranded import list_stranded
+from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, WHERE_IT_IS_LOST, public_digest
+from drengine.actions.lookup.storage import (
     archive_facts,
     contents_digest,
     is_shut_out,
     listing_facts,
 )
-from drengine.actions.common.stranded import list_stranded
 from drengine.azure.ports import Cloud, HsmData
 from drengine.errors import AzureError, InputError, NotAuthorized
 from drengine.model.addresses import is_on_host

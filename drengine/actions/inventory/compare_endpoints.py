@@ -8,9 +8,14 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.inventory import inventory_if_any
-from drengine.actions.common.read_endpoints import address_of, addresses_in, zone_groups, zones_in
-from drengine.actions.common.storage_facts import try_read
+from drengine.actions.inventory.read_endpoints import (
+    address_of,
+    addresses_in,
+    zone_groups,
+    zones_in,
+)
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmResource, find_named

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.common.instances import as_instance, is_among, keys_if_there
-from drengine.actions.common.inventory import inventory_if_any
+from drengine.actions.key_use.instances import as_instance, is_among, keys_if_there
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm

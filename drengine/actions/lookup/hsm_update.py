@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any, ClassVar, Final
 
 from drengine.actions.action import Action, StepContext, Verified
-from drengine.actions.common.target import target_hsm
+from drengine.actions.lookup.target import target_hsm
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import warn

@@ -1,1 +1,0 @@
-"""Read targets, instances, storage and inventories for the actions of several packages."""
