@@ -22,21 +22,26 @@ from drengine.files import read_file
 from drengine.text import utf8_bytes
 
 _MAX_BYTES: Final = 256 * 1024 * 1024
-_ZIP: Final = b"PK\x03\x04"
-_WHAT: Final = "the security-domain file"
+_ZIP_MAGIC: Final = b"PK\x03\x04"
+_FILE_DESCRIPTION: Final = "the security-domain file"
 
 
 def split_reference(path: Path) -> tuple[Path, str]:
-    """Return the file and the name after `#`. A file whose own name has a `#` comes first."""
+    """Split `FILE#NAME` into the file and the name; the name is empty for any other path.
+
+    A path that exists is never split, even if its file name contains a `#`.
+    """
     file, _, name = str(path).rpartition("#")
     is_reference = os.path.isfile(file) and not os.path.lexists(path)  # noqa: PTH113 (never raises)
-    return (Path(file), name) if is_reference and name else (path, "")
+    if is_reference and name:
+        return Path(file), name
+    return path, ""
 
 
 def read_domain_file(
     path: Path, *, hsm: str = "", sha256: str = "", allow_pipe: bool = False
 ) -> bytes:
-    """Return the security domain in a file, without anything around it.
+    """Return the security domain from its own file, or from a Terraform file.
 
     Parameters:
         hsm, sha256: choose among several domains, unless the path names one.
@@ -46,32 +51,33 @@ def read_domain_file(
         DomainError: a file of Terraform has no domain, or it is unclear which one is meant.
     """
     file, name = split_reference(path)
-    data = read_file(file, _WHAT, max_bytes=_MAX_BYTES, allow_pipe=allow_pipe)
+    data = read_file(file, _FILE_DESCRIPTION, max_bytes=_MAX_BYTES, allow_pipe=allow_pipe)
     if name or is_terraform(data):
-        return _choose(file, data, name, hsm, sha256).data
+        return _choose_domain(file, data, name, hsm, sha256).data
     if len(data) > MAX_DOMAIN_BYTES:
         raise InputFileError(
-            f"reading {_WHAT} {path}: it has more than {MAX_DOMAIN_BYTES} bytes, so it is"
-            " something else"
+            f"reading {_FILE_DESCRIPTION} {path}: it has more than {MAX_DOMAIN_BYTES} bytes, so it"
+            " is something else"
         )
     return data
 
 
 def domain_reference(path: str, hsm: str) -> str:
-    """Return `FILE#NAME` for a file of Terraform, and any other path unchanged.
+    """Return `FILE#NAME` for a Terraform file, and any other path unchanged.
 
     Raises:
-        DomainError: as `read_domain_file`.
+        DomainError: as `read_domain_file`, or the file is a saved plan or Terraform's text output.
     """
     file, name = split_reference(Path(path))
     try:
-        data = read_file(file, _WHAT, max_bytes=_MAX_BYTES)
+        data = read_file(file, _FILE_DESCRIPTION, max_bytes=_MAX_BYTES)
     except InputFileError:
         return path  # reported together with the other inputs
     if name or is_terraform(data):
-        return f"{file}#{_choose(file, data, name, hsm, '').name}"
-    # The file is stored with the plan next, and these two hold the state's other secrets.
-    if data.startswith(_ZIP) or b"security_domain_encrypted_data" in utf8_bytes(data):
+        return f"{file}#{_choose_domain(file, data, name, hsm, '').name}"
+    # The file is stored with the plan next. A saved Terraform plan and Terraform's text output
+    # contain the state's other secrets.
+    if data.startswith(_ZIP_MAGIC) or b"security_domain_encrypted_data" in utf8_bytes(data):
         raise DomainError(
             f"{file} is a saved plan or the text output of Terraform, or another archive",
             hint="Use the state file, or the output of 'terraform show -json'.",
@@ -80,10 +86,10 @@ def domain_reference(path: str, hsm: str) -> str:
 
 
 def read_input_file(path: Path, what: str, *, max_bytes: int) -> bytes:
-    """Read a plan's input file; of `FILE#NAME`, only that security domain.
+    """Read a plan's input file. For `FILE#NAME`, return only that security domain.
 
     Raises:
-        InputFileError: it cannot be read, or doesn't have that domain.
+        InputFileError: the file cannot be read, or doesn't contain the named domain.
     """
     if not split_reference(path)[1]:
         return read_file(path, what, max_bytes=max_bytes)
@@ -93,24 +99,24 @@ def read_input_file(path: Path, what: str, *, max_bytes: int) -> bytes:
         raise InputFileError(error.message, hint=error.hint) from None
 
 
-def _choose(file: Path, data: bytes, name: str, hsm: str, sha256: str) -> Embedded:
-    found = embedded_domains(data) if is_terraform(data) else []
-    if not found:
+def _choose_domain(file: Path, data: bytes, name: str, hsm: str, sha256: str) -> Embedded:
+    domains = embedded_domains(data) if is_terraform(data) else []
+    if not domains:
         raise DomainError(
             f"{file} has no security domain from Terraform",
             hint="Terraform has one only if it activated the HSM: look for a version of the state"
             " in which security_domain_encrypted_data is set.",
         )
     if name:
-        chosen = next((one for one in found if one.name == name.lower()), None)
+        chosen = next((domain for domain in domains if domain.name == name.lower()), None)
     else:
-        chosen = preferred(found, hsm, sha256)
+        chosen = preferred(domains, hsm, sha256)
     if chosen is None:
         problem = "several security domains"
-        if name or len(found) == 1:
+        if name or len(domains) == 1:
             problem = f"no security domain named {name or hsm}"
         raise DomainError(
-            f"{file} has {problem}; it has: {', '.join(one.name for one in found)}",
-            hint=f"Add the name to the path, as in {file}#{found[0].name}",
+            f"{file} has {problem}; it has: {', '.join(domain.name for domain in domains)}",
+            hint=f"Add the name to the path, as in {file}#{domains[0].name}",
         )
     return chosen

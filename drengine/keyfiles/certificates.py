@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _SEQUENCE: Final = b"\x30"
 _TEXT_AND_PEM: Final = re.compile(rb"[\t\n\r\x20-\xff]*?-----BEGIN ")
-_BLOCK: Final = re.compile(
+_PEM_BLOCK: Final = re.compile(
     rb"-----BEGIN (?:PKCS ?#?7[A-Z ]*|CMS|(?:X509 |TRUSTED )?CERTIFICATE)-----(.*?)(?:-----END|\Z)",
     re.DOTALL,
 )
@@ -30,58 +30,70 @@ def certificates_in(data: bytes) -> Sequence[x509.Certificate]:
     """Return all certificates in PEM, DER, PKCS#7, or PKCS#12 without a passphrase.
 
     Raises:
-        ValueError: one of them is damaged.
+        ValueError: one of the certificates is damaged.
     """
     if not is_der(data):
         data = utf8_bytes(data)
-        if blocks := _BLOCK.findall(data):
-            return [found for block in blocks for found in _in_block(block)]
+        if blocks := _PEM_BLOCK.findall(data):
+            return [
+                certificate for block in blocks for certificate in _certificates_in_block(block)
+            ]
         data = unwrap_base64(data)
-    return _in_der(data) if data.startswith(_SEQUENCE) else []
+    return _certificates_in_der(data) if data.startswith(_SEQUENCE) else []
 
 
-# Microsoft's own authority labels a whole PKCS#7 as a certificate: a block's content
-# decides what it is, never its label.
-def _in_block(block: bytes) -> Sequence[x509.Certificate]:
+# Microsoft's own CA labels a whole PKCS#7 bundle as a certificate. So a block's content decides
+# what it is, never its label.
+def _certificates_in_block(block: bytes) -> Sequence[x509.Certificate]:
     from cryptography import x509  # noqa: PLC0415 - slow, and many commands read only keys
 
     der = base64.b64decode(block)
-    if found := _in_der(der):
-        return found
-    return [x509.load_der_x509_certificate(der)]  # says what is wrong with it
+    if certificates := _certificates_in_der(der):
+        return certificates
+    return [x509.load_der_x509_certificate(der)]  # raises an error that says what is wrong
 
 
 def is_der(data: bytes) -> bool:
-    """Tell DER from text: its first sign is also the digit 0, and it may hold PEM far inside."""
+    """Return whether the data is DER and not text.
+
+    The first byte of DER is also the digit 0 in text, and DER may contain PEM further inside.
+    """
     return data.startswith(_SEQUENCE) and not _TEXT_AND_PEM.match(data)
 
 
 def unwrap_base64(data: bytes) -> bytes:
-    """Return the DER under base64 without a header, as `az keyvault` writes it, or `data`."""
+    """Decode DER that is in base64 without a header, as `az keyvault` writes it.
+
+    Any other data is returned unchanged.
+    """
     if _BASE64.fullmatch(data):
         with suppress(binascii.Error):
             return base64.b64decode(data)
     return data
 
 
-def last_of_chain(found: Sequence[x509.Certificate]) -> x509.Certificate | None:
-    """Return the one certificate that issued none of the others, None where there are more.
+def last_of_chain(certificates: Sequence[x509.Certificate]) -> x509.Certificate | None:
+    """Return the certificate that issued none of the others; None unless there is exactly one.
 
     Raises:
-        ValueError: a name in them cannot be read.
+        ValueError: a certificate's subject or issuer cannot be read.
     """
-    if len(found) == 1:
-        return found[0]
-    issuers = {each.issuer for each in found if each.issuer != each.subject}
-    ends = {each for each in found if each.subject not in issuers}
-    return ends.pop() if len(ends) == 1 else None
+    if len(certificates) == 1:
+        return certificates[0]
+    issuers = {
+        certificate.issuer
+        for certificate in certificates
+        if certificate.issuer != certificate.subject
+    }
+    leaves = {certificate for certificate in certificates if certificate.subject not in issuers}
+    return leaves.pop() if len(leaves) == 1 else None
 
 
-def _in_der(data: bytes) -> Sequence[x509.Certificate]:
+def _certificates_in_der(data: bytes) -> Sequence[x509.Certificate]:
     from cryptography import x509  # noqa: PLC0415 - as above
 
-    # An attested certificate of an HSM holds a whole chain in PEM: the beginning decides the
-    # form, never what is inside.
+    # An HSM's attested certificate contains a whole chain in PEM. So the first bytes decide the
+    # format, never the content further inside.
     with suppress(ValueError, x509.InvalidVersion):
         return [x509.load_der_x509_certificate(data)]
     from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415 - slow, rare
@@ -90,7 +102,7 @@ def _in_der(data: bytes) -> Sequence[x509.Certificate]:
     )
 
     with suppress(ValueError, UnsupportedAlgorithm), warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # openssl does not sort them, as DER asks for
+        warnings.simplefilter("ignore")  # openssl doesn't sort the certificates, as DER requires
         return pkcs7.load_der_pkcs7_certificates(data)
     with suppress(ValueError, UnsupportedAlgorithm):
         _, certificate, others = pkcs12.load_key_and_certificates(data, None)

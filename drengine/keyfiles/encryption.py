@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 ROUNDS: Final = 600_000
-"""OWASP's figure for PBKDF2-HMAC-SHA-256; about a quarter of a second each time."""
+"""OWASP's recommendation for PBKDF2-HMAC-SHA-256; about a quarter of a second for each attempt."""
 MIN_PASSPHRASE: Final = 12
 _PBES2: Final = bytes.fromhex("06092a864886f70d01050d")
 _PBKDF2: Final = bytes.fromhex("06092a864886f70d01050c")
@@ -36,11 +36,7 @@ _SEQUENCE, _OCTETS, _INTEGER = 0x30, 0x04, 0x02
 
 
 def require_long(passphrase: bytes, what: str) -> None:
-    """Refuse a passphrase that is too short for a new key.
-
-    Raises:
-        InputError: it is; nothing was made.
-    """
+    """Raise `InputError` if a passphrase is too short for a new key; `what` names the key."""
     if len(passphrase.decode("utf-8", "replace")) < MIN_PASSPHRASE:
         raise InputError(
             f"making {what}: the passphrase has fewer than {MIN_PASSPHRASE} characters; nothing "
@@ -57,23 +53,25 @@ def lock_key(key: PrivateKeyTypes, passphrase: bytes) -> bytes:
     """
     require_long(passphrase, "a key")
     plain = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
-    salt, iv = os.urandom(_BLOCK_BYTES), os.urandom(_BLOCK_BYTES)
-    derived = PBKDF2HMAC(SHA256(), 32, salt, ROUNDS).derive(passphrase)
+    salt = os.urandom(_BLOCK_BYTES)
+    iv = os.urandom(_BLOCK_BYTES)
+    derived_key = PBKDF2HMAC(SHA256(), 32, salt, ROUNDS).derive(passphrase)
     padder = PKCS7(8 * _BLOCK_BYTES).padder()
-    sealer = Cipher(AES(derived), CBC(iv)).encryptor()
-    sealed = sealer.update(padder.update(plain) + padder.finalize()) + sealer.finalize()
+    encryptor = Cipher(AES(derived_key), CBC(iv)).encryptor()
+    ciphertext = encryptor.update(padder.update(plain) + padder.finalize()) + encryptor.finalize()
     rounds = ROUNDS.to_bytes(ROUNDS.bit_length() // 8 + 1)
-    stretched = _der(_SEQUENCE, _der(_OCTETS, salt), _der(_INTEGER, rounds), _HMAC_SHA256)
+    kdf_parameters = _der(_SEQUENCE, _der(_OCTETS, salt), _der(_INTEGER, rounds), _HMAC_SHA256)
     scheme = _der(
         _SEQUENCE,
-        _der(_SEQUENCE, _PBKDF2, stretched),
+        _der(_SEQUENCE, _PBKDF2, kdf_parameters),
         _der(_SEQUENCE, _AES_256_CBC, _der(_OCTETS, iv)),
     )
-    envelope = _der(_SEQUENCE, _der(_SEQUENCE, _PBES2, scheme), _der(_OCTETS, sealed))
+    envelope = _der(_SEQUENCE, _der(_SEQUENCE, _PBES2, scheme), _der(_OCTETS, ciphertext))
     return _pem(envelope)
 
 
 def _der(tag: int, *parts: bytes) -> bytes:
+    """Encode a DER element whose content is the concatenation of `parts`."""
     content = b"".join(parts)
     size = len(content)
     if size < 0x80:  # noqa: PLR2004 - X.690 §8.1.3: the short form of a length ends here
@@ -84,7 +82,8 @@ def _der(tag: int, *parts: bytes) -> bytes:
 
 def _pem(envelope: bytes) -> bytes:
     text = base64.b64encode(envelope).decode("ascii")
-    lines = [text[at : at + _PEM_LINE] for at in range(0, len(text), _PEM_LINE)]
+    lines = [text[offset : offset + _PEM_LINE] for offset in range(0, len(text), _PEM_LINE)]
     body = "\n".join(lines)
-    marks = "-----BEGIN ENCRYPTED PRIVATE KEY-----", "-----END ENCRYPTED PRIVATE KEY-----"
-    return f"{marks[0]}\n{body}\n{marks[1]}\n".encode("ascii")
+    header = "-----BEGIN ENCRYPTED PRIVATE KEY-----"
+    footer = "-----END ENCRYPTED PRIVATE KEY-----"
+    return f"{header}\n{body}\n{footer}\n".encode("ascii")

@@ -1,9 +1,10 @@
-"""Read private keys as vaults, Windows, ssh-keygen and openssl write them. Pure.
+"""Read private keys as vaults, Windows, ssh-keygen and openssl write them, without any I/O.
 
-PEM and DER, PKCS#12 (`.pfx`), also in the base64 that `az keyvault secret download` writes.
+The formats are PEM, DER and PKCS#12 (`.pfx`), also in the base64 that
+`az keyvault secret download` writes. `keyfiles/encryption` writes keys.
 
-Rules: a passphrase is only called wrong when the encryption is one that can be read; no message
-holds a byte of a key or a passphrase. `private_key_encryption` writes keys.
+A passphrase is reported as wrong only if the key's encryption is supported. No message contains a
+byte of a key or a passphrase.
 """
 
 from __future__ import annotations
@@ -37,16 +38,18 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
     from cryptography.x509 import Certificate
 
-_BLOCK: Final = re.compile(
+_PEM_BLOCK: Final = re.compile(
     rb"-----BEGIN ((?:[A-Z0-9]+ )*)PRIVATE KEY-----.*?-----END [A-Z0-9 ]*-----", re.DOTALL
 )
 # RFC 7292 §4: a PFX is a sequence that begins with its version, 3. Its length has 1 to 4 bytes.
 _PFX: Final = re.compile(rb"\x30(?:[\x00-\x80]|\x81.|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
 _SEQUENCE: Final = b"\x30"
-# What openssl wrote for `-des`, `-camellia256` and others that the library leaves out. The number
-# is the length of the key.
-_OLD: Final = re.compile(rb"DEK-Info: ([A-Z0-9-]+)-CBC,([0-9A-F]{16,32})\s+([A-Za-z0-9+/=\s]+)")
-_OLD_CIPHERS: Final = {
+# The encryption that openssl wrote for `-des`, `-camellia256` and other options that the library
+# doesn't support. The number is the length of the key in bytes.
+_LEGACY_ENCRYPTION: Final = re.compile(
+    rb"DEK-Info: ([A-Z0-9-]+)-CBC,([0-9A-F]{16,32})\s+([A-Za-z0-9+/=\s]+)"
+)
+_LEGACY_CIPHERS: Final = {
     b"DES": (TripleDES, 8),
     b"AES-192": (AES, 24),
     b"CAMELLIA-128": (Camellia, 16),
@@ -60,7 +63,8 @@ class KeyRefused(ValueError):
     """A private key cannot be read.
 
     Parameters:
-        reason: why, without naming the file; hint: what to do.
+        reason: why the key cannot be read, without the file's name.
+        hint: what the user can do.
     """
 
     def __init__(self, reason: str, hint: str) -> None:
@@ -86,23 +90,24 @@ class OpenedKey:
 
 
 def open_private_key(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
-    """Read the private key in `data`; `path` is only named in the commands of hints.
+    """Read the private key in `data`; `path` is only used for the commands in hints.
 
     Raises:
-        KeyRefused: there is none, the passphrase is missing or wrong, or the encryption is one
-            that is not read here.
+        KeyRefused: there is no key, the passphrase is missing or wrong, or the encryption is not
+            supported.
     """
-    given, data = data, _unwrapped(data)
+    whole_file = data
+    data = _extract_key(whole_file)
     with suppress(_PassphraseNeeded):
-        return _with_certificate(_load(data, None, path), given)
+        return _with_certificate(_load(data, None, path), whole_file)
     if not passphrase:
         raise PassphraseMissing(
             "the key is encrypted and no passphrase was given",
             "Give it when asked, or on a descriptor with --passphrase-fd.",
         )
-    for spelt in dict.fromkeys(_spellings(passphrase)):
+    for candidate in dict.fromkeys(_passphrase_encodings(passphrase)):
         with suppress(_PassphraseNeeded):
-            return _with_certificate(_load(data, spelt, path), given)
+            return _with_certificate(_load(data, candidate, path), whole_file)
     raise PassphraseRefused(
         "the passphrase is wrong, or the encrypted key is damaged",
         "Try the passphrase again; nothing was opened.",
@@ -110,13 +115,13 @@ def open_private_key(data: bytes, passphrase: bytes | None, path: str) -> Opened
 
 
 class _PassphraseNeeded(Exception):
-    """No passphrase was given, or another one than the key's."""
+    """The key is encrypted, and the passphrase is missing or wrong."""
 
 
-def _spellings(passphrase: bytes) -> Iterator[bytes]:
-    """Yield a passphrase in the bytes that a program may have locked the key with."""
+def _passphrase_encodings(passphrase: bytes) -> Iterator[bytes]:
+    """Yield the encodings of a passphrase that a program may have encrypted the key with."""
     yield passphrase
-    # Earlier versions took the byte-order mark of a file for a part of the passphrase in it.
+    # Earlier versions treated the byte-order mark of a passphrase file as part of the passphrase.
     yield BYTE_ORDER_MARK.encode() + passphrase
     if not passphrase.isascii():
         try:
@@ -125,30 +130,34 @@ def _spellings(passphrase: bytes) -> Iterator[bytes]:
             text = passphrase.decode("cp1252", "replace")  # a file that Notepad saved as ANSI
         text = unicodedata.normalize("NFC", text)
         yield text.encode()
-        yield unicodedata.normalize("NFD", text).encode()  # files of macOS
-        for code_page in ("cp1252", "cp850"):  # windows and consoles of Windows
+        yield unicodedata.normalize("NFD", text).encode()  # files from macOS
+        for code_page in ("cp1252", "cp850"):  # Windows programs and Windows consoles
             with suppress(UnicodeEncodeError):
                 yield text.encode(code_page)
 
 
 def _with_certificate(opened: OpenedKey, data: bytes) -> OpenedKey:
-    """Add the certificate of the key where a vault wrote both into one file."""
-    if opened.certificate is None and b"CERTIFICATE-----" in (text := utf8_bytes(data)):
-        mine = opened.key.public_key()
-        with suppress(ValueError, UnsupportedAlgorithm):
-            for found in certificates_in(text):
-                if found.public_key() == mine:
-                    return replace(opened, certificate=found)
+    """Add the key's certificate if the same file contains it, as a vault's export does."""
+    if opened.certificate is not None:
+        return opened
+    text = utf8_bytes(data)
+    if b"CERTIFICATE-----" not in text:
+        return opened
+    public_key = opened.key.public_key()
+    with suppress(ValueError, UnsupportedAlgorithm):
+        for certificate in certificates_in(text):
+            if certificate.public_key() == public_key:
+                return replace(opened, certificate=certificate)
     return opened
 
 
-def _unwrapped(data: bytes) -> bytes:
-    """Return one PEM block or DER, without the text around it or the base64 over it."""
+def _extract_key(data: bytes) -> bytes:
+    """Return the key as one PEM block or as DER, without surrounding text or base64 encoding."""
     if is_der(data):
         return data
     data = utf8_bytes(data)
-    if found := _BLOCK.search(data):
-        return found[0]
+    if block := _PEM_BLOCK.search(data):
+        return block[0]
     return unwrap_base64(data)
 
 
@@ -165,11 +174,12 @@ def _load(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
     except TypeError:
         raise _PassphraseNeeded from None
     except UnsupportedAlgorithm:
-        raise _unsupported(data, path) from None
+        raise _unsupported_error(data, path) from None
     except ValueError as error:
-        # The library has one error for both; its text tells an unknown cipher from a wrong key.
+        # The library raises ValueError for an unknown cipher and for a wrong passphrase alike.
+        # Only the text tells them apart.
         if "unknown" in str(error).lower():
-            raise _unsupported(data, path) from None
+            raise _unsupported_error(data, path) from None
         if is_encrypted:
             raise _PassphraseNeeded from None
         raise KeyRefused(
@@ -181,28 +191,31 @@ def _load(data: bytes, passphrase: bytes | None, path: str) -> OpenedKey:
 def _from_pem(data: bytes, passphrase: bytes | None) -> PrivateKeyTypes:
     if data.startswith(b"-----BEGIN OPENSSH"):
         return load_ssh_private_key(data, passphrase)
-    old = _OLD.search(data)
-    if passphrase is not None and old is not None and old[1] in _OLD_CIPHERS:
-        return load_der_private_key(_unlock_old(old, passphrase), None)
+    legacy = _LEGACY_ENCRYPTION.search(data)
+    if passphrase is not None and legacy is not None and legacy[1] in _LEGACY_CIPHERS:
+        return load_der_private_key(_decrypt_legacy_pem(legacy, passphrase), None)
     return load_pem_private_key(data, passphrase)
 
 
-def _unlock_old(found: re.Match[bytes], passphrase: bytes) -> bytes:
-    """Return the DER of a key that openssl locked in its own way, before PKCS#8.
+def _decrypt_legacy_pem(legacy: re.Match[bytes], passphrase: bytes) -> bytes:
+    """Decrypt a key in openssl's legacy PEM encryption, which predates PKCS#8; return its DER.
 
     Raises:
-        ValueError: the passphrase is another one.
+        ValueError: the passphrase is wrong.
     """
-    cipher, length = _OLD_CIPHERS[found[1]]
-    start, key = bytes.fromhex(found[2].decode()), b""
+    cipher, length = _LEGACY_CIPHERS[legacy[1]]
+    iv = bytes.fromhex(legacy[2].decode())
+    key = b""
     while len(key) < length:
-        salted = key[-16:] + passphrase + start[:8]
+        salted = key[-16:] + passphrase + iv[:8]
         key += hashlib.md5(salted, usedforsecurity=False).digest()
-    key = key[:length] * (3 if cipher is TripleDES else 1)  # DES is 3DES with one key three times
-    reader = Cipher(cipher(key), CBC(start)).decryptor()
-    padded = reader.update(base64.b64decode(found[3])) + reader.finalize()
-    padding = PKCS7(len(start) * 8).unpadder()
-    return padding.update(padded) + padding.finalize()
+    key = key[:length]
+    if cipher is TripleDES:
+        key *= 3  # DES is 3DES with the same key three times
+    decryptor = Cipher(cipher(key), CBC(iv)).decryptor()
+    padded = decryptor.update(base64.b64decode(legacy[3])) + decryptor.finalize()
+    unpadder = PKCS7(len(iv) * 8).unpadder()
+    return unpadder.update(padded) + unpadder.finalize()
 
 
 def _from_pfx(data: bytes, passphrase: bytes | None) -> OpenedKey:
@@ -220,18 +233,19 @@ def _from_pfx(data: bytes, passphrase: bytes | None) -> OpenedKey:
     return OpenedKey(key, passphrase is not None, certificate)
 
 
-def _unsupported(data: bytes, path: str) -> KeyRefused:
-    named = command("{}", path)
+def _unsupported_error(data: bytes, path: str) -> KeyRefused:
+    quoted_path = command("{}", path)
     if data.startswith(b"-----BEGIN OPENSSH"):
-        convert = and_then(f"cp {named} NEW", "ssh-keygen -p -m PKCS8 -f NEW")
+        convert = and_then(f"cp {quoted_path} NEW", "ssh-keygen -p -m PKCS8 -f NEW")
     else:
         convert = (
-            f"openssl pkey -provider legacy -provider default -in {named} -aes-256-cbc -out NEW"
+            f"openssl pkey -provider legacy -provider default -in {quoted_path} "
+            "-aes-256-cbc -out NEW"
         )
     cipher = re.search(rb"DEK-Info: ([A-Z0-9-]{1,40})", data)
-    shown = f" ({cipher[1].decode()})" if cipher else ""
+    cipher_name = f" ({cipher[1].decode()})" if cipher else ""
     return KeyRefused(
-        f"the key uses an algorithm or encryption that is not supported here{shown}; "
+        f"the key uses an algorithm or encryption that is not supported here{cipher_name}; "
         "the passphrase was not tried",
         f"Write it again: {convert}",
     )

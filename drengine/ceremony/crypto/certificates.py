@@ -24,30 +24,35 @@ _MAX_SUBJECT: Final = 256
 
 @contextmanager
 def _without_warnings() -> Iterator[None]:
-    # The library remarks on serial numbers and names that break X.520; both mean nothing
-    # here, and no one at the screen can do anything about them.
+    # The library warns about serial numbers and names that violate X.520. Neither matters here,
+    # and the user can't do anything about them.
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         yield
 
 
 def load_certificate(data: bytes) -> x509.Certificate:
-    """Read one certificate; of a chain, the one that issued none of the others.
+    """Read one certificate. From a chain, return the one that issued none of the others.
 
-    None, several that are no chain, or what is not readable is a `CeremonyError`.
+    Raises:
+        CeremonyError: the data has no readable certificate, has several that don't form a chain,
+            or the public key cannot be read.
     """
     try:
         with _without_warnings():
-            found = certificates_in(data)
-            certificate = last_of_chain(found)
+            certificates = certificates_in(data)
+            certificate = last_of_chain(certificates)
     except (ValueError, x509.InvalidVersion):
-        found, certificate = [], None
-    if not found:
+        certificates = []
+        certificate = None
+    if not certificates:
         raise CeremonyError("it is not an X.509 certificate in PEM or DER")
     if certificate is None:
-        raise CeremonyError(f"it holds {len(found)} certificates; which one is meant is not sure")
+        raise CeremonyError(
+            f"it holds {len(certificates)} certificates; which one is meant is not sure"
+        )
     try:
-        # The key is parsed late; a broken one must be refused here, not where it is used.
+        # The library parses the key lazily. Refuse a broken key here, not where it is used.
         certificate.public_key()
     except (ValueError, UnsupportedAlgorithm):
         raise CeremonyError("its public key cannot be read") from None
@@ -55,13 +60,13 @@ def load_certificate(data: bytes) -> x509.Certificate:
 
 
 def subject_of(certificate: x509.Certificate) -> str:
-    """Return the subject for people to read; control characters become question marks."""
+    """Return the subject for display, with control characters replaced by question marks."""
     try:
         with _without_warnings():
             subject = certificate.subject.rfc4514_string()
     except (ValueError, TypeError):
         return "(unreadable)"
-    return "".join(sign if sign.isprintable() else "?" for sign in subject[:_MAX_SUBJECT])
+    return "".join(char if char.isprintable() else "?" for char in subject[:_MAX_SUBJECT])
 
 
 def thumbprint_of(certificate: x509.Certificate) -> str:
@@ -71,6 +76,6 @@ def thumbprint_of(certificate: x509.Certificate) -> str:
 
 
 def listed_thumbprint(certificate: x509.Certificate, custodians: Container[str]) -> str:
-    """Return the thumbprint by which a domain lists a certificate; empty if it doesn't list it."""
+    """Return the certificate's thumbprint as `custodians` lists it; empty if it isn't listed."""
     thumbprints = thumbprints_of(certificate.public_bytes(Encoding.DER))
     return next((thumbprint for thumbprint in thumbprints if thumbprint in custodians), "")

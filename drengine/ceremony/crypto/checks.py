@@ -20,13 +20,15 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.contribution import Attestation, Contribution
     from drengine.ceremony.documents.request import CeremonyRequest
 
-_ANOTHER: Final = "Another custodian contributes, or a new ceremony is opened with other roles."
+_ROLE_CONFLICT_HINT: Final = (
+    "Another custodian contributes, or a new ceremony is opened with other roles."
+)
 
 
 def check_contribution(
     contribution: Contribution, request: CeremonyRequest, *, now_ms: int
 ) -> None:
-    """Check a contribution against the request it must be for."""
+    """Refuse a contribution unless it belongs to this request and the request hasn't expired."""
     require_valid(request, now_ms)
     check_attestation(contribution.attestation, request)
     check_binding(contribution, request)
@@ -43,8 +45,8 @@ def check_attestation(attestation: Attestation, request: CeremonyRequest) -> Non
             hint="Ask this custodian to contribute to this ceremony's request.",
         )
     expected = (request.ceremony, request.digest, request.exchange_x5t_256, request.required)
-    found = (statement.ceremony, statement.request, statement.exchange_x5t_256, statement.required)
-    if found != expected:
+    stated = (statement.ceremony, statement.request, statement.exchange_x5t_256, statement.required)
+    if stated != expected:
         raise ShareError(
             f"{who} was given to another request: ceremony {statement.ceremony}, digest "
             f"{statement.request[:12]}…; this is {request.ceremony}, {request.digest[:12]}…",
@@ -56,12 +58,12 @@ def check_attestation(attestation: Attestation, request: CeremonyRequest) -> Non
 
 
 def check_person(request: CeremonyRequest, name: str, x5t_256: str) -> None:
-    """Check that someone may contribute: invited, by this name, and in no other role.
+    """Check that a custodian is invited under this name and has no other role in the ceremony.
 
     Raises:
-        ShareError: not invited, enrolled under another name, or under the name of someone
-            who is enrolled with another certificate.
-        CeremonyError: the combiner or a witness.
+        ShareError: the certificate is not invited, it is enrolled under another name, or the name
+            is enrolled with another certificate.
+        CeremonyError: the custodian is the combiner or a witness.
     """
     invited = request.invited(x5t_256)
     if invited is None:
@@ -76,57 +78,65 @@ def check_person(request: CeremonyRequest, name: str, x5t_256: str) -> None:
             hint="Give the enrolled name with --name, or correct the register and open a new "
             "ceremony.",
         )
-    owner = enrolled_as(request, name)
-    if owner not in ("", x5t_256):
+    enrolled_x5t_256 = enrolled_thumbprint(request, name)
+    if enrolled_x5t_256 not in ("", x5t_256):
         raise ShareError(
-            f"{name!r} is enrolled with the certificate {owner}, not with {x5t_256}: this is "
-            "someone else under that name",
+            f"{name!r} is enrolled with the certificate {enrolled_x5t_256}, not with {x5t_256}: "
+            "this is someone else under that name",
             hint="Give your own name with --name. If the register is wrong, correct it and open "
             "a new ceremony.",
         )
     if comparable(name) == comparable(request.combiner):
         raise CeremonyError(
-            f"{name!r} is the combiner of this ceremony; no one can be both", hint=_ANOTHER
+            f"{name!r} is the combiner of this ceremony; no one can be both",
+            hint=_ROLE_CONFLICT_HINT,
         )
     if comparable(name) in map(comparable, request.witnesses):
         raise CeremonyError(
-            f"{name!r} is a witness of this ceremony; no one can be both", hint=_ANOTHER
+            f"{name!r} is a witness of this ceremony; no one can be both", hint=_ROLE_CONFLICT_HINT
         )
 
 
 def check_signing_key(request: CeremonyRequest, name: str, x5t_256: str, key: bytes) -> None:
-    """Check, before a share is opened, that the statement about it will be signed as enrolled.
+    """Check, before a share is opened, that the custodian has given their enrolled signing key.
 
     Parameters:
-        x5t_256: the custodian's certificate; empty or a renewed one if only the name identifies it.
+        x5t_256: the custodian's certificate. If it is empty or that of a renewed certificate, the
+            custodian is looked up by name.
         key: the public half of the signing key that was given; empty for none.
 
     Raises:
-        ShareError: none was given though one is enrolled, or another one.
+        ShareError: a signing key is enrolled, and no key or a different key was given.
     """
-    invited = request.invited(x5t_256) or request.invited(enrolled_as(request, name))
+    invited = request.invited(x5t_256) or request.invited(enrolled_thumbprint(request, name))
     if invited is None or not invited.key or key == invited.key:
         return
-    what = "another signing key was given" if key else "no signing key was given"
+    problem = "another signing key was given" if key else "no signing key was given"
     raise ShareError(
-        f"{name!r} ({invited.x5t_256}) is enrolled with a signing key, and {what}; no share was "
+        f"{name!r} ({invited.x5t_256}) is enrolled with a signing key, and {problem}; no share was "
         "opened",
         hint="Give the enrolled key with --signing-key. A new one must be enrolled first, and is "
         "accepted in a ceremony that is opened after that.",
     )
 
 
-def enrolled_as(request: CeremonyRequest, name: str) -> str:
+def enrolled_thumbprint(request: CeremonyRequest, name: str) -> str:
     """Return the x5t#S256 that a name is enrolled with in the request, empty if it is not."""
     expected = comparable(name)
-    listed = (one for one in request.custodians if one.name and comparable(one.name) == expected)
-    return next((one.x5t_256 for one in listed), "")
+    for invited in request.custodians:
+        if invited.name and comparable(invited.name) == expected:
+            return invited.x5t_256
+    return ""
 
 
 def find_same(
     contribution: Contribution, others: Iterable[Contribution]
 ) -> tuple[Contribution, str] | None:
-    """Return another contribution of the same custodian, with what the two have in common."""
+    """Find a contribution among `others` that comes from the same custodian.
+
+    Return that contribution and a phrase that names what the two have in common: certificate, name
+    or signing key. Return None if there is no such contribution.
+    """
     statement = contribution.statement
     for other in others:
         if other.statement.x5t_256 == statement.x5t_256:
@@ -140,9 +150,9 @@ def find_same(
 
 def check_distinct(contributions: Sequence[Contribution]) -> None:
     """Check that no custodian contributes twice."""
-    for at, contribution in enumerate(contributions):
-        if found := find_same(contribution, contributions[:at]):
-            raise counted_twice(*found, contribution)
+    for index, contribution in enumerate(contributions):
+        if duplicate := find_same(contribution, contributions[:index]):
+            raise counted_twice(*duplicate, contribution)
 
 
 def counted_twice(
@@ -151,20 +161,21 @@ def counted_twice(
     """Return the error for two contributions that have a custodian in common."""
     return QuorumError(
         "two contributions are of the same custodian, or signed by the same key: they have "
-        f"{common} in common; {_described(earlier)} came first, {_described(later)} came later",
+        f"{common} in common; {_describe_contributor(earlier)} came first, "
+        f"{_describe_contributor(later)} came later",
         hint=hint or "Each custodian contributes once: give contributions of different ones.",
     )
 
 
-def _described(contribution: Contribution) -> str:
+def _describe_contributor(contribution: Contribution) -> str:
     statement = contribution.statement
     signed = "signed" if contribution.attestation.is_signed else "not signed"
     return f"{statement.custodian!r} ({statement.x5t_256}, {signed})"
 
 
 def drop_command(folder: str, x5t_256: str) -> str:
-    """Return the command that takes one contribution out of an open ceremony."""
-    # With '=': a thumbprint may begin with a dash.
+    """Return the command that removes one contribution from an open ceremony."""
+    # The option needs '=', because a thumbprint may begin with a dash.
     return command(
         "drengine ceremony drop --session {} --custodian={} --by NAME --reason TEXT",
         folder or "FOLDER",

@@ -29,22 +29,22 @@ if TYPE_CHECKING:
 
 Entropy = Callable[[int], bytes]
 CONTENT_KEY_BYTES: Final = 64
-_HALF: Final = CONTENT_KEY_BYTES // 2
+_MAC_KEY_BYTES: Final = CONTENT_KEY_BYTES // 2
 _OAEP: Final = rsa_padding.OAEP(
     mgf=rsa_padding.MGF1(algorithm=hashes.SHA256()), algorithm=hashes.SHA256(), label=None
 )
 
 
 class Unwrapper(Protocol):
-    """Whatever holds an RSA key that opens shares: a key in memory, or a token."""
+    """An RSA private key that decrypts shares, either in memory or in a token."""
 
     @property
     def public_key(self) -> RSAPublicKey:
-        """The public half."""
+        """The public key."""
         ...
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
-        """Undo RSA-OAEP-256; the error gives no details where this key does not open it."""
+        """Decrypt with RSA-OAEP-256. If this is the wrong key, the error gives no details."""
         ...
 
 
@@ -56,25 +56,29 @@ class SoftwareKey:
 
     @property
     def public_key(self) -> RSAPublicKey:
-        """The public half."""
+        """The public key."""
         return self._private_key.public_key()
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
-        """Undo RSA-OAEP-256."""
+        """Decrypt with RSA-OAEP-256."""
         try:
             return self._private_key.decrypt(wrapped_key, _OAEP)
         except ValueError:
             raise CeremonyError("this key does not open it") from None
 
 
-# The tag is compared in constant time, before anything is decrypted.
 def open_direct(jwe: CompactJwe, content_key: bytes) -> bytes:
-    """Check the tag of a JWE and return what it holds; nothing is decrypted before."""
+    """Verify a JWE's authentication tag and return its plaintext.
+
+    The tag is compared in constant time, before anything is decrypted.
+    """
     _require_content_key(content_key)
-    expected = _tag(content_key[:_HALF], jwe.header_text, jwe.iv, jwe.ciphertext)
+    expected = _authentication_tag(
+        content_key[:_MAC_KEY_BYTES], jwe.header_text, jwe.iv, jwe.ciphertext
+    )
     if not hmac.compare_digest(expected, jwe.tag):
         raise CeremonyError("its authentication tag does not verify")
-    decryptor = Cipher(algorithms.AES(content_key[_HALF:]), modes.CBC(jwe.iv)).decryptor()
+    decryptor = Cipher(algorithms.AES(content_key[_MAC_KEY_BYTES:]), modes.CBC(jwe.iv)).decryptor()
     padded = decryptor.update(jwe.ciphertext) + decryptor.finalize()
     unpadder = PKCS7(encoding.BLOCK_BYTES * 8).unpadder()
     try:
@@ -84,7 +88,7 @@ def open_direct(jwe: CompactJwe, content_key: bytes) -> bytes:
 
 
 def open_with(jwe: CompactJwe, holder: Unwrapper) -> bytes:
-    """Let a holder unwrap the content key, then check the tag and open the JWE."""
+    """Unwrap the content key with the holder's RSA key, then verify and decrypt the JWE."""
     key_bits = holder.public_key.key_size
     if len(jwe.wrapped_key) != (key_bits + 7) // 8:
         raise CeremonyError(
@@ -128,17 +132,17 @@ def _seal(
 ) -> CompactJwe:
     _require_content_key(content_key)
     padder = PKCS7(encoding.BLOCK_BYTES * 8).padder()
-    encryptor = Cipher(algorithms.AES(content_key[_HALF:]), modes.CBC(iv)).encryptor()
+    encryptor = Cipher(algorithms.AES(content_key[_MAC_KEY_BYTES:]), modes.CBC(iv)).encryptor()
     padded = padder.update(plaintext) + padder.finalize()
     ciphertext = encryptor.update(padded) + encryptor.finalize()
-    tag = _tag(content_key[:_HALF], header_text, iv, ciphertext)
+    tag = _authentication_tag(content_key[:_MAC_KEY_BYTES], header_text, iv, ciphertext)
     return CompactJwe(header_text, kid, b"", iv, ciphertext, tag)
 
 
-def _tag(mac_key: bytes, header_text: str, iv: bytes, ciphertext: bytes) -> bytes:
-    covered = header_text.encode("ascii")
-    length_bits = (8 * len(covered)).to_bytes(8, "big")
-    mac = hmac.digest(mac_key, covered + iv + ciphertext + length_bits, hashlib.sha512)
+def _authentication_tag(mac_key: bytes, header_text: str, iv: bytes, ciphertext: bytes) -> bytes:
+    authenticated_data = header_text.encode("ascii")
+    length_bits = (8 * len(authenticated_data)).to_bytes(8, "big")
+    mac = hmac.digest(mac_key, authenticated_data + iv + ciphertext + length_bits, hashlib.sha512)
     return mac[: encoding.TAG_BYTES]
 
 

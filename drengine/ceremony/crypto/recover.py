@@ -37,14 +37,14 @@ class PlainPart:
 def open_share(
     domain: SecurityDomain, certificate: Certificate | None, holder: jwe.Unwrapper
 ) -> Share:
-    """Open the share that belongs to one custodian; `holder` is its x5t#S256 in the file.
+    """Decrypt one custodian's share. The share's `holder` is its x5t#S256 in the domain file.
 
     Raises:
         ShareError: the key is not the certificate's, fits no share, or the share is damaged.
     """
     x5t_256 = ""
     if certificate is not None:
-        # Before any decryption: a wrong key or token slot must not cost a try.
+        # Compare before any decryption, so that a wrong key or token slot doesn't cost an attempt.
         if certificate.public_key() != holder.public_key:
             raise ShareError(
                 "the private key does not belong to its certificate "
@@ -82,9 +82,9 @@ def _open_any_share(domain: SecurityDomain, x5t_256: str, holder: jwe.Unwrapper)
         except CeremonyError:
             continue
         return Share.from_bytes(plaintext, sealed.x5t_256)
-    named = f"x5t#S256 {x5t_256}" if x5t_256 else "no certificate next to it, so no x5t#S256"
+    identity = f"x5t#S256 {x5t_256}" if x5t_256 else "no certificate next to it, so no x5t#S256"
     raise ShareError(
-        f"the key ({named}) opens none of the {len(domain.shares)} shares of this security "
+        f"the key ({identity}) opens none of the {len(domain.shares)} shares of this security "
         f"domain; its custodians are {', '.join(domain.custodians)}",
         hint="Check with 'drengine ceremony inspect' that this is the security domain which "
         "this custodian's certificate was given for.",
@@ -93,11 +93,13 @@ def _open_any_share(domain: SecurityDomain, x5t_256: str, holder: jwe.Unwrapper)
 
 @dataclass(frozen=True, slots=True)
 class OpenedDomain:
-    """The parts of a domain, and which shares did not fit.
+    """The decrypted parts of a domain, and the shares that did not fit.
 
     Attributes:
-        wrong_holders: whose share is not of this domain; a quorum of the others opened it.
-        twins: holders of right shares with one number, so that one is not its holder's own.
+        wrong_holders: custodians whose share is not of this domain; a quorum of the others opened
+            the domain.
+        twins: groups of custodians who gave the same valid share. At least one in each group gave
+            a share that is not their own.
     """
 
     parts: tuple[PlainPart, ...]
@@ -106,7 +108,7 @@ class OpenedDomain:
 
 
 def open_domain(domain: SecurityDomain, shares: Sequence[Share]) -> tuple[PlainPart, ...]:
-    """Open every part of the domain; refuse where one of the shares is wrong.
+    """Decrypt every part of the domain; refuse if any of the shares is wrong.
 
     Raises:
         QuorumError: too few shares, one custodian twice, or shares that give no key.
@@ -130,26 +132,24 @@ def open_domain(domain: SecurityDomain, shares: Sequence[Share]) -> tuple[PlainP
 
 
 def open_with_quorum(domain: SecurityDomain, shares: Sequence[Share]) -> OpenedDomain:
-    """Recover the master key from any quorum among the shares; name those that do not fit.
+    """Decrypt the domain with any quorum among the shares, and report the shares that don't fit.
 
     Raises:
         QuorumError: too few shares, too few different ones, or no quorum gives the key.
         DomainError: names the part that does not authenticate.
     """
     require_quorum(domain, len(shares))
-    recovered = recover(shares, domain.required, lambda key: _opens_any(domain, key))
+    recovered = recover(shares, domain.required, lambda key: _authenticates_any_part(domain, key))
     if recovered is None:
         raise _no_key_error(domain, shares)
-    right = [share for share in shares if share.holder not in recovered.wrong_holders]
-    return OpenedDomain(
-        parts=tuple(_open_part(part, recovered.secret) for part in domain.parts),
-        wrong_holders=recovered.wrong_holders,
-        twins=tuple(tuple(one.holder for one in group) for group in same_numbers(right)),
-    )
+    valid_shares = [share for share in shares if share.holder not in recovered.wrong_holders]
+    parts = tuple(_open_part(part, recovered.secret) for part in domain.parts)
+    twins = [tuple(share.holder for share in group) for group in same_numbers(valid_shares)]
+    return OpenedDomain(parts=parts, wrong_holders=recovered.wrong_holders, twins=tuple(twins))
 
 
 def require_quorum(domain: SecurityDomain, offered: int) -> None:
-    """Refuse to begin with fewer custodians than the domain asks for."""
+    """Raise `QuorumError` if fewer custodians are offered than the domain requires."""
     if offered < domain.required:
         raise QuorumError(
             f"this security domain needs the keys of {domain.required} of its "
@@ -160,7 +160,7 @@ def require_quorum(domain: SecurityDomain, offered: int) -> None:
 
 # A master key is right if it authenticates at least one part. This separates a damaged part from a
 # wrong share.
-def _opens_any(domain: SecurityDomain, master_key: bytes) -> bool:
+def _authenticates_any_part(domain: SecurityDomain, master_key: bytes) -> bool:
     for part in domain.parts:
         try:
             jwe.open_direct(part.jwe, jwe.derive_content_key(master_key, part.tag))
@@ -194,7 +194,7 @@ def _no_key_error(domain: SecurityDomain, shares: Sequence[Share]) -> CeremonyEr
 
 
 MIN_EXCHANGE_KEY_BITS: Final = 2048
-_HINT: Final = (
+_EXCHANGE_HINT: Final = (
     "Fetch it from the new HSM: 'az keyvault security-domain init-recovery' writes it as PEM."
 )
 
@@ -205,20 +205,23 @@ def load_exchange_certificate(data: bytes) -> Certificate:
         certificate = load_certificate(data)
     except CeremonyError as error:
         raise InputFileError(
-            f"reading the exchange certificate: {error.message}", hint=_HINT
+            f"reading the exchange certificate: {error.message}", hint=_EXCHANGE_HINT
         ) from None
     _exchange_key(certificate)
     return certificate
 
 
 def refuse_custodian(exchange: Certificate, custodians: Sequence[str]) -> None:
-    """Refuse a custodian's own certificate: one person could read all of the domain."""
+    """Refuse a custodian's certificate as the exchange certificate.
+
+    That one custodian could decrypt the whole domain from the restore blob.
+    """
     if listed_thumbprint(exchange, custodians):
         raise CeremonyError(
             f"the exchange certificate (x5t#S256 {thumbprint_of(exchange)}) is a custodian's of"
             " this security domain and no HSM's: one person could open all of it; nothing was"
             " opened",
-            hint=_HINT,
+            hint=_EXCHANGE_HINT,
         )
 
 
@@ -244,12 +247,12 @@ def _exchange_key(certificate: Certificate) -> RSAPublicKey:
     key = certificate.public_key()
     if not isinstance(key, RSAPublicKey):
         raise InputFileError(
-            "reading the exchange certificate: its key is not an RSA key", hint=_HINT
+            "reading the exchange certificate: its key is not an RSA key", hint=_EXCHANGE_HINT
         )
     if key.key_size < MIN_EXCHANGE_KEY_BITS:
         raise InputFileError(
             f"reading the exchange certificate: its RSA key has {key.key_size} bits; "
             f"at least {MIN_EXCHANGE_KEY_BITS} are needed",
-            hint=_HINT,
+            hint=_EXCHANGE_HINT,
         )
     return key

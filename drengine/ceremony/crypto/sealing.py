@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.request import CeremonyRequest
 
 MIN_COMBINER_BITS: Final = 3072
-_EXTRA: Final = ("req", "att", "x5t#S256")
+_BINDING_HEADERS: Final = ("req", "att", "x5t#S256")
 
 
 def combiner_key_of(request: CeremonyRequest) -> RSAPublicKey:
-    """Return the combiner's one-time key, if it is an RSA key of at least 3072 bits."""
+    """Return the combiner's one-time public key; refuse it unless it is RSA-3072 or larger."""
     try:
         key = load_der_public_key(request.combiner_key)
     except (ValueError, UnsupportedAlgorithm):
@@ -47,12 +47,13 @@ def seal_share(
     share: Share, request: CeremonyRequest, statement: Statement, entropy: Entropy
 ) -> str:
     """Seal a share to the request's combiner; return the compact JWE."""
-    key, kid = combiner_key_of(request), _key_id(request.combiner_key)
-    return seal_to_key(share.to_bytes(), key, kid, entropy, _binding(statement)).to_text()
+    key = combiner_key_of(request)
+    kid = _key_id(request.combiner_key)
+    return seal_to_key(share.to_bytes(), key, kid, entropy, _binding_headers(statement)).to_text()
 
 
 def check_binding(contribution: Contribution, request: CeremonyRequest) -> None:
-    """Check, before any key is near, that a sealed share says it is of this request.
+    """Check that a sealed share's header names this request. No private key is needed.
 
     Raises:
         ShareError: its header names another request, custodian, statement or combiner.
@@ -63,13 +64,13 @@ def check_binding(contribution: Contribution, request: CeremonyRequest) -> None:
             contribution.share,
             KeyAgreement.RSA,
             kid=_key_id(request.combiner_key),
-            extra_names=_EXTRA,
+            extra_names=_BINDING_HEADERS,
         )
     except CeremonyError as error:
         raise ShareError(
             f"the sealed share of {statement.custodian} is refused: {error.message}"
         ) from None
-    if dict(jwe.extra) != _binding(statement):
+    if dict(jwe.extra) != _binding_headers(statement):
         raise ShareError(
             f"the sealed share of {statement.custodian} is bound to another request, custodian "
             "or statement than it travels with",
@@ -80,13 +81,13 @@ def check_binding(contribution: Contribution, request: CeremonyRequest) -> None:
 def open_sealed_share(
     contribution: Contribution, request: CeremonyRequest, private_key: RSAPrivateKey
 ) -> Share:
-    """Open a contribution's share with the one-time key; its tag covers the binding."""
+    """Decrypt a contribution's share with the one-time key, which also authenticates its header."""
     check_binding(contribution, request)
     statement = contribution.statement
     who = f"{statement.custodian} ({statement.x5t_256})"
     try:
         plaintext = open_with(
-            parse_jwe(contribution.share, KeyAgreement.RSA, extra_names=_EXTRA),
+            parse_jwe(contribution.share, KeyAgreement.RSA, extra_names=_BINDING_HEADERS),
             SoftwareKey(private_key),
         )
     except CeremonyError as error:
@@ -97,7 +98,7 @@ def open_sealed_share(
     return Share.from_bytes(plaintext, who)
 
 
-def _binding(statement: Statement) -> dict[str, str]:
+def _binding_headers(statement: Statement) -> dict[str, str]:
     return {"req": statement.request, "att": statement.digest, "x5t#S256": statement.x5t_256}
 
 

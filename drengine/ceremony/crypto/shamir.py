@@ -25,9 +25,9 @@ _MAX_X: Final = 127
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """One custodian's points: one x, one value per byte of the secret.
+    """One custodian's points: one x, and one value for each byte of the secret.
 
-    `holder` says whose it is, for messages; `values` never appear in a repr.
+    `holder` identifies the custodian in messages. `values` never appears in a repr.
     """
 
     holder: str
@@ -42,7 +42,9 @@ class Share:
         """
         if len(data) != 2 * SECRET_BYTES:
             raise ShareError(f"{holder}: the share has {len(data)} bytes, not {2 * SECRET_BYTES}")
-        words = [int.from_bytes(data[at : at + 2], "little") for at in range(0, len(data), 2)]
+        words = [
+            int.from_bytes(data[offset : offset + 2], "little") for offset in range(0, len(data), 2)
+        ]
         numbers = {word >> _VALUE_BITS for word in words}
         values = tuple(word & _VALUE_MASK for word in words)
         if len(numbers) != 1 or max(values) >= PRIME:
@@ -59,8 +61,8 @@ class Share:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovered:
-    """A secret that the check accepted, and the holders whose shares are not of it."""
+class RecoveredSecret:
+    """A secret that passed the check, and the holders whose shares don't belong to it."""
 
     secret: bytes = field(repr=False)
     wrong_holders: tuple[str, ...]
@@ -70,44 +72,46 @@ class Recovered:
 # Trying every quorum identifies a wrong share even if it carries an honest custodian's x.
 def recover(
     shares: Sequence[Share], required: int, check: Callable[[bytes], bool]
-) -> Recovered | None:
+) -> RecoveredSecret | None:
     """Find the secret that `check` accepts, trying every quorum among the shares.
 
-    At most C(10, 5) = 252 quorums exist. Returns None when no quorum gives a secret
-    that the check accepts: then it is not known whose share is wrong.
+    At most C(10, 5) = 252 quorums exist. Return None if no quorum gives an accepted secret; it is
+    then unknown whose share is wrong.
 
     Raises:
         QuorumError: too few shares, or too few different numbers among them.
     """
-    _require_numbers(shares, required)
+    _require_distinct_numbers(shares, required)
     for quorum in combinations(shares, required):
         if len({share.x for share in quorum}) < required:
             continue
-        secret = _secret_of(quorum)
+        secret = _interpolate_secret(quorum)
         if secret is not None and check(secret):
-            wrong = (s.holder for s in shares if _values_at(quorum, s.x) != s.values)
-            return Recovered(secret, tuple(wrong))
+            wrong_holders = tuple(
+                share.holder for share in shares if _values_at(quorum, share.x) != share.values
+            )
+            return RecoveredSecret(secret, wrong_holders)
     return None
 
 
 def same_numbers(shares: Sequence[Share]) -> list[tuple[Share, ...]]:
-    """Return the shares that have a number in common, by number."""
+    """Return each group of two or more shares with the same number, ordered by number."""
     numbers = sorted({share.x for share in shares})
-    found = (tuple(share for share in shares if share.x == number) for number in numbers)
-    return [group for group in found if len(group) > 1]
+    groups = (tuple(share for share in shares if share.x == number) for number in numbers)
+    return [group for group in groups if len(group) > 1]
 
 
-def _require_numbers(shares: Sequence[Share], required: int) -> None:
+def _require_distinct_numbers(shares: Sequence[Share], required: int) -> None:
     if len(shares) < required:
         raise QuorumError(f"{len(shares)} shares were given, {required} are needed")
     for share in shares:
         if not 0 < share.x <= _MAX_X:
             raise ShareError(f"{share.holder}: the share number {share.x} is not 1..{_MAX_X}")
     if len({share.x for share in shares}) < required:
-        raise _same_share(same_numbers(shares)[0])
+        raise _same_share_error(same_numbers(shares)[0])
 
 
-def _same_share(group: Sequence[Share]) -> QuorumError:
+def _same_share_error(group: Sequence[Share]) -> QuorumError:
     return QuorumError(
         f"{' and '.join(share.holder for share in group)} hold the same share "
         f"(number {group[0].x}); a quorum needs different ones",
@@ -116,7 +120,8 @@ def _same_share(group: Sequence[Share]) -> QuorumError:
     )
 
 
-def _secret_of(quorum: Sequence[Share]) -> bytes | None:
+def _interpolate_secret(quorum: Sequence[Share]) -> bytes | None:
+    """Return the secret that a quorum gives; None if a value is 256, which is not a byte."""
     values = _values_at(quorum, 0)
     return None if max(values) == PRIME - 1 else bytes(values)
 

@@ -29,19 +29,19 @@ MAX_SHARE_BYTES: Final = 16 * 1024
 STATEMENT_TEXT: Final = (
     "I compared the request code, opened only my own share, and sealed it to this request."
 )
-_ANSWERS: Final = ("yes", "no", "unknown")
-_UNWRAPS: Final = ("software", "oaep-in-token", "raw-rsa-in-token")
+_YES_NO_UNKNOWN: Final = ("yes", "no", "unknown")
+_UNWRAP_METHODS: Final = ("software", "oaep-in-token", "raw-rsa-in-token")
 
 
 @dataclass(frozen=True, slots=True)
 class HolderFacts:
-    """What holds the key, as the holder itself says it.
+    """How a custodian's key is stored, as reported by the key file or token.
 
     Attributes:
         kind: `pem` or `pkcs11`.
-        encrypted: whether a PEM file was under a passphrase; true for tokens.
+        encrypted: whether a PEM file had a passphrase; true for tokens.
         extractable, never_extractable: `yes`, `no` or `unknown`.
-        unwrap: where the RSA operation ran and who took the padding off.
+        unwrap: where the RSA operation ran, and where the padding was removed.
     """
 
     kind: str
@@ -53,22 +53,25 @@ class HolderFacts:
     unwrap: str = "software"
 
     @classmethod
-    def read(cls, found: Fields) -> HolderFacts:
-        """Read what `to_json` wrote."""
+    def read(cls, fields: Fields) -> HolderFacts:
+        """Read the facts from their JSON object."""
         return cls(
-            kind=found.choice("kind", ("pem", "pkcs11")),
-            encrypted=found.flag("encrypted"),
-            token_label=found.text("token_label", empty=True),
-            token_serial=found.text("token_serial", empty=True),
-            extractable=found.choice("extractable", _ANSWERS),
-            never_extractable=found.choice("never_extractable", _ANSWERS),
-            unwrap=found.choice("unwrap", _UNWRAPS),
+            kind=fields.choice("kind", ("pem", "pkcs11")),
+            encrypted=fields.flag("encrypted"),
+            token_label=fields.text("token_label", empty=True),
+            token_serial=fields.text("token_serial", empty=True),
+            extractable=fields.choice("extractable", _YES_NO_UNKNOWN),
+            never_extractable=fields.choice("never_extractable", _YES_NO_UNKNOWN),
+            unwrap=fields.choice("unwrap", _UNWRAP_METHODS),
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """What a custodian states; `key` is the public key that signs it, or empty."""
+    """A custodian's statement about how a share was contributed.
+
+    `key` is the public key that signs the statement; empty if it is unsigned.
+    """
 
     ceremony: str
     run_class: str
@@ -86,8 +89,8 @@ class Statement:
 
     def to_json(self) -> dict[str, Any]:
         """Return the statement as a JSON object."""
-        facts = json_of(self)
-        return {"class": facts.pop("run_class"), **facts, "text": STATEMENT_TEXT}
+        document = json_of(self)
+        return {"class": document.pop("run_class"), **document, "text": STATEMENT_TEXT}
 
     @property
     def digest(self) -> str:
@@ -96,42 +99,46 @@ class Statement:
 
     @property
     def gaps(self) -> str:
-        """The missing or unknown protections that the machine reported; empty proves nothing."""
-        found = re.match(r"\[(.+?)\] ", self.host)
-        return found[1] if found else ""
+        """The protections that the custodian's machine reported as missing or unknown.
+
+        An empty string doesn't prove that all protections were in place.
+        """
+        match = re.match(r"\[(.+?)\] ", self.host)
+        return match[1] if match else ""
 
 
-# Not a member of its own: a combiner's offline machine may have an older release, which would
-# refuse the share. Machines are compared by the last word, so the end is always kept.
+# The gaps have no JSON member of their own: a combiner's offline machine may have an older release,
+# which would refuse the share. Machines are compared by the last word of `host`, so a long name is
+# cut at its beginning.
 def host_with_gaps(host: str, system: str, gaps: Sequence[str]) -> str:
     """Return a statement's `host`, beginning with the protections that the machine lacks."""
     report = f"[{', '.join(gaps)} ({system})] " if gaps else ""
     return report + host[len(report) - MAX_TEXT :]
 
 
-def read_statement(found: Fields) -> Statement:
+def read_statement(fields: Fields) -> Statement:
     """Read a statement."""
-    found.same("text", STATEMENT_TEXT)
+    fields.same("text", STATEMENT_TEXT)
     return Statement(
-        ceremony=found.text("ceremony"),
-        run_class=found.choice("class", CLASSES),
-        request=found.digest("request"),
-        exchange_x5t_256=found.thumbprint("exchange_x5t_256"),
-        required=found.number("required", least=MIN_REQUIRED, most=MAX_CUSTODIANS),
-        custodian=found.text("custodian"),
-        x5t_256=found.thumbprint("x5t_256"),
-        holder=found.inner("holder", HolderFacts.read),
-        host=found.text("host"),
-        key=found.binary("key", sizes=(0, 32)),
-        at_ms=found.time("at_ms"),
-        tool_version=found.text("tool_version"),
-        tool_sha256=found.digest("tool_sha256"),
+        ceremony=fields.text("ceremony"),
+        run_class=fields.choice("class", CLASSES),
+        request=fields.digest("request"),
+        exchange_x5t_256=fields.thumbprint("exchange_x5t_256"),
+        required=fields.number("required", least=MIN_REQUIRED, most=MAX_CUSTODIANS),
+        custodian=fields.text("custodian"),
+        x5t_256=fields.thumbprint("x5t_256"),
+        holder=fields.inner("holder", HolderFacts.read),
+        host=fields.text("host"),
+        key=fields.binary("key", sizes=(0, 32)),
+        at_ms=fields.time("at_ms"),
+        tool_version=fields.text("tool_version"),
+        tool_sha256=fields.digest("tool_sha256"),
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Attestation:
-    """A statement with its signature and the digest of the sealed share: no share in it."""
+    """A statement, its signature and the digest of the sealed share, without the share itself."""
 
     statement: Statement
     share_sha256: str
@@ -139,7 +146,7 @@ class Attestation:
 
     @property
     def is_signed(self) -> bool:
-        """Whether it carries a signature; whether that verifies is another question."""
+        """Whether the attestation has a signature. The signature is not verified here."""
         return bool(self.signature)
 
     def to_json(self) -> dict[str, Any]:
@@ -153,7 +160,7 @@ class Attestation:
 
 
 def signed_bytes(statement: Statement, share_sha256: str) -> bytes:
-    """Return what a custodian's signature covers."""
+    """Return the bytes that a custodian's signature covers."""
     covered = {"share_sha256": share_sha256, "statement": statement.to_json()}
     return ATTESTATION_TYPE.encode() + b"\n" + canonical(covered)
 
@@ -168,7 +175,7 @@ class Contribution:
 
     @property
     def attestation(self) -> Attestation:
-        """The part without the share, for everyone to see."""
+        """The contribution without its share, which is safe to publish."""
         share_sha256 = sha256_hex(self.share.encode("ascii"))
         return Attestation(self.statement, share_sha256, self.signature)
 
@@ -183,10 +190,10 @@ def parse_contribution(data: bytes) -> Contribution:
     return read_document(
         data,
         SHARE_TYPE,
-        lambda found: Contribution(
-            found.inner("statement", read_statement),
-            found.ascii("share"),
-            found.binary("signature", sizes=(0, 64)),
+        lambda fields: Contribution(
+            fields.inner("statement", read_statement),
+            fields.ascii("share"),
+            fields.binary("signature", sizes=(0, 64)),
         ),
         what="the contribution",
         max_bytes=MAX_SHARE_BYTES,
@@ -199,10 +206,10 @@ def parse_attestation(data: bytes) -> Attestation:
     return read_document(
         data,
         ATTESTATION_TYPE,
-        lambda found: Attestation(
-            found.inner("statement", read_statement),
-            found.digest("share_sha256"),
-            found.binary("signature", sizes=(0, 64)),
+        lambda fields: Attestation(
+            fields.inner("statement", read_statement),
+            fields.digest("share_sha256"),
+            fields.binary("signature", sizes=(0, 64)),
         ),
         what="the attestation",
         max_bytes=MAX_SHARE_BYTES,
@@ -210,7 +217,7 @@ def parse_attestation(data: bytes) -> Attestation:
 
 
 def public_bytes(private_key: Ed25519PrivateKey) -> bytes:
-    """Return the 32 bytes of the public half."""
+    """Return the raw 32-byte public key of a signing key."""
     return private_key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
 
 
@@ -224,7 +231,7 @@ def sign_statement(
 
 
 def is_signed_by(key: bytes, signature: bytes, covered: bytes) -> bool:
-    """Return whether a signature over some bytes is this key's."""
+    """Return whether `signature` is a valid Ed25519 signature by `key` over `covered`."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, covered)
     except (InvalidSignature, ValueError):
@@ -233,7 +240,7 @@ def is_signed_by(key: bytes, signature: bytes, covered: bytes) -> bool:
 
 
 def check_signature(attestation: Attestation, enrolled: bytes) -> None:
-    """Check who signed an attestation, as far as that is known.
+    """Verify an attestation's signature, and that it is by the enrolled key if there is one.
 
     Parameters:
         enrolled: the custodian's signing key in the request; empty if none is enrolled.
@@ -245,9 +252,9 @@ def check_signature(attestation: Attestation, enrolled: bytes) -> None:
     statement = attestation.statement
     who = f"custodian {statement.custodian} ({statement.x5t_256})"
     if enrolled and statement.key != enrolled:
-        found = "by another key" if statement.key else "not at all"
+        how_signed = "by another key" if statement.key else "not at all"
         raise ShareError(
-            f"{who} is enrolled with a signing key, and the attestation is signed {found}",
+            f"{who} is enrolled with a signing key, and the attestation is signed {how_signed}",
             hint="Contribute again with the enrolled signing key, or enrol the new one first.",
         )
     if bool(statement.key) != attestation.is_signed:

@@ -27,7 +27,7 @@ MIN_CUSTODIANS: Final = 3
 MAX_CUSTODIANS: Final = 10
 MIN_REQUIRED: Final = 2
 _VERSION: Final = 2
-_HINT: Final = (
+_DAMAGED_FILE_HINT: Final = (
     "Nothing was opened. Take another copy of the security-domain file; its SHA-256 at "
     "download time shows which copy is complete."
 )
@@ -43,7 +43,7 @@ class SealedShare:
 
 @dataclass(frozen=True, slots=True)
 class SecurityDomain:
-    """A security-domain file whose shape is right."""
+    """A well-formed security-domain file. Nothing in it is authenticated yet."""
 
     required: int
     shares: tuple[SealedShare, ...]
@@ -70,10 +70,10 @@ def parse_security_domain(data: bytes) -> SecurityDomain:
             hint="Give the security domain file itself; the custodians keep it.",
         )
     try:
-        return _parse(data)
+        return _parse_domain(data)
     except CeremonyError as error:
         raise DomainError(
-            f"reading the security-domain file: {error.message}", hint=_HINT
+            f"reading the security-domain file: {error.message}", hint=_DAMAGED_FILE_HINT
         ) from None
 
 
@@ -88,37 +88,41 @@ def describe_domain(data: bytes) -> dict[str, Any]:
         return {"sha256": domain.sha256, "required": domain.required, "custodians": custodians}
     try:
         names = ("schema", "sha256", "required", "custodians")
-        doc = encoding.members(encoding.load_json(data, max_bytes=MAX_DOMAIN_BYTES), names, "it")
-        listed = encoding.elements(
-            doc["custodians"], "'custodians'", least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
+        description = encoding.members(
+            encoding.load_json(data, max_bytes=MAX_DOMAIN_BYTES), names, "it"
+        )
+        thumbprints = encoding.elements(
+            description["custodians"], "'custodians'", least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
         )
         return {
-            "sha256": encoding.text(doc["sha256"], "'sha256'"),
-            "required": _parse_required(doc["required"], len(listed)),
-            "custodians": [encoding.thumbprint(one, "a custodian") for one in listed],
+            "sha256": encoding.text(description["sha256"], "'sha256'"),
+            "required": _parse_required(description["required"], len(thumbprints)),
+            "custodians": [
+                encoding.thumbprint(custodian, "a custodian") for custodian in thumbprints
+            ],
         }
     except CeremonyError as error:
         raise DomainError(f"reading the security domain's description: {error.message}") from None
 
 
-def _parse(data: bytes) -> SecurityDomain:
-    top = encoding.members(
+def _parse_domain(data: bytes) -> SecurityDomain:
+    document = encoding.members(
         encoding.load_json(data, max_bytes=MAX_DOMAIN_BYTES),
         ("EncData", "SharedKeys", "version"),
         "the file",
     )
-    version = encoding.integer(top["version"], "'version'")
+    version = encoding.integer(document["version"], "'version'")
     if version != _VERSION:
         raise CeremonyError(f"'version' is {version}; drengine knows only {_VERSION}")
-    keys = encoding.members(
-        top["SharedKeys"], ("enc_shares", "key_algorithm", "required"), "'SharedKeys'"
+    shared_keys = encoding.members(
+        document["SharedKeys"], ("enc_shares", "key_algorithm", "required"), "'SharedKeys'"
     )
-    encoding.literal(keys["key_algorithm"], "shamir_share", "'SharedKeys.key_algorithm'")
-    shares = _parse_shares(keys["enc_shares"])
+    encoding.literal(shared_keys["key_algorithm"], "shamir_share", "'SharedKeys.key_algorithm'")
+    shares = _parse_shares(shared_keys["enc_shares"])
     return SecurityDomain(
-        required=_parse_required(keys["required"], len(shares)),
+        required=_parse_required(shared_keys["required"], len(shares)),
         shares=shares,
-        parts=parse_parts(top["EncData"]),
+        parts=parse_parts(document["EncData"]),
         sha256=hashlib.sha256(data).hexdigest(),
         size_bytes=len(data),
     )
@@ -135,27 +139,27 @@ def _parse_required(value: object, custodians: int) -> int:
 
 
 def _parse_shares(value: object) -> tuple[SealedShare, ...]:
-    listed = encoding.elements(
+    raw_shares = encoding.elements(
         value, "'SharedKeys.enc_shares'", least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
     )
-    shares = tuple(_parse_share(entry, number) for number, entry in enumerate(listed))
-    seen: set[str] = set()
+    shares = tuple(_parse_share(share, number) for number, share in enumerate(raw_shares))
+    custodians: set[str] = set()
     for share in shares:
-        if share.x5t_256 in seen:
+        if share.x5t_256 in custodians:
             raise CeremonyError(f"the custodian {share.x5t_256} is listed twice")
-        seen.add(share.x5t_256)
+        custodians.add(share.x5t_256)
     return shares
 
 
 def _parse_share(value: object, number: int) -> SealedShare:
     where = f"'SharedKeys.enc_shares[{number}]'"
-    entry = encoding.members(value, ("enc_key", "x5t_256"), where)
+    members = encoding.members(value, ("enc_key", "x5t_256"), where)
     # Terraform's provider sends thumbprints with padding, which the HSM may repeat here.
-    padded = encoding.text(entry["x5t_256"], f"the x5t_256 of {where}")
+    padded = encoding.text(members["x5t_256"], f"the x5t_256 of {where}")
     x5t_256 = encoding.thumbprint(padded.removesuffix("="), f"the x5t_256 of {where}")
-    written = encoding.text(entry["enc_key"], f"the enc_key of {where}")
+    compact_jwe = encoding.text(members["enc_key"], f"the enc_key of {where}")
     try:
-        return SealedShare(x5t_256, parse_jwe(written, KeyAgreement.RSA))
+        return SealedShare(x5t_256, parse_jwe(compact_jwe, KeyAgreement.RSA))
     except CeremonyError as error:
         raise CeremonyError(f"the share of custodian {x5t_256}: {error.message}") from None
 
@@ -174,24 +178,24 @@ class SealedPart:
 
 
 def parse_parts(value: object) -> tuple[SealedPart, ...]:
-    """Read `EncData`."""
+    """Read the encrypted parts from the `EncData` member of a domain or restore blob."""
     enc_data = encoding.members(value, ("data", "kdf"), "'EncData'")
     encoding.literal(enc_data["kdf"], KDF_NAME, "'EncData.kdf'")
-    listed = encoding.elements(enc_data["data"], "'EncData.data'", least=1, most=_MAX_PARTS)
-    parts = tuple(_parse_part(entry, number) for number, entry in enumerate(listed))
+    raw_parts = encoding.elements(enc_data["data"], "'EncData.data'", least=1, most=_MAX_PARTS)
+    parts = tuple(_parse_part(part, number) for number, part in enumerate(raw_parts))
     _require_tags(parts)
     return parts
 
 
 def _parse_part(value: object, number: int) -> SealedPart:
     where = f"'EncData.data[{number}]'"
-    entry = encoding.members(value, ("compact_jwe", "tag"), where)
-    tag = encoding.text(entry["tag"], f"the tag of {where}")
+    members = encoding.members(value, ("compact_jwe", "tag"), where)
+    tag = encoding.text(members["tag"], f"the tag of {where}")
     if not _TAG.match(tag):
         raise CeremonyError(f"the tag of {where} is not a plain word of at most 64 letters")
-    written = encoding.text(entry["compact_jwe"], f"the JWE of part {tag!r}")
+    compact_jwe = encoding.text(members["compact_jwe"], f"the JWE of part {tag!r}")
     try:
-        return SealedPart(tag, parse_jwe(written, KeyAgreement.DIRECT, kid=tag))
+        return SealedPart(tag, parse_jwe(compact_jwe, KeyAgreement.DIRECT, kid=tag))
     except CeremonyError as error:
         raise CeremonyError(f"part {tag!r}: {error.message}") from None
 
@@ -217,7 +221,7 @@ WRAPPED_KEY_ID: Final = "not used"
 
 @dataclass(frozen=True, slots=True)
 class RestoreBlob:
-    """What a restore blob shows without being opened."""
+    """The facts about a restore blob that can be read without decrypting it."""
 
     exchange_x5t_256: str
     tags: tuple[str, ...]
@@ -228,9 +232,9 @@ class RestoreBlob:
 # The engine calls this before it delivers a blob. Only the HSM that holds the exchange key can
 # find out whether the blob opens.
 def inspect_restore_blob(data: bytes) -> RestoreBlob:
-    """Check the shape of a restore blob and return what it says."""
+    """Check that a restore blob is well-formed, and return its public facts."""
     try:
-        return _inspect(data)
+        return _parse_restore_blob(data)
     except CeremonyError as error:
         raise InputFileError(
             f"reading the restore blob: {error.message}",
@@ -238,12 +242,12 @@ def inspect_restore_blob(data: bytes) -> RestoreBlob:
         ) from None
 
 
-def _inspect(data: bytes) -> RestoreBlob:
-    top = encoding.members(
+def _parse_restore_blob(data: bytes) -> RestoreBlob:
+    document = encoding.members(
         encoding.load_json(data, max_bytes=MAX_BLOB_BYTES), ("EncData", "WrappedKey"), "the file"
     )
-    parts = parse_parts(top["EncData"])
-    wrapped = encoding.members(top["WrappedKey"], ("enc_key", "x5t_256"), "'WrappedKey'")
+    parts = parse_parts(document["EncData"])
+    wrapped = encoding.members(document["WrappedKey"], ("enc_key", "x5t_256"), "'WrappedKey'")
     x5t_256 = encoding.thumbprint(wrapped["x5t_256"], "'WrappedKey.x5t_256'")
     try:
         parse_jwe(encoding.text(wrapped["enc_key"], "it"), KeyAgreement.RSA)

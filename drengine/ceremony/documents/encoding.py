@@ -20,7 +20,7 @@ from drengine.text import utf8_bytes
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]*\Z")
 # A security domain with ten custodians and sixteen parts has 30 brackets.
 _MAX_BRACKETS: Final = 128
-# Every quote begins a match, one without an end too: so the time is linear in the length.
+# Every quote starts a match, even an unterminated one, so matching takes linear time.
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+(?:"|\\?\Z)', re.DOTALL)
 _DIGEST_BYTES: Final = 32
 
@@ -31,7 +31,7 @@ def encode_base64(data: bytes) -> str:
 
 
 def decode_base64(text: str) -> bytes:
-    """Read what `encode_base64` wrote."""
+    """Read ordinary base64; raise `ValueError` if it is invalid."""
     return base64.b64decode(text, validate=True)
 
 
@@ -77,23 +77,23 @@ def load_json(data: bytes, *, max_bytes: int, max_brackets: int = _MAX_BRACKETS)
             f"it is not JSON: {error.msg} at line {error.lineno} column {error.colno}"
         ) from None
     except ValueError:
-        # An integer with thousands of digits is the only one left.
+        # The only remaining cause is an integer with thousands of digits.
         raise CeremonyError("it holds a number of unreasonable size") from None
 
 
 def count_brackets(data: bytes) -> int:
-    """Return how many objects and lists a JSON text begins; brackets in its strings are text."""
-    bare = _STRING.sub(b"", data)
-    return bare.count(b"{") + bare.count(b"[")
+    """Count the objects and lists in a JSON text, ignoring brackets inside strings."""
+    without_strings = _STRING.sub(b"", data)
+    return without_strings.count(b"{") + without_strings.count(b"[")
 
 
 def _unique_members(pairs: Sequence[tuple[str, object]]) -> dict[str, object]:
-    found: dict[str, object] = {}
+    by_name: dict[str, object] = {}
     for name, value in pairs:
-        if name in found:
+        if name in by_name:
             raise CeremonyError(f"the member {name[:64]!r} is there twice in one object")
-        found[name] = value
-    return found
+        by_name[name] = value
+    return by_name
 
 
 def _refuse_number(text: str) -> NoReturn:
@@ -101,7 +101,7 @@ def _refuse_number(text: str) -> NoReturn:
 
 
 def members(value: object, names: Sequence[str], where: str) -> Mapping[str, object]:
-    """Return an object that has exactly the given members."""
+    """Return `value` if it is an object with exactly these members; `where` names it in errors."""
     if not isinstance(value, dict):
         raise CeremonyError(f"{where} is not an object")
     for name in names:
@@ -114,7 +114,7 @@ def members(value: object, names: Sequence[str], where: str) -> Mapping[str, obj
 
 
 def elements(value: object, where: str, *, least: int, most: int) -> Sequence[object]:
-    """Return a list whose length is in the given range."""
+    """Return `value` if it is a list of `least` to `most` elements; otherwise refuse it."""
     if not isinstance(value, list):
         raise CeremonyError(f"{where} is not a list")
     if not least <= len(value) <= most:
@@ -123,32 +123,32 @@ def elements(value: object, where: str, *, least: int, most: int) -> Sequence[ob
 
 
 def text(value: object, where: str) -> str:
-    """Return a string."""
+    """Return `value` if it is a string; otherwise refuse it."""
     if not isinstance(value, str):
         raise CeremonyError(f"{where} is not a string")
     return value
 
 
 def integer(value: object, where: str) -> int:
-    """Return an integer; `true` is none."""
+    """Return `value` if it is an integer and not a boolean; otherwise refuse it."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise CeremonyError(f"{where} is not an integer")
     return value
 
 
 def literal(value: object, expected: str, where: str) -> None:
-    """Require one certain string."""
+    """Refuse `value` unless it is the expected string."""
     if value != expected:
-        shown = repr(value[:64]) if isinstance(value, str) else "something else"
-        raise CeremonyError(f"{where} is {shown}; drengine knows only {expected!r}")
+        actual = repr(value[:64]) if isinstance(value, str) else "something else"
+        raise CeremonyError(f"{where} is {actual}; drengine knows only {expected!r}")
 
 
 def thumbprint(value: object, where: str) -> str:
-    """Return an x5t#S256: base64url of a SHA-256, in its canonical spelling."""
-    written = text(value, where)
-    if len(decode_base64url(written, where)) != _DIGEST_BYTES:
+    """Return `value` if it is an x5t#S256: the canonical base64url of a SHA-256."""
+    encoded = text(value, where)
+    if len(decode_base64url(encoded, where)) != _DIGEST_BYTES:
         raise CeremonyError(f"{where} is not the base64url of a SHA-256")
-    return written
+    return encoded
 
 
 CONTENT_ENCRYPTION: Final = "A256CBC-HS512"
@@ -164,7 +164,7 @@ _SEGMENTS: Final = 5
 
 
 class KeyAgreement(Enum):
-    """How a JWE's content key comes about."""
+    """How a JWE's content key is obtained: known to both sides, or wrapped with RSA."""
 
     DIRECT = "dir"
     RSA = "RSA-OAEP-256"
@@ -172,10 +172,11 @@ class KeyAgreement(Enum):
 
 @dataclass(frozen=True, slots=True)
 class CompactJwe:
-    """A JWE whose shape is right; nothing in it is authenticated yet.
+    """A well-formed JWE. Nothing in it is authenticated yet.
 
-    `header_text` is the first segment as it was written: the tag covers its letters.
-    `extra` are header members beyond Azure's own; only ceremony shares have some.
+    Attributes:
+        header_text: the first segment exactly as it was written, because the tag covers that text.
+        extra: header members that Azure doesn't write; only a ceremony's sealed shares have any.
     """
 
     header_text: str
@@ -188,15 +189,15 @@ class CompactJwe:
 
     def to_text(self) -> str:
         """Return the five segments joined by dots."""
-        rest = (self.wrapped_key, self.iv, self.ciphertext, self.tag)
-        return ".".join((self.header_text, *map(encode_base64url, rest)))
+        binary_segments = (self.wrapped_key, self.iv, self.ciphertext, self.tag)
+        return ".".join((self.header_text, *map(encode_base64url, binary_segments)))
 
 
 def write_header(agreement: KeyAgreement, kid: str, extra: Mapping[str, str] | None = None) -> str:
     """Return the first segment, with its members in the order that Azure writes."""
     header = {"alg": agreement.value, "enc": CONTENT_ENCRYPTION, "kid": kid, **(extra or {})}
-    written = json.dumps(header, separators=(",", ":"))
-    return encode_base64url(written.encode("ascii"))
+    header_json = json.dumps(header, separators=(",", ":"))
+    return encode_base64url(header_json.encode("ascii"))
 
 
 def parse_jwe(
@@ -206,7 +207,7 @@ def parse_jwe(
     kid: str | None = None,
     extra_names: Sequence[str] = (),
 ) -> CompactJwe:
-    """Take a compact JWE apart and check every length in it.
+    """Split a compact JWE into its segments, and check its header and every length.
 
     Parameters:
         kid: the only key id allowed; None allows any, because Azure puts a random
@@ -223,17 +224,18 @@ def parse_jwe(
         decode_base64url(segment, f"its {name}")
         for segment, name in zip(segments, names, strict=True)
     )
-    found_kid, extra = _read_header(header, agreement, extra_names)
-    if kid is not None and found_kid != kid:
-        raise CeremonyError(f"its header names the key {found_kid[:64]!r}, not {kid!r}")
+    header_kid, extra = _read_header(header, agreement, extra_names)
+    if kid is not None and header_kid != kid:
+        raise CeremonyError(f"its header names the key {header_kid[:64]!r}, not {kid!r}")
     _check_lengths(agreement, wrapped, iv, ciphertext, tag)
-    return CompactJwe(segments[0], found_kid, wrapped, iv, ciphertext, tag, extra)
+    return CompactJwe(segments[0], header_kid, wrapped, iv, ciphertext, tag, extra)
 
 
 # The order of the members is free, since the tag covers the header as it was written.
 def _read_header(
     data: bytes, agreement: KeyAgreement, extra_names: Sequence[str]
 ) -> tuple[str, dict[str, str]]:
+    """Check a JWE header, and return its key id and its extra members."""
     names = ("alg", "enc", "kid", *extra_names)
     try:
         header = members(load_json(data, max_bytes=_MAX_HEADER_BYTES), names, "it")

@@ -27,8 +27,8 @@ _INVISIBLE: Final = re.compile(
     "\U00013441\U00013442\U00016fe4"
     "\U0001bca0-\U0001bca3\U0001d159\U0001d173-\U0001d17a\U000e0000-\U000e0fff]"
 )
-"""Unicode's Default_Ignorable_Code_Point (fillers too), and signs that show nothing: Braille
-without a dot, hieroglyphs that are blank, the Khitan filler, a note without a head."""
+"""Unicode's Default_Ignorable_Code_Point, including fillers, and other characters that render as
+nothing: the blank Braille pattern, blank hieroglyphs, the Khitan filler and the null notehead."""
 _LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999."""
 
@@ -44,29 +44,30 @@ def read_canonical(
     max_brackets: int = 128,
     any_layout: bool = False,
 ) -> _T:
-    """Read a message of one type; `read` must read each of its members.
+    """Parse a message of the type `kind`; `read` must read every one of its members.
 
-    What editors, terminals and mail programs add is passed over: a byte-order mark, UTF-16, and
-    blank lines. Digests are made of what is returned, never of `data`.
+    What editors, terminals and mail programs add is ignored: a byte-order mark, UTF-16 and blank
+    lines. Digests are computed from the returned object, never from `data`.
 
     Parameters:
         any_layout: also accept other indentation, escapes and order of members.
 
     Raises:
-        CeremonyError: too large, not canonical, another type, or a member too many.
+        CeremonyError: the message is too large, is not canonical, has another type, or has an
+            unknown member.
     """
     content = utf8_bytes(data).strip()
-    found = encoding.load_json(content, max_bytes=max_bytes, max_brackets=max_brackets)
-    if not isinstance(found, dict) or "type" not in found:
+    message = encoding.load_json(content, max_bytes=max_bytes, max_brackets=max_brackets)
+    if not isinstance(message, dict) or "type" not in message:
         raise CeremonyError("it is not a message of a ceremony")
-    encoding.literal(found["type"], kind, "its 'type'")
+    encoding.literal(message["type"], kind, "its 'type'")
     try:
-        written = canonical(found)
+        canonical_bytes = canonical(message)
     except ValueError:
         raise CeremonyError("it holds something that has no canonical form") from None
-    if written != content and not any_layout:
+    if canonical_bytes != content and not any_layout:
         raise CeremonyError("it is not in canonical form: it was written or changed manually")
-    return read_object({name: found[name] for name in found if name != "type"}, "it", read)
+    return read_object({name: message[name] for name in message if name != "type"}, "it", read)
 
 
 def read_document(
@@ -78,9 +79,10 @@ def read_document(
     max_bytes: int,
     hint: str = "",
 ) -> _T:
-    """Read a message from a file, which an editor may have saved in another layout.
+    """Parse a message from a file, which an editor may have saved in another layout.
 
-    A refusal names `what` it is, and its `hint` says what to do then.
+    Raises:
+        InputFileError: the message is invalid. The error names it as `what` and carries `hint`.
     """
     try:
         return read_canonical(data, kind, read, max_bytes=max_bytes, any_layout=True)
@@ -89,64 +91,72 @@ def read_document(
 
 
 def read_object(value: object, where: str, read: Callable[[Fields], _T], inside: str = "") -> _T:
-    """Read an object in which no member may be missing, and none may be left.
+    """Read a JSON object with `read`, and refuse it if a member is missing or wasn't read.
 
-    Messages put `inside` before the names of its members.
+    Error messages call the object `where`, and prefix the names of its members with `inside`.
     """
     if not isinstance(value, dict):
         raise CeremonyError(f"{where} is not an object")
-    found = Fields(value, where, inside)
-    made = read(found)
-    if extra := sorted(str(name)[:64] for name in value if name not in found.known):
+    reader = Fields(value, where, inside)
+    parsed = read(reader)
+    if extra := sorted(str(name)[:64] for name in value if name not in reader.known):
         raise CeremonyError(f"{where} has the unknown member {extra[0]!r}")
-    return made
+    return parsed
 
 
 class Fields:
-    """The members of one object, each read as what it must be."""
+    """A reader for the members of one JSON object.
 
-    def __init__(self, found: Mapping[str, object], where: str, inside: str) -> None:
-        self._found = found
+    Each method returns one member, and raises `CeremonyError` if the member is missing or invalid.
+    """
+
+    def __init__(self, members: Mapping[str, object], where: str, inside: str) -> None:
+        self._members = members
         self._where = where
         self._inside = inside
         self.known: set[str] = set()
 
     def raw(self, name: str) -> object:
-        """Return a member unread."""
-        if name not in self._found:
+        """Return a member without checking its type."""
+        if name not in self._members:
             raise CeremonyError(f"{self._where} has no member {name!r}")
         self.known.add(name)
-        return self._found[name]
+        return self._members[name]
 
-    def _name(self, name: str) -> str:
+    def _quote_name(self, name: str) -> str:
         return f"'{self._inside}{name}'"
 
     def text(self, name: str, *, empty: bool = False) -> str:
-        """Return a printable text of at most `MAX_TEXT` characters, one of them visible."""
-        value = encoding.text(self.raw(name), self._name(name))
-        if not is_plain_text(value) or not (has_visible(value) or (empty and not value)):
-            raise CeremonyError(f"{self._name(name)} is empty, too long, or hides characters")
+        """Return a printable text of at most `MAX_TEXT` characters, at least one of them visible.
+
+        With `empty`, the empty string is accepted too.
+        """
+        value = encoding.text(self.raw(name), self._quote_name(name))
+        if empty and not value:
+            return value
+        if not is_plain_text(value) or not has_visible(value):
+            raise CeremonyError(f"{self._quote_name(name)} is empty, too long, or hides characters")
         return value
 
-    def choice(self, name: str, known: Sequence[str]) -> str:
-        """Return one of the known words."""
-        value = encoding.text(self.raw(name), self._name(name))
-        if value not in known:
-            raise CeremonyError(f"{self._name(name)} is not one of {', '.join(known)}")
+    def choice(self, name: str, choices: Sequence[str]) -> str:
+        """Return a string that is one of `choices`."""
+        value = encoding.text(self.raw(name), self._quote_name(name))
+        if value not in choices:
+            raise CeremonyError(f"{self._quote_name(name)} is not one of {', '.join(choices)}")
         return value
 
     def flag(self, name: str) -> bool:
         """Return true or false."""
         value = self.raw(name)
         if not isinstance(value, bool):
-            raise CeremonyError(f"{self._name(name)} is neither true nor false")
+            raise CeremonyError(f"{self._quote_name(name)} is neither true nor false")
         return value
 
     def number(self, name: str, *, least: int, most: int) -> int:
         """Return an integer in a range."""
-        value = encoding.integer(self.raw(name), self._name(name))
+        value = encoding.integer(self.raw(name), self._quote_name(name))
         if not least <= value <= most:
-            raise CeremonyError(f"{self._name(name)} is {value}; expected {least} to {most}")
+            raise CeremonyError(f"{self._quote_name(name)} is {value}; expected {least} to {most}")
         return value
 
     def time(self, name: str) -> int:
@@ -155,69 +165,77 @@ class Fields:
 
     def digest(self, name: str) -> str:
         """Return a SHA-256 as 64 lower-case hex digits."""
-        value = encoding.text(self.raw(name), self._name(name))
+        value = encoding.text(self.raw(name), self._quote_name(name))
         if not _HEX_DIGEST.match(value):
-            raise CeremonyError(f"{self._name(name)} is not a SHA-256 in hex")
+            raise CeremonyError(f"{self._quote_name(name)} is not a SHA-256 in hex")
         return value
 
     def thumbprint(self, name: str) -> str:
         """Return an x5t#S256."""
-        return encoding.thumbprint(self.raw(name), self._name(name))
+        return encoding.thumbprint(self.raw(name), self._quote_name(name))
 
     def binary(self, name: str, *, sizes: Sequence[int]) -> bytes:
         """Return base64url bytes of one of the given sizes."""
-        value = encoding.text(self.raw(name), self._name(name))
-        found = encoding.decode_base64url(value, self._name(name))
-        if len(found) not in sizes:
-            raise CeremonyError(f"{self._name(name)} has {len(found)} bytes")
-        return found
+        value = encoding.text(self.raw(name), self._quote_name(name))
+        decoded = encoding.decode_base64url(value, self._quote_name(name))
+        if len(decoded) not in sizes:
+            raise CeremonyError(f"{self._quote_name(name)} has {len(decoded)} bytes")
+        return decoded
 
     def ascii(self, name: str) -> str:
-        """Return a text of ASCII letters, of any length."""
-        value = encoding.text(self.raw(name), self._name(name))
+        """Return an ASCII string of any length."""
+        value = encoding.text(self.raw(name), self._quote_name(name))
         if not value.isascii():
-            raise CeremonyError(f"{self._name(name)} is not ASCII text")
+            raise CeremonyError(f"{self._quote_name(name)} is not ASCII text")
         return value
 
     def same(self, name: str, expected: str) -> None:
-        """Require one certain text."""
-        if encoding.text(self.raw(name), self._name(name)) != expected:
-            raise CeremonyError(f"{self._name(name)} is not the text that drengine writes there")
+        """Refuse the member unless it is the expected string."""
+        if encoding.text(self.raw(name), self._quote_name(name)) != expected:
+            raise CeremonyError(
+                f"{self._quote_name(name)} is not the text that drengine writes there"
+            )
 
     def inner(self, name: str, read: Callable[[Fields], _T]) -> _T:
-        """Read an object inside this one."""
-        return read_object(self.raw(name), self._name(name), read, f"{self._inside}{name}.")
+        """Read a nested object."""
+        return read_object(self.raw(name), self._quote_name(name), read, f"{self._inside}{name}.")
 
     def each(self, name: str, read: Callable[[Fields], _T], *, least: int, most: int) -> list[_T]:
         """Read a list of objects."""
-        listed = encoding.elements(self.raw(name), self._name(name), least=least, most=most)
+        raw_objects = encoding.elements(
+            self.raw(name), self._quote_name(name), least=least, most=most
+        )
         return [
-            read_object(one, self._name(f"{name}[{at}]"), read, f"{name}[{at}].")
-            for at, one in enumerate(listed)
+            read_object(member, self._quote_name(f"{name}[{index}]"), read, f"{name}[{index}].")
+            for index, member in enumerate(raw_objects)
         ]
 
     def texts(self, name: str, *, most: int) -> tuple[str, ...]:
         """Return a list of printable texts."""
-        listed = encoding.elements(self.raw(name), self._name(name), least=0, most=most)
-        inner = Fields({str(at): one for at, one in enumerate(listed)}, "it", f"{name}.")
-        return tuple(inner.text(str(at)) for at in range(len(listed)))
+        raw_texts = encoding.elements(self.raw(name), self._quote_name(name), least=0, most=most)
+        reader = Fields(
+            {str(index): text for index, text in enumerate(raw_texts)}, "it", f"{name}."
+        )
+        return tuple(reader.text(str(index)) for index in range(len(raw_texts)))
 
 
 def json_of(document: Any) -> dict[str, Any]:
-    """Return the fields of a document as JSON, bytes as base64url.
+    """Return the fields of a dataclass as a JSON object, with bytes as base64url.
 
-    A field that is not compared is not a part of the document.
+    Fields declared with `compare=False` are not part of the document and are omitted.
     """
     return {
-        each.name: _json(getattr(document, each.name)) for each in fields(document) if each.compare
+        field.name: _to_json_value(getattr(document, field.name))
+        for field in fields(document)
+        if field.compare
     }
 
 
-def _json(value: object) -> object:
+def _to_json_value(value: object) -> object:
     if isinstance(value, bytes):
         return encoding.encode_base64url(value)
     if isinstance(value, tuple):
-        return [_json(one) for one in value]
+        return [_to_json_value(member) for member in value]
     return json_of(value) if is_dataclass(value) else value
 
 
@@ -227,32 +245,33 @@ _TYPED_ALIKE: Final = str.maketrans(dict.fromkeys(_APOSTROPHES, "'") | dict.from
 
 
 def is_plain_text(value: str) -> bool:
-    """Return whether a text shows what it is: printable, nothing invisible, not long."""
+    """Return whether a text is printable, has no invisible characters and isn't too long."""
     return len(value) <= MAX_TEXT and value.isprintable() and not _INVISIBLE.search(value)
 
 
 def comparable(name: str) -> str:
-    """Return a name in the form in which two spellings of it are equal.
+    """Normalize a name so that different spellings of it compare equal.
 
-    Unicode's NFKC_Casefold (UAX #31), with white space folded: "José" typed on two
-    keyboards is one name, and what does not show makes no other name of it. Word processors and
-    phones write other apostrophes and hyphens than keyboards do.
+    This is Unicode's NFKC_Casefold (UAX #31) with white space collapsed, so "José" typed on two
+    keyboards is one name, and invisible characters don't make a new name. Apostrophes and hyphens
+    are unified too, because word processors and phones write different ones than keyboards do.
     """
     typed = name.translate(_TYPED_ALIKE)
-    shown = _INVISIBLE.sub("", unicodedata.normalize("NFKC", typed))
-    folded = unicodedata.normalize("NFKC", shown.casefold())
+    visible = _INVISIBLE.sub("", unicodedata.normalize("NFKC", typed))
+    folded = unicodedata.normalize("NFKC", visible.casefold())
     return " ".join(folded.split())
 
 
 def has_visible(value: str) -> bool:
-    """Return whether a text shows anything: one letter, digit, sign or mark of punctuation."""
-    return any(unicodedata.category(one)[0] in "LNPS" for one in value)
+    """Return whether a text has at least one letter, digit, symbol or punctuation mark."""
+    return any(unicodedata.category(char)[0] in "LNPS" for char in value)
 
 
 def require_text(value: str, what: str) -> str:
-    """Return a name or remark that a person gave.
+    """Return a name or remark that a person entered; `what` names it in the error.
 
-    One that is empty, too long, or has characters that hide something is refused.
+    Raises:
+        CeremonyError: the text is empty, too long, or has invisible characters.
     """
     if not has_visible(value) or not is_plain_text(value):
         raise CeremonyError(f"{what} is empty, longer than {MAX_TEXT} characters, or hides some")

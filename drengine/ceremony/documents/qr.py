@@ -14,28 +14,28 @@ import segno
 from drengine.errors import CeremonyError
 
 MAX_CODE_BYTES: Final = 2953
-"""What the largest code (version 40, lowest correction) holds."""
+"""The capacity of the largest QR code: version 40 with the lowest error correction."""
 
 
 def png_code(content: bytes) -> bytes:
-    """Return a message as a PNG picture."""
+    """Return a message as a QR code in a PNG image."""
     picture = io.BytesIO()
-    _code(content).save(picture, kind="png", scale=6, border=4)
+    _make_code(content).save(picture, kind="png", scale=6, border=4)
     return picture.getvalue()
 
 
 def terminal_code(content: bytes) -> str:
-    """Return a message as a code of half blocks, for a terminal of enough rows."""
+    """Return a message as a QR code of half-block characters; the terminal needs enough rows."""
     text = io.StringIO()
-    _code(content).terminal(out=text, border=2, compact=True)
+    _make_code(content).terminal(out=text, border=2, compact=True)
     return text.getvalue()
 
 
-def _code(content: bytes) -> segno.QRCode:
+def _make_code(content: bytes) -> segno.QRCode:
     if len(content) > MAX_CODE_BYTES:
         raise CeremonyError(
             f"the message has {len(content)} bytes; one QR code holds {MAX_CODE_BYTES}",
             hint="Carry the file.",
         )
-    # Lowest correction: a screen has no dirt on it, and smaller codes scan faster.
+    # Use the lowest error correction: a screen has no dirt on it, and smaller codes scan faster.
     return segno.make_qr(content, error="l", mode="byte", boost_error=False)

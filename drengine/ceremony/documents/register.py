@@ -37,12 +37,14 @@ _CHALLENGERS: Final = ("self", "register")
 
 @dataclass(frozen=True, slots=True)
 class Enrolment:
-    """A custodian's entry; `certificate` is DER, `key` the public Ed25519 signing key.
+    """A custodian's entry in the register.
 
     Attributes:
-        replaced_key: the signing key enrolled before, where this entry brings another one.
-        consent: that key's signature over this entry.
-        file: the document's name in the register, for messages; not a part of it.
+        certificate: the custodian's certificate, as DER.
+        key: the public Ed25519 signing key.
+        replaced_key: the previously enrolled signing key, if this entry replaces it.
+        consent: the replaced key's signature over this entry.
+        file: the document's file name in the register, for messages; not part of the document.
     """
 
     name: str
@@ -59,16 +61,16 @@ class Enrolment:
     file: str = field(default="", compare=False)
 
     def is_among(self, thumbprints: Container[str]) -> bool:
-        """Whether its certificate has one of these thumbprints, in either of their two forms."""
-        _, of_provider = thumbprints_of(self.certificate)
-        return self.x5t_256 in thumbprints or of_provider in thumbprints
+        """Return whether the certificate's standard or Terraform thumbprint is in `thumbprints`."""
+        _, terraform_thumbprint = thumbprints_of(self.certificate)
+        return self.x5t_256 in thumbprints or terraform_thumbprint in thumbprints
 
     def signed_bytes(self) -> bytes:
-        """Return what the signature covers: all but itself."""
-        return _covered(self.to_json())
+        """Return the bytes that the signature covers: everything except the signature."""
+        return _bytes_to_sign(self.to_json())
 
     def consent_bytes(self) -> bytes:
-        """Return what the consent covers: all but the two signatures."""
+        """Return the bytes that the consent covers: everything except the two signatures."""
         document = {**self.to_json(), "consent": "", "signature": ""}
         return _CONSENT_TYPE.encode() + b"\n" + canonical(document)
 
@@ -83,11 +85,11 @@ class Enrolment:
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """A custodian opened a challenge: they hold the key, and nothing else was opened.
+    """Proof that a custodian has their key: they decrypted a challenge, and nothing else.
 
     Attributes:
-        nonce: the content of the challenge, which only the key could decrypt.
-        challenger: `self` where the custodian's own machine drew the nonce, `register` where
+        nonce: the content of the challenge, which only the custodian's key could decrypt.
+        challenger: `self` if the custodian's own machine generated the nonce, `register` if
             someone else did.
     """
 
@@ -101,8 +103,8 @@ class Proof:
     file: str = field(default="", compare=False)
 
     def signed_bytes(self) -> bytes:
-        """Return what the signature covers: all but itself."""
-        return _covered(self.to_json())
+        """Return the bytes that the signature covers: everything except the signature."""
+        return _bytes_to_sign(self.to_json())
 
     def to_json(self) -> dict[str, Any]:
         """Return the proof as a JSON object."""
@@ -115,7 +117,7 @@ class Proof:
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """A nonce sealed to one custodian's certificate, with its digest in the open."""
+    """A nonce sealed to one custodian's certificate; `commit` is the nonce's public digest."""
 
     x5t_256: str
     sealed: str
@@ -133,98 +135,106 @@ def parse_challenge(data: bytes) -> Challenge:
     return read_document(
         data,
         CHALLENGE_TYPE,
-        lambda found: Challenge(
-            found.thumbprint("x5t_256"),
-            found.ascii("sealed"),
-            found.digest("commit"),
-            found.time("at_ms"),
+        lambda fields: Challenge(
+            fields.thumbprint("x5t_256"),
+            fields.ascii("sealed"),
+            fields.digest("commit"),
+            fields.time("at_ms"),
         ),
         what="a challenge",
         max_bytes=MAX_DOCUMENT_BYTES,
     )
 
 
-def _covered(document: dict[str, Any]) -> bytes:
+def _bytes_to_sign(document: dict[str, Any]) -> bytes:
     kind = str(document["type"])
     return kind.encode() + b"\n" + canonical({**document, "signature": ""})
 
 
 def parse_enrolment(data: bytes) -> Enrolment:
     """Read an enrolment; its signature is not verified yet."""
-    most = MAX_DOCUMENT_BYTES
-    return read_document(data, ENROLMENT_TYPE, _enrolment, what="an enrolment", max_bytes=most)
+    return read_document(
+        data, ENROLMENT_TYPE, _read_enrolment, what="an enrolment", max_bytes=MAX_DOCUMENT_BYTES
+    )
 
 
-def _enrolment(found: Fields) -> Enrolment:
-    found.same("acknowledgement", ACKNOWLEDGEMENT)
+def _read_enrolment(fields: Fields) -> Enrolment:
+    fields.same("acknowledgement", ACKNOWLEDGEMENT)
     return Enrolment(
-        name=found.text("name"),
-        x5t_256=found.thumbprint("x5t_256"),
-        certificate=found.binary("certificate", sizes=_CERTIFICATE_SIZES),
-        holder=found.inner("holder", HolderFacts.read),
-        location=found.text("location"),
-        contact=found.text("contact"),
-        key=found.binary("key", sizes=(32,)),
-        at_ms=found.time("at_ms"),
-        replaced_key=found.binary("replaced_key", sizes=(0, 32)),
-        consent=found.binary("consent", sizes=(0, 64)),
-        signature=found.binary("signature", sizes=(64,)),
+        name=fields.text("name"),
+        x5t_256=fields.thumbprint("x5t_256"),
+        certificate=fields.binary("certificate", sizes=_CERTIFICATE_SIZES),
+        holder=fields.inner("holder", HolderFacts.read),
+        location=fields.text("location"),
+        contact=fields.text("contact"),
+        key=fields.binary("key", sizes=(32,)),
+        at_ms=fields.time("at_ms"),
+        replaced_key=fields.binary("replaced_key", sizes=(0, 32)),
+        consent=fields.binary("consent", sizes=(0, 64)),
+        signature=fields.binary("signature", sizes=(64,)),
     )
 
 
 def parse_proof(data: bytes) -> Proof:
     """Read a proof of possession; its signature is not verified yet."""
-    most = MAX_DOCUMENT_BYTES
-    return read_document(data, PROOF_TYPE, _proof, what="a proof of possession", max_bytes=most)
+    return read_document(
+        data, PROOF_TYPE, _read_proof, what="a proof of possession", max_bytes=MAX_DOCUMENT_BYTES
+    )
 
 
-def _proof(found: Fields) -> Proof:
+def _read_proof(fields: Fields) -> Proof:
     return Proof(
-        x5t_256=found.thumbprint("x5t_256"),
-        nonce=found.binary("nonce", sizes=(NONCE_BYTES,)),
-        challenger=found.choice("challenger", _CHALLENGERS),
-        holder=found.inner("holder", HolderFacts.read),
-        key=found.binary("key", sizes=(32,)),
-        at_ms=found.time("at_ms"),
-        signature=found.binary("signature", sizes=(64,)),
+        x5t_256=fields.thumbprint("x5t_256"),
+        nonce=fields.binary("nonce", sizes=(NONCE_BYTES,)),
+        challenger=fields.choice("challenger", _CHALLENGERS),
+        holder=fields.inner("holder", HolderFacts.read),
+        key=fields.binary("key", sizes=(32,)),
+        at_ms=fields.time("at_ms"),
+        signature=fields.binary("signature", sizes=(64,)),
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """Everything in a register whose signatures verify; what is valid depends on the time."""
+    """The documents of a register whose signatures verify. Which are valid depends on the time."""
 
     enrolments: tuple[Enrolment, ...] = ()
     proofs: tuple[Proof, ...] = ()
     challenges: tuple[Challenge, ...] = ()
 
     def line(self, x5t_256: str, at_ms: int) -> Line:
-        """Return a certificate's entries as they followed one another up to a time."""
+        """Return the history of a certificate's enrolments up to a time."""
         return line_of(self.entries_of(x5t_256), at_ms=at_ms)
 
     def entries_of(self, x5t_256: str) -> list[Enrolment]:
-        """Return all entries of a certificate, valid or not."""
-        return [entry for entry in self.enrolments if entry.is_among({x5t_256})]
+        """Return all enrolments of a certificate, valid or not."""
+        return [enrolment for enrolment in self.enrolments if enrolment.is_among({x5t_256})]
 
     def of(self, x5t_256: str, at_ms: int) -> Enrolment | None:
-        """Return the valid entry of a certificate at a time; None if there is none."""
+        """Return the valid enrolment of a certificate at a time; None if there is none."""
         return self.line(x5t_256, at_ms).current
 
     def challenge_of(self, proof: Proof) -> Challenge | None:
-        """Return the register's challenge that a proof answers: the first with its nonce."""
+        """Return the earliest challenge in the register that a proof answers.
+
+        Return None if the proof answers its own challenge, or one that isn't in the register.
+        """
+        if proof.challenger != "register":
+            return None
         commit = sha256_hex(proof.nonce)
-        found = [
-            one
-            for one in self.challenges
-            if (one.commit, one.x5t_256) == (commit, proof.x5t_256)
-            and proof.challenger == "register"
+        answered = [
+            challenge
+            for challenge in self.challenges
+            if challenge.commit == commit and challenge.x5t_256 == proof.x5t_256
         ]
-        return min(found, key=lambda one: one.at_ms, default=None)
+        return min(answered, key=lambda challenge: challenge.at_ms, default=None)
 
     def proved_ms(self, proof: Proof) -> int | None:
-        """Return when a proof was fresh: when someone else drew its nonce, else its own date.
+        """Return the time from which a proof's age is counted.
 
-        None if it claims a challenge that is not in the register for this certificate.
+        That is the date of the challenge if someone else issued it, and otherwise the proof's own
+        date. Return None if the proof claims a challenge that is not in the register for this
+        certificate.
         """
         if proof.challenger != "register":
             return proof.at_ms
@@ -238,70 +248,76 @@ class Register:
     def proofs_by(self, enrolment: Enrolment) -> list[Proof]:
         """Return the proofs that an enrolment's own signing key signed."""
         prover = (enrolment.x5t_256, enrolment.key)
-        return [one for one in self.proofs if (one.x5t_256, one.key) == prover]
+        return [proof for proof in self.proofs if (proof.x5t_256, proof.key) == prover]
 
     def last_proof(self, enrolment: Enrolment, now_ms: int) -> Proof | None:
-        """Return the newest valid proof by an enrolment's own signing key."""
-        found = [
-            one
-            for one in self.proofs_by(enrolment)
-            if self.proved_ms(one) is not None and not self.is_proof_ahead(one, now_ms)
+        """Return the newest valid proof by an enrolment's signing key; None if there is none."""
+        valid_proofs = [
+            proof
+            for proof in self.proofs_by(enrolment)
+            if self.proved_ms(proof) is not None and not self.is_proof_ahead(proof, now_ms)
         ]
-        return max(found, key=lambda one: self.proved_ms(one) or 0, default=None)
+        return max(valid_proofs, key=lambda proof: self.proved_ms(proof) or 0, default=None)
 
     def remarks(self, now_ms: int) -> tuple[str, ...]:
-        """List what in the register is ignored, and why, and who has another name now."""
-        dated: tuple[Enrolment | Proof | Challenge, ...]
-        dated = (*self.enrolments, *self.proofs, *self.challenges)
-        ahead = [
-            f"{one.file} is dated {utc_seconds(one.at_ms)}, after this machine's clock: it is "
-            "ignored. If this clock is right, delete it: from that day on it would be valid"
-            for one in dated
-            if is_ahead(one.at_ms, now_ms)
+        """Return warnings about documents that are ignored, and about custodians' changed names."""
+        documents: tuple[Enrolment | Proof | Challenge, ...]
+        documents = (*self.enrolments, *self.proofs, *self.challenges)
+        dated_ahead = [
+            f"{document.file} is dated {utc_seconds(document.at_ms)}, after this machine's clock: "
+            "it is ignored. If this clock is right, delete it: from that day on it would be valid"
+            for document in documents
+            if is_ahead(document.at_ms, now_ms)
         ]
-        unasked = [
-            f"{one.file} answers a challenge that is not in the register for {one.x5t_256}: it "
+        without_challenge = [
+            f"{proof.file} answers a challenge that is not in the register for {proof.x5t_256}: it "
             "is ignored"
-            for one in self.proofs
-            if self.proved_ms(one) is None
+            for proof in self.proofs
+            if self.proved_ms(proof) is None
         ]
-        return (*self._contested(now_ms), *self._renamed(now_ms), *ahead, *unasked)
+        return (
+            *self._describe_conflicts(now_ms),
+            *self._describe_name_changes(now_ms),
+            *dated_ahead,
+            *without_challenge,
+        )
 
-    def _lines(self, now_ms: int) -> Iterator[tuple[str, Line]]:
-        for x5t_256 in dict.fromkeys(one.x5t_256 for one in self.enrolments):
+    def _histories(self, now_ms: int) -> Iterator[tuple[str, Line]]:
+        for x5t_256 in dict.fromkeys(enrolment.x5t_256 for enrolment in self.enrolments):
             yield x5t_256, self.line(x5t_256, now_ms)
 
-    def _contested(self, now_ms: int) -> Iterator[str]:
-        for x5t_256, line in self._lines(now_ms):
-            if line.conflicting:
-                yield contested(x5t_256, line)
+    def _describe_conflicts(self, now_ms: int) -> Iterator[str]:
+        for x5t_256, history in self._histories(now_ms):
+            if history.conflicting:
+                yield contested(x5t_256, history)
 
-    def _renamed(self, now_ms: int) -> Iterator[str]:
-        for x5t_256, line in self._lines(now_ms):
-            for one, after in line.renamed:
+    def _describe_name_changes(self, now_ms: int) -> Iterator[str]:
+        for x5t_256, history in self._histories(now_ms):
+            for before, after in history.renamed:
                 yield (
                     f"{x5t_256} is enrolled for {after.name!r} ({after.file}), before for "
-                    f"{one.name!r} ({one.file}): the same signing key, or one that it signed for, "
-                    "says so. Ask them whether that is right"
+                    f"{before.name!r} ({before.file}): the same signing key, or one that it "
+                    "signed for, says so. Ask them whether that is right"
                 )
 
 
-def contested(x5t_256: str, line: Line) -> str:
-    """Say that two entries contradict each other, and what ends it."""
+def contested(x5t_256: str, history: Line) -> str:
+    """Describe a conflict between enrolments of one certificate, and how to resolve it."""
     return (
         f"{x5t_256} is enrolled with two signing keys, and the first has not signed for the "
-        f"second ({line.names}: {line.files}). Neither is valid until the register's keeper has "
-        "asked the custodian and deleted the wrong file"
+        f"second ({history.names}: {history.files}). Neither is valid until the register's "
+        "keeper has asked the custodian and deleted the wrong file"
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """The entries of one certificate.
+    """The enrolments of one certificate.
 
     Attributes:
-        accepted: those that follow one another, the oldest first.
-        conflicting: those that bring another signing key and do not follow.
+        accepted: the enrolments that keep or properly replace the signing key, oldest first.
+        conflicting: the enrolments that have another signing key without the consent of the
+            previous one.
     """
 
     accepted: tuple[Enrolment, ...]
@@ -309,50 +325,59 @@ class Line:
 
     @property
     def current(self) -> Enrolment | None:
-        """The valid entry; None if two contradict each other, or no one is enrolled."""
-        return self.accepted[-1] if self.accepted and not self.conflicting else None
+        """The valid enrolment; None if there is a conflict, or no one is enrolled."""
+        if self.conflicting or not self.accepted:
+            return None
+        return self.accepted[-1]
 
     @property
     def names(self) -> str:
-        """The names that the entries give, for messages."""
-        return " or ".join(
-            dict.fromkeys(one.name for one in (*self.accepted[-1:], *self.conflicting))
-        )
+        """The names in the latest accepted and all conflicting enrolments, for messages."""
+        enrolments = (*self.accepted[-1:], *self.conflicting)
+        return " or ".join(dict.fromkeys(enrolment.name for enrolment in enrolments))
 
     @property
     def files(self) -> str:
-        """The names of the entries' files, for messages."""
-        return ", ".join(one.file for one in (*self.accepted, *self.conflicting))
+        """The file names of all enrolments, for messages."""
+        return ", ".join(enrolment.file for enrolment in (*self.accepted, *self.conflicting))
 
     @property
     def renamed(self) -> tuple[tuple[Enrolment, Enrolment], ...]:
-        """The entries in which a name changed, each with the one before it."""
+        """The pairs of consecutive accepted enrolments between which the name changed."""
         return tuple(
-            (one, after)
-            for one, after in pairwise(self.accepted)
-            if comparable(one.name) != comparable(after.name)
+            (before, after)
+            for before, after in pairwise(self.accepted)
+            if comparable(before.name) != comparable(after.name)
         )
 
     def keys_at(self, at_ms: int) -> frozenset[bytes]:
-        """Return the signing keys that were valid at a time, as exactly as clocks agree."""
-        earlier = (
-            one.key for one, after in pairwise(self.accepted) if after.at_ms > at_ms - SKEW_MS
-        )
-        return frozenset((*earlier, *(one.key for one in self.accepted[-1:])))
+        """Return the signing keys that were valid at a time, allowing for clock skew."""
+        keys = [
+            before.key for before, after in pairwise(self.accepted) if after.at_ms > at_ms - SKEW_MS
+        ]
+        if self.accepted:
+            keys.append(self.accepted[-1].key)
+        return frozenset(keys)
 
 
 def line_of(entries: Iterable[Enrolment], *, at_ms: int) -> Line:
-    """Return the line of one certificate's entries, as it was at a time."""
-    known = (one for one in entries if not is_ahead(one.at_ms, at_ms))
+    """Sort one certificate's enrolments into accepted and conflicting ones.
+
+    Enrolments dated after `at_ms` are ignored.
+    """
+    existing = [enrolment for enrolment in entries if not is_ahead(enrolment.at_ms, at_ms)]
+    existing.sort(key=lambda enrolment: (enrolment.at_ms, enrolment.signature))
     accepted: list[Enrolment] = []
     conflicting: list[Enrolment] = []
-    for one in dict.fromkeys(sorted(known, key=lambda one: (one.at_ms, one.signature))):
-        # No one replaces a signing key without having it.
-        follows = not accepted or accepted[-1].key in (one.key, one.replaced_key)
-        (accepted if follows else conflicting).append(one)
+    for enrolment in dict.fromkeys(existing):
+        # After the first enrolment, only the current signing key can sign or consent to the next.
+        if not accepted or accepted[-1].key in (enrolment.key, enrolment.replaced_key):
+            accepted.append(enrolment)
+        else:
+            conflicting.append(enrolment)
     return Line(tuple(accepted), tuple(conflicting))
 
 
 def is_ahead(at_ms: int, now_ms: int) -> bool:
-    """Return whether a time is after now, by more than clocks differ."""
+    """Return whether a time is in the future by more than the allowed clock skew."""
     return at_ms > now_ms + SKEW_MS

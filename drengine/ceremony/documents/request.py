@@ -19,7 +19,7 @@ from drengine.model.canonical import canonical, sha256_hex
 
 REQUEST_TYPE: Final = "drengine/ceremony-request/v1"
 MAX_REQUEST_BYTES: Final = 32 * 1024
-"""Ten custodians, eight witnesses and every text as long as it may be, in any script."""
+"""Enough for ten custodians and eight witnesses, with the longest texts in any script."""
 MAX_VALID_MS: Final = 7 * 24 * 3_600_000
 _MAX_WITNESSES: Final = 8
 _KEY_SIZES: Final = range(400, 600)
@@ -42,11 +42,12 @@ class Invited:
 
 @dataclass(frozen=True, slots=True)
 class CeremonyRequest:
-    """A request, as it is written, carried and shown.
+    """The combiner's request for shares, which every custodian receives.
 
     Attributes:
-        combiner_key: the one-time key's public half, which shares are sealed to.
-        combiner_signs: the public Ed25519 key that signs which blob was made, and then is gone.
+        combiner_key: the public half of the one-time key, to which shares are sealed.
+        combiner_signs: the public Ed25519 key that signs the record of the restore blob. Its
+            private half is destroyed afterwards.
     """
 
     ceremony: str
@@ -87,20 +88,23 @@ class CeremonyRequest:
 
     @property
     def unenrolled(self) -> tuple[str, ...]:
-        """The x5t#S256 of those whom no register named: they contribute under any name."""
-        return tuple(one.x5t_256 for one in self.custodians if not one.key)
+        """The x5t#S256 of the custodians who aren't enrolled and may use any name."""
+        return tuple(custodian.x5t_256 for custodian in self.custodians if not custodian.key)
 
     def invited(self, x5t_256: str) -> Invited | None:
-        """Return the custodian of that certificate, None if not invited."""
-        return next((one for one in self.custodians if one.x5t_256 == x5t_256), None)
+        """Return the custodian with this certificate; None if the certificate isn't invited."""
+        for custodian in self.custodians:
+            if custodian.x5t_256 == x5t_256:
+                return custodian
+        return None
 
     def to_json(self) -> dict[str, Any]:
         """Return the request as a JSON object."""
-        facts = json_of(self)
-        combiner = {name: facts.pop(f"combiner_{name}") for name in ("host", "key", "signs")}
+        document = json_of(self)
+        combiner = {name: document.pop(f"combiner_{name}") for name in ("host", "key", "signs")}
         return {
-            "class": facts.pop("run_class"),
-            **facts,
+            "class": document.pop("run_class"),
+            **document,
             "type": REQUEST_TYPE,
             "combiner": {**combiner, "name": self.combiner},
         }
@@ -111,11 +115,11 @@ class CeremonyRequest:
 
 
 def parse_request(data: bytes) -> CeremonyRequest:
-    """Read a request."""
+    """Read a request, and check it against the rules of dual control."""
     request = read_document(
         data,
         REQUEST_TYPE,
-        _parse,
+        _read_request,
         what="the ceremony request",
         max_bytes=MAX_REQUEST_BYTES,
         hint="Ask the combiner for the request file again; nothing was opened.",
@@ -124,41 +128,45 @@ def parse_request(data: bytes) -> CeremonyRequest:
     return request
 
 
-def _parse(found: Fields) -> CeremonyRequest:
-    custodians = found.each("custodians", _invited, least=MIN_CUSTODIANS, most=MAX_CUSTODIANS)
+def _read_request(fields: Fields) -> CeremonyRequest:
+    custodians = fields.each(
+        "custodians", _read_custodian, least=MIN_CUSTODIANS, most=MAX_CUSTODIANS
+    )
     return CeremonyRequest(
-        ceremony=found.text("ceremony"),
-        run_class=found.choice("class", CLASSES),
-        purpose=found.text("purpose"),
-        run=found.text("run", empty=True),
-        step=found.text("step", empty=True),
-        target=found.text("target"),
-        exchange_x5t_256=found.thumbprint("exchange_x5t_256"),
-        exchange_subject=found.text("exchange_subject", empty=True),
-        domain_sha256=found.digest("domain_sha256"),
-        required=found.number("required", least=MIN_REQUIRED, most=len(custodians)),
+        ceremony=fields.text("ceremony"),
+        run_class=fields.choice("class", CLASSES),
+        purpose=fields.text("purpose"),
+        run=fields.text("run", empty=True),
+        step=fields.text("step", empty=True),
+        target=fields.text("target"),
+        exchange_x5t_256=fields.thumbprint("exchange_x5t_256"),
+        exchange_subject=fields.text("exchange_subject", empty=True),
+        domain_sha256=fields.digest("domain_sha256"),
+        required=fields.number("required", least=MIN_REQUIRED, most=len(custodians)),
         custodians=tuple(custodians),
-        **found.inner("combiner", _combiner),
-        witnesses=found.texts("witnesses", most=_MAX_WITNESSES),
-        opened_ms=found.time("opened_ms"),
-        expires_ms=found.time("expires_ms"),
-        tool_version=found.text("tool_version"),
-        tool_sha256=found.digest("tool_sha256"),
+        **fields.inner("combiner", _read_combiner),
+        witnesses=fields.texts("witnesses", most=_MAX_WITNESSES),
+        opened_ms=fields.time("opened_ms"),
+        expires_ms=fields.time("expires_ms"),
+        tool_version=fields.text("tool_version"),
+        tool_sha256=fields.digest("tool_sha256"),
     )
 
 
-def _combiner(found: Fields) -> dict[str, Any]:
+def _read_combiner(fields: Fields) -> dict[str, Any]:
     return {
-        "combiner": found.text("name"),
-        "combiner_host": found.text("host"),
-        "combiner_key": found.binary("key", sizes=_KEY_SIZES),
-        "combiner_signs": found.binary("signs", sizes=(32,)),
+        "combiner": fields.text("name"),
+        "combiner_host": fields.text("host"),
+        "combiner_key": fields.binary("key", sizes=_KEY_SIZES),
+        "combiner_signs": fields.binary("signs", sizes=(32,)),
     }
 
 
-def _invited(one: Fields) -> Invited:
+def _read_custodian(fields: Fields) -> Invited:
     return Invited(
-        one.thumbprint("x5t_256"), one.text("name", empty=True), one.binary("key", sizes=(0, 32))
+        fields.thumbprint("x5t_256"),
+        fields.text("name", empty=True),
+        fields.binary("key", sizes=(0, 32)),
     )
 
 
@@ -166,15 +174,16 @@ def check_request(request: CeremonyRequest) -> None:
     """Check a request against the rules of dual control.
 
     Raises:
-        CeremonyError: says which rule.
+        CeremonyError: someone has two roles, an incident has no witness, or the period of validity
+            is empty or too long.
         QuorumError: a custodian is listed twice.
     """
     _check_distinct(request.custodians)
-    for one in request.custodians:
-        if one.name and comparable(one.name) == comparable(request.combiner):
+    for custodian in request.custodians:
+        if custodian.name and comparable(custodian.name) == comparable(request.combiner):
             raise CeremonyError(
-                f"the combiner {request.combiner!r} is one of the custodians ({one.x5t_256}); "
-                "no one can be both",
+                f"the combiner {request.combiner!r} is one of the custodians "
+                f"({custodian.x5t_256}); no one can be both",
                 hint="Let someone else combine.",
             )
     _check_witnesses(request)
@@ -184,9 +193,10 @@ def check_request(request: CeremonyRequest) -> None:
 
 def _check_distinct(custodians: Sequence[Invited]) -> None:
     """Check that each certificate, name and signing key is listed once."""
-    for at, later in enumerate(custodians):
-        for earlier in custodians[:at]:
-            if (common := in_common(earlier, later)) is not None:
+    for index, later in enumerate(custodians):
+        for earlier in custodians[:index]:
+            common = in_common(earlier, later)
+            if common is not None:
                 raise QuorumError(
                     f"the request lists {common} twice: {earlier.x5t_256} ({earlier.name!r}) and "
                     f"{later.x5t_256} ({later.name!r})",
@@ -195,13 +205,15 @@ def _check_distinct(custodians: Sequence[Invited]) -> None:
                 )
 
 
-def in_common(one: Invited, other: Invited) -> str | None:
-    """Say by what two custodians are the same person; None if they are two."""
-    if one.x5t_256 == other.x5t_256:
+def in_common(first: Invited, second: Invited) -> str | None:
+    """Return a phrase for what shows two custodians to be one person; None if nothing does."""
+    if first.x5t_256 == second.x5t_256:
         return "one custodian"
-    if one.name and other.name and comparable(one.name) == comparable(other.name):
-        return f"the name {other.name!r}"
-    return "one signing key" if one.key and one.key == other.key else None
+    if first.name and second.name and comparable(first.name) == comparable(second.name):
+        return f"the name {second.name!r}"
+    if first.key and first.key == second.key:
+        return "one signing key"
+    return None
 
 
 def _check_witnesses(request: CeremonyRequest) -> None:
@@ -211,9 +223,15 @@ def _check_witnesses(request: CeremonyRequest) -> None:
             "a ceremony of class incident needs a witness, and the request names none",
             hint="Name one with --witness; a witness is neither combiner nor custodian.",
         )
-    both = [one for one in request.custodians if comparable(one.name) in witnesses]
-    if both or comparable(request.combiner) in witnesses or len(set(witnesses)) != len(witnesses):
-        who = "".join(f" ({one.name!r}, {one.x5t_256})" for one in both)
+    witnessing_custodians = [
+        custodian for custodian in request.custodians if comparable(custodian.name) in witnesses
+    ]
+    is_combiner_a_witness = comparable(request.combiner) in witnesses
+    is_named_twice = len(set(witnesses)) != len(witnesses)
+    if witnessing_custodians or is_combiner_a_witness or is_named_twice:
+        who = "".join(
+            f" ({custodian.name!r}, {custodian.x5t_256})" for custodian in witnessing_custodians
+        )
         raise CeremonyError(
             f"a witness is also combiner or custodian{who}, or is named twice; no one can be both",
             hint="Name someone else with --witness.",

@@ -13,36 +13,39 @@ MAX_RESULT_BYTES: Final = 3 * 1024 * 1024
 
 
 class CeremonyResult(NamedTuple):
-    """What the combiner returns to the operator."""
+    """The restore blob and transcript that the combiner returns to the operator."""
 
     blob: bytes
     transcript: bytes
 
     def to_bytes(self) -> bytes:
-        """Return the file. Base64 keeps both digests intact if its line ends are changed."""
+        """Return the file's content. Base64 keeps both digests intact if line ends are changed."""
         parts = {name: encode_base64(data) for name, data in self._asdict().items()}
         return canonical({"type": RESULT_TYPE, **parts})
 
 
 def type_of(data: bytes) -> str:
     """Return the type that a ceremony's document claims; empty for any other file."""
-    return str(_members(data).get("type", ""))
+    return str(_load_object(data).get("type", ""))
 
 
 def parse_result(data: bytes) -> CeremonyResult:
     """Unpack a result without verifying it."""
-    found = _members(data)
+    document = _load_object(data)
     try:
-        blob, transcript = (decode_base64(text(found[key], key)) for key in CeremonyResult._fields)
+        blob, transcript = (
+            decode_base64(text(document[key], key)) for key in CeremonyResult._fields
+        )
     except (KeyError, ValueError, CeremonyError):
         hint = "Ask the combiner for the file again."
         raise CeremonyError("the ceremony's result is damaged", hint=hint) from None
     return CeremonyResult(blob, transcript)
 
 
-def _members(data: bytes) -> dict[str, object]:
+def _load_object(data: bytes) -> dict[str, object]:
+    """Return the JSON object in a file; empty if the file doesn't contain one."""
     try:
-        found = load_json(data, max_bytes=MAX_RESULT_BYTES)
+        document = load_json(data, max_bytes=MAX_RESULT_BYTES)
     except CeremonyError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.ceremony.documents.request import CeremonyRequest
@@ -33,7 +33,7 @@ class ScriptStep:
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """Someone in the room or at the other end of the line."""
+    """A participant of the ceremony, on site or remote."""
 
     part: str
     name: str
@@ -72,37 +72,48 @@ def make_script(
     """Return the script of a ceremony.
 
     Parameters:
-        names: the custodians' names, where a register knows them.
-        request: fills in what is known once the ceremony is open; without one the paper
-            has lines to write on.
+        names: the custodians' names, if a register has them.
+        request: the request of an open ceremony, whose values are filled in. Without a request,
+            the script has blank lines to write on.
 
     Raises:
         InputError: the runbook has no step that waits for a restore blob.
     """
-    delivery = _delivery_of(runbook)
-    lines = list(_lines(runbook, delivery, required, run_class))
+    delivery = _find_blob_delivery(runbook)
+    lines = list(_script_lines(runbook, delivery, required, run_class))
     steps = tuple(
         ScriptStep(number, part, who, text, command)
         for number, (part, who, text, command) in enumerate(lines, start=1)
     )
-    return Script(
+    script = Script(
         title=runbook.title,
         run_class=run_class,
         runbook=runbook.name,
         runbook_sha256=runbook.sha256,
-        ceremony=request.ceremony if request else _BLANK,
-        target=request.target if request else _BLANK,
-        exchange=request.exchange_x5t_256 if request else _BLANK,
-        domain=request.domain_sha256 if request else _BLANK,
-        code=request.code if request else _BLANK,
-        words=request.words if request else _BLANK,
+        ceremony=_BLANK,
+        target=_BLANK,
+        exchange=_BLANK,
+        domain=_BLANK,
+        code=_BLANK,
+        words=_BLANK,
         quorum=f"{required} of {custodians}",
         roles=tuple(_roles(names, custodians, request, run_class)),
         steps=steps,
     )
+    if request is None:
+        return script
+    return replace(
+        script,
+        ceremony=request.ceremony,
+        target=request.target,
+        exchange=request.exchange_x5t_256,
+        domain=request.domain_sha256,
+        code=request.code,
+        words=request.words,
+    )
 
 
-def _delivery_of(runbook: Runbook) -> Step:
+def _find_blob_delivery(runbook: Runbook) -> Step:
     for step in runbook.steps:
         if step.delivery is not None and step.delivery.kind == BLOB_KIND:
             return step
@@ -115,7 +126,9 @@ def _roles(
     yield Role("Combiner", request.combiner if request else "", "offline machine, its own medium")
     yield Role("Operator", "", "networked machine; never in the combiner's room with a share")
     witnesses = request.witnesses if request else ()
-    for witness in witnesses or ("",) * (1 if run_class == "incident" else 0):
+    if not witnesses and run_class == "incident":
+        witnesses = ("",)  # an incident needs a witness, so leave a line for the name
+    for witness in witnesses:
         yield Role("Witness", witness, "neither combiner nor custodian")
     for number in range(custodians):
         yield Role(f"Custodian {number + 1}", names[number] if number < len(names) else "")
@@ -177,48 +190,51 @@ Witness: All exceptions are written down on the exception pages, or there are no
 """
 
 
-Line = tuple[str, str, str, str]
+_ScriptLine = tuple[str, str, str, str]
+"""The part of the script, who acts, what they do, and the command."""
 
 
-def _lines(runbook: Runbook, delivery: Step, required: int, run_class: str) -> Iterator[Line]:
-    yield from _read("Before", _BEFORE)
+def _script_lines(
+    runbook: Runbook, delivery: Step, required: int, run_class: str
+) -> Iterator[_ScriptLine]:
+    yield from _parse_lines("Before", _BEFORE)
     if run_class == "incident":
-        yield from _read("Before", _INCIDENT)
-    members = [
+        yield from _parse_lines("Before", _INCIDENT)
+    group_steps = [
         step for step in runbook.steps if step.group == delivery.group and step.group is not None
     ]
-    for step in members or [delivery]:
+    for step in group_steps or [delivery]:
         part = f"{step.title or step.id} ({step.id})"
         if step.id != delivery.id:
-            yield part, "Operator", _of_run(step), ""
+            yield part, "Operator", _describe_run_step(step), ""
             continue
-        yield from _read(part, _OPENING)
+        yield from _parse_lines(part, _OPENING)
         for number in range(1, required + 1):
             which = _ordinal(number)
             text = _CONTRIBUTION.format(which=which, required=required, number=number)
-            yield from _read(part, text)
-        yield from _read(part, _COMBINING)
-    yield from _read("After", _AFTER)
+            yield from _parse_lines(part, text)
+        yield from _parse_lines(part, _COMBINING)
+    yield from _parse_lines("After", _AFTER)
 
 
-def _read(part: str, text: str) -> Iterator[Line]:
-    """Yield the lines of a part: who, what, and the command if there is one."""
+def _parse_lines(part: str, text: str) -> Iterator[_ScriptLine]:
+    """Yield one script line for each paragraph `WHO: TEXT`, which may end with `$ COMMAND`."""
     for paragraph in text.strip().split("\n\n"):
-        written, _, command = paragraph.partition("\n$ ")
-        who, _, what = " ".join(written.split()).partition(": ")
-        yield part, who, what, command
+        instruction, _, command = paragraph.partition("\n$ ")
+        who, _, action = " ".join(instruction.split()).partition(": ")
+        yield part, who, action, command
 
 
-def _of_run(step: Step) -> str:
+def _describe_run_step(step: Step) -> str:
     match step.kind:
         case StepKind.GATE:
-            asked = step.gate.ask if step.gate else ""
+            question = step.gate.ask if step.gate else ""
             # The runbook's text has expressions; on paper they are placeholders, as in commands.
-            asked = re.sub(r"\$\{inputs\.(\w+)\}", lambda found: found[1].upper(), asked)
-            return f"The gate is decided by its approvers: {asked}"
+            question = re.sub(r"\$\{inputs\.(\w+)\}", lambda match: match[1].upper(), question)
+            return f"The gate is decided by its approvers: {question}"
         case StepKind.DELIVERY:
-            asked = step.delivery.ask if step.delivery else ""
-            return f"The run waits for: {asked}"
+            question = step.delivery.ask if step.delivery else ""
+            return f"The run waits for: {question}"
         case _:
             return "The run does this step and shows it as done."
 

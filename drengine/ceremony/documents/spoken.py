@@ -16,7 +16,7 @@ from drengine.ceremony.documents.encoding import decode_base64url
 
 CODE_BYTES: Final = 12
 _LETTERS: Final = 4
-"""How much of a word counts, so that nobody is refused for writing "harbour"."""
+"""How many letters of a word are compared, so that "harbour" is accepted for "harbor"."""
 _DIGITS_IN_GROUP: Final = 4
 _MAX_WRONG_WORDS: Final = 2
 _ATTEMPTS_WITH_POSITION: Final = 3
@@ -43,11 +43,11 @@ _WORDS: Final = """
     violin volcano wagon walnut waltz wander window winter wizard wolf yacht yellow yogurt zebra
     zipper zodiac
 """.split()  # noqa: SIM905 - 256 quoted words are harder to read
-_STARTS: Final = tuple(word[:_LETTERS] for word in _WORDS)
+_PREFIXES: Final = tuple(word[:_LETTERS] for word in _WORDS)
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class WordComparison:
     """The result of comparing typed words. No text in it contains an expected word.
 
     Attributes:
@@ -81,7 +81,7 @@ def words_of(digest: str) -> str:
 
 
 def code_of(digest: str) -> str:
-    """Return the same code as six groups of four hex digits."""
+    """Return the same 96 bits as `words_of`, as six groups of four hex digits."""
     return _code_bytes(digest).hex(" ", _DIGITS_IN_GROUP // 2)
 
 
@@ -100,7 +100,9 @@ def blob_words(sha256: str) -> str:
     return words_of(sha256)
 
 
-def compare_words(typed: str, digests: Iterable[str], *, accept_digits: bool = False) -> Comparison:
+def compare_words(
+    typed: str, digests: Iterable[str], *, accept_digits: bool = False
+) -> WordComparison:
     """Return which digest's words a person typed, or else where the mistake is.
 
     Case, blanks, punctuation and numbering don't count. A difference is named only if ten of the
@@ -115,18 +117,18 @@ def compare_words(typed: str, digests: Iterable[str], *, accept_digits: bool = F
             person's screen, because they could copy it without hearing anything.
     """
     text = _plain_text(typed)
-    heard = _starts_of_words(text)
+    heard = _word_prefixes(text)
     digits = "".join(re.findall(r"[^\W_]", text))
     differences = []
     for digest in digests:
         code = _code_bytes(digest)
-        expected = [_STARTS[byte] for byte in code]
+        expected = [_PREFIXES[byte] for byte in code]
         if heard == expected or (accept_digits and digits == code.hex()):
-            return Comparison(digest)
+            return WordComparison(digest)
         differences.append(_describe_difference(heard, expected))
     is_in_digits = accept_digits and re.fullmatch(r"[0-9a-f]+", digits)
     typo = "" if is_in_digits else _describe_typo(heard)
-    return Comparison(typo=typo, difference=next(filter(None, differences), ""))
+    return WordComparison(typo=typo, difference=next(filter(None, differences), ""))
 
 
 def _code_bytes(digest: str) -> bytes:
@@ -138,19 +140,19 @@ def _plain_text(typed: str) -> str:
     return unicodedata.normalize("NFKC", typed).replace("\N{SOFT HYPHEN}", "").casefold()
 
 
-def _starts_of_words(text: str) -> list[str]:
+def _word_prefixes(text: str) -> list[str]:
     return [word[:_LETTERS] for word in re.findall(r"[^\W\d_]+", text)]
 
 
 def _describe_typo(heard: Sequence[str]) -> str:
     if len(heard) != CODE_BYTES:
         return f"Expected twelve words, but got {len(heard)}."
-    unknown = [position for position, word in enumerate(heard, 1) if word not in _STARTS]
-    return f"{_name_positions(unknown)} not in the word list." if unknown else ""
+    unknown = [position for position, word in enumerate(heard, 1) if word not in _PREFIXES]
+    return f"{_format_positions(unknown)} not in the word list." if unknown else ""
 
 
 def _describe_difference(heard: list[str], expected: list[str]) -> str:
-    """Return where the words differ; empty if they differ too much to be a slip."""
+    """Return where the words differ; empty if they differ too much to be a typing mistake."""
     if len(heard) != len(expected):
         if missing := _position_of_extra_word(expected, heard):
             return f"Word {missing} is missing."
@@ -160,7 +162,7 @@ def _describe_difference(heard: list[str], expected: list[str]) -> str:
     wrong = [index for index, word in enumerate(heard) if word != expected[index]]
     if len(wrong) > _MAX_WRONG_WORDS:
         return ""
-    subject = _name_positions([index + 1 for index in wrong])
+    subject = _format_positions([index + 1 for index in wrong])
     is_swap = sorted(heard) == sorted(expected)
     return f"{subject} swapped." if is_swap else f"{subject} wrong."
 
@@ -174,6 +176,6 @@ def _position_of_extra_word(longer: list[str], shorter: list[str]) -> int:
     return 0
 
 
-def _name_positions(positions: Sequence[int]) -> str:
+def _format_positions(positions: Sequence[int]) -> str:
     *others, last = map(str, positions)
     return f"Words {', '.join(others)} and {last} are" if others else f"Word {last} is"

@@ -19,16 +19,18 @@ from drengine.model.canonical import sha256_hex
 from drengine.text import utf8_bytes
 
 _ATTRIBUTE: Final = "security_domain_encrypted_data"
-_MARKS: Final = re.compile(
+_TERRAFORM_MARKERS: Final = re.compile(
     rb'"(?:terraform_version|lineage|sensitive|%s)"\s*:|\\"(?:EncData|SharedKeys)\\"'
     % _ATTRIBUTE.encode()
 )
 """Each kind of Terraform's JSON has one of these, and a security domain has none."""
 
-_OF_AZURE: Final = re.compile(r"(?:azurerm|azapi)_\w+")
-_ID: Final = re.compile(r"(?:/subscriptions/|https://)[^?#]+", re.IGNORECASE)
+_AZURE_RESOURCE_TYPE: Final = re.compile(r"(?:azurerm|azapi)_\w+")
+_AZURE_ID: Final = re.compile(r"(?:/subscriptions/|https://)[^?#]+", re.IGNORECASE)
 _GUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_SAVE_AGAIN: Final = "Save the output of 'terraform show -json' or 'tofu show -json', and use that."
+_SAVE_AGAIN_HINT: Final = (
+    "Save the output of 'terraform show -json' or 'tofu show -json', and use that."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,7 @@ class Embedded:
     """A security domain in one of Terraform's files.
 
     Attributes:
-        name: unique in its file: the HSM's name, or else that of the output.
+        name: the HSM's name, or else the output's name; unique in its file.
         hsm: the HSM's name in lower case; empty for an output, which doesn't record it.
     """
 
@@ -47,7 +49,7 @@ class Embedded:
 
 def is_terraform(data: bytes) -> bool:
     """Return whether a file, which may be damaged, is a state or JSON output of Terraform."""
-    return _MARKS.search(utf8_bytes(data)) is not None
+    return _TERRAFORM_MARKERS.search(utf8_bytes(data)) is not None
 
 
 def embedded_domains(data: bytes) -> list[Embedded]:
@@ -57,87 +59,114 @@ def embedded_domains(data: bytes) -> list[Embedded]:
         DomainError: the file is damaged or encrypted.
     """
     try:
-        top = json.loads(utf8_bytes(data))
-        found = [*_of_resources(top), *_of_outputs(_outputs(top), ())]
+        document = json.loads(utf8_bytes(data))
+        domains = [
+            *_domains_in_resources(document),
+            *_domains_in_outputs(_find_outputs(document), ()),
+        ]
     except (ValueError, RecursionError):
         raise DomainError(
             "reading Terraform's file: it is not complete JSON",
             hint="Save it again with 'terraform state pull' or 'terraform output -json'.",
         ) from None
-    if isinstance(top, dict) and "encrypted_data" in top:
+    if isinstance(document, dict) and "encrypted_data" in document:
         raise DomainError(
             "reading Terraform's file: the state is encrypted",
             hint="Save the output of 'tofu show -json', and use that file.",
         )
     unique: dict[bytes, Embedded] = {}
-    for one in found:
-        unique.setdefault(one.data, one)  # an output usually repeats a resource's attribute
-    uses = Counter(one.name for one in unique.values())
-    return [
-        one if uses[one.name] == 1 else replace(one, name=f"{one.name}.{sha256_hex(one.data)[:8]}")
-        for one in unique.values()
-    ]
+    for domain in domains:
+        unique.setdefault(domain.data, domain)  # an output usually repeats a resource's attribute
+    name_counts = Counter(domain.name for domain in unique.values())
+    uniquely_named = []
+    for domain in unique.values():
+        if name_counts[domain.name] == 1:
+            uniquely_named.append(domain)
+        else:
+            name = f"{domain.name}.{sha256_hex(domain.data)[:8]}"
+            uniquely_named.append(replace(domain, name=name))
+    return uniquely_named
 
 
-def preferred(found: Sequence[Embedded], hsm: str, sha256: str = "") -> Embedded | None:
-    """Return the only domain with this digest or for this HSM, else the only unnamed one."""
-    fitting = [one for one in found if sha256_hex(one.data) == sha256] or [
-        one for one in found if hsm and hsm.lower() in (one.hsm, one.name.rpartition(".")[2])
-    ]
-    candidates = fitting or [one for one in found if not (hsm and one.hsm)]
+def preferred(domains: Sequence[Embedded], hsm: str, sha256: str = "") -> Embedded | None:
+    """Choose a domain by its digest, else by its HSM, else because it is the only possible one.
+
+    Return None if no domain fits, or if several fit equally well.
+    """
+    candidates = [domain for domain in domains if sha256_hex(domain.data) == sha256]
+    if not candidates and hsm:
+        candidates = [
+            domain
+            for domain in domains
+            if hsm.lower() in (domain.hsm, domain.name.rpartition(".")[2])
+        ]
+    if not candidates and hsm:
+        # An output doesn't record its HSM, so it may belong to this one.
+        candidates = [domain for domain in domains if not domain.hsm]
+    elif not candidates:
+        candidates = list(domains)
     return candidates[0] if len(candidates) == 1 else None
 
 
-def _of_resources(value: object) -> Iterator[Embedded]:
-    if isinstance(value, dict):
-        if data := _domain(value.get(_ATTRIBUTE)):
-            hsm = _word(name) if isinstance(name := value.get("name"), str) else ""
+def _domains_in_resources(node: object) -> Iterator[Embedded]:
+    if isinstance(node, dict):
+        if data := _domain_bytes(node.get(_ATTRIBUTE)):
+            name = node.get("name")
+            hsm = _sanitize_name(name) if isinstance(name, str) else ""
             if hsm:
                 yield Embedded(hsm, hsm, data)
-        value = list(value.values())
-    if isinstance(value, list):
-        for one in value:
-            yield from _of_resources(one)
+        node = list(node.values())
+    if isinstance(node, list):
+        for child in node:
+            yield from _domains_in_resources(child)
 
 
-def _outputs(top: object) -> object:
-    if not isinstance(top, dict) or top.keys().isdisjoint(("terraform_version", "lineage")):
-        return top
-    values = top.get("values", top)  # `show -json` has one more level
+def _find_outputs(document: object) -> object:
+    """Return the outputs of a state or of `show -json`; `output -json` is returned as it is."""
+    if not isinstance(document, dict) or document.keys().isdisjoint(
+        ("terraform_version", "lineage")
+    ):
+        return document
+    values = document.get("values", document)  # `show -json` has one more level
     return values.get("outputs") if isinstance(values, dict) else None
 
 
-def _of_outputs(value: object, path: tuple[str, ...]) -> Iterator[Embedded]:
-    if data := _domain(value):
-        yield Embedded(_word(".".join(path)) or "output", "", data)
-    elif isinstance(value, dict | list):
-        for key, one in value.items() if isinstance(value, dict) else enumerate(value):
-            yield from _of_outputs(one, path if key == "value" else (*path, str(key)))
+def _domains_in_outputs(node: object, path: tuple[str, ...]) -> Iterator[Embedded]:
+    if data := _domain_bytes(node):
+        yield Embedded(_sanitize_name(".".join(path)) or "output", "", data)
+    elif isinstance(node, dict | list):
+        children = node.items() if isinstance(node, dict) else enumerate(node)
+        for key, child in children:
+            yield from _domains_in_outputs(child, path if key == "value" else (*path, str(key)))
 
 
-def _domain(value: object) -> bytes:
-    """Return a string that is itself a domain, not one that has a domain beside other data."""
+def _domain_bytes(value: object) -> bytes:
+    """Return `value` as bytes if it is a string with a domain and nothing else; otherwise empty."""
     if not isinstance(value, str) or '"SharedKeys"' not in value:
         return b""
     try:
-        inner = json.loads(value)
+        document = json.loads(value)
     except ValueError:
         return b""
-    is_domain = isinstance(inner, dict) and inner.keys() == {"EncData", "SharedKeys", "version"}
+    is_domain = isinstance(document, dict) and document.keys() == {
+        "EncData",
+        "SharedKeys",
+        "version",
+    }
     return value.encode() if is_domain else b""
 
 
-def _word(name: str) -> str:
+def _sanitize_name(name: str) -> str:
     return re.sub(r"[^a-z0-9_.-]", "-", name.lower())[:100]
 
 
 @dataclass(frozen=True, slots=True)
 class Managed:
-    """A resource of Azure in a state.
+    """An Azure resource in a Terraform state.
 
     Attributes:
         address: as `terraform state rm` takes it, with modules and index.
-        grant: of a role assignment, the GUIDs of principal and role in lower case: `A/B`.
+        grant: for a role assignment, `PRINCIPAL/ROLE` as GUIDs in lower case; otherwise empty.
     """
 
     address: str
@@ -147,59 +176,73 @@ class Managed:
 
 
 def managed_resources(data: bytes) -> list[Managed]:
-    """Return the resources of Azure in a state, or in `show -json` of a state or a saved plan.
+    """Return the Azure resources in a state, or in `show -json` of a state or a saved plan.
 
     Raises:
-        InputFileError: it is none of these, or it is damaged or encrypted.
+        InputFileError: the file is none of these, is damaged or encrypted, or has no resources.
     """
     text = utf8_bytes(data).decode(errors="replace")
     # The wrappers of CI systems and Terragrunt print lines before and after the JSON.
     start = re.search(r'^[ \t]*(\{)\s*"', text, re.MULTILINE)
     try:
-        top, _ = json.JSONDecoder().raw_decode(text, start.start(1) if start else 0)
-        if "encrypted_data" in top:
-            raise InputFileError("the state is encrypted", hint=_SAVE_AGAIN)
-        if "lineage" in top:
-            found = [*_in_state(top["resources"])]
-        elif "format_version" in top:
-            state = top.get("prior_state") or top
-            found = [*_in_module((state.get("values") or {}).get("root_module") or {})]
+        document, _ = json.JSONDecoder().raw_decode(text, start.start(1) if start else 0)
+        if "encrypted_data" in document:
+            raise InputFileError("the state is encrypted", hint=_SAVE_AGAIN_HINT)
+        if "lineage" in document:
+            resources = [*_resources_in_state(document["resources"])]
+        elif "format_version" in document:
+            state = document.get("prior_state") or document
+            resources = [
+                *_resources_in_module((state.get("values") or {}).get("root_module") or {})
+            ]
         else:
-            raise InputFileError("it is not a state of Terraform", hint=_SAVE_AGAIN)
-        if not found:  # what `terraform show -json` prints in the wrong folder or workspace
+            raise InputFileError("it is not a state of Terraform", hint=_SAVE_AGAIN_HINT)
+        if not resources:  # what `terraform show -json` prints in the wrong folder or workspace
             hint = "Save it again in the folder and workspace that manage the HSM."
             raise InputFileError("the state has no resources", hint=hint)
-        return [one for entry in found if (one := _managed(*entry))]
+        azure_resources = (_to_azure_resource(*resource) for resource in resources)
+        return [resource for resource in azure_resources if resource is not None]
     except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
-        raise InputFileError("it is not a complete state in JSON", hint=_SAVE_AGAIN) from None
+        raise InputFileError("it is not a complete state in JSON", hint=_SAVE_AGAIN_HINT) from None
 
 
-def _in_module(module: Any) -> Iterator[tuple[str, str, Any]]:
-    for one in module.get("resources") or ():
-        if one["mode"] == "managed" and not one.get("deposed_key"):
-            yield one["address"], one["type"], one.get("values") or {}
+def _resources_in_module(module: Any) -> Iterator[tuple[str, str, Any]]:
+    """Yield address, type and attributes of each managed resource in `show -json` output."""
+    for resource in module.get("resources") or ():
+        if resource["mode"] == "managed" and not resource.get("deposed_key"):
+            yield resource["address"], resource["type"], resource.get("values") or {}
     for child in module.get("child_modules") or ():
-        yield from _in_module(child)
+        yield from _resources_in_module(child)
 
 
-def _in_state(resources: Any) -> Iterator[tuple[str, str, Any]]:
-    for one in resources:
-        block = ".".join(filter(None, (one.get("module"), one["type"], one["name"])))
-        for instance in one["instances"] if one["mode"] == "managed" else ():
+def _resources_in_state(resources: Any) -> Iterator[tuple[str, str, Any]]:
+    """Yield address, type and attributes of each managed resource instance in a state file."""
+    for resource in resources:
+        block = ".".join(filter(None, (resource.get("module"), resource["type"], resource["name"])))
+        if resource["mode"] != "managed":
+            continue
+        for instance in resource["instances"]:
             key = instance.get("index_key")
             index = "" if key is None else f"[{hcl(key)}]"
             if not instance.get("deposed"):
-                yield block + index, one["type"], instance.get("attributes") or {}
+                yield block + index, resource["type"], instance.get("attributes") or {}
 
 
-def _managed(address: str, kind: str, values: Any) -> Managed | None:
-    # The id of another provider's resource may be its secret, as in random_string.
-    own = values.get("id")
-    if not (_OF_AZURE.fullmatch(kind) and isinstance(own, str) and _ID.fullmatch(own)):
+def _to_azure_resource(address: str, kind: str, attributes: Any) -> Managed | None:
+    """Return a resource if it is an Azure resource with a printable Azure id; otherwise None."""
+    resource_id = attributes.get("id")
+    if not _AZURE_RESOURCE_TYPE.fullmatch(kind):
+        # The id of another provider's resource may be its secret, as in random_string.
         return None
-    ends = [str(values.get(name))[-36:].lower() for name in ("principal_id", "role_definition_id")]
-    grant = "/".join(ends) if all(map(_GUID.fullmatch, ends)) else ""
-    return Managed(address, kind, own, grant) if (address + own).isprintable() else None
+    if not isinstance(resource_id, str) or not _AZURE_ID.fullmatch(resource_id):
+        return None
+    guids = [
+        str(attributes.get(name))[-36:].lower() for name in ("principal_id", "role_definition_id")
+    ]
+    grant = "/".join(guids) if all(map(_GUID.fullmatch, guids)) else ""
+    if not (address + resource_id).isprintable():
+        return None
+    return Managed(address, kind, resource_id, grant)
 
 
 def hcl(value: object) -> str:

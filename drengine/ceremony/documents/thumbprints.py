@@ -16,5 +16,5 @@ def thumbprints_of(der: bytes) -> tuple[str, str]:
     the provider's package `managedhsm`.
     """
     standard = hashlib.sha256(der).digest()
-    of_provider = hashlib.sha256(base64.b64encode(der)).digest()
-    return encode_base64url(standard), encode_base64url(of_provider)
+    terraform = hashlib.sha256(base64.b64encode(der)).digest()
+    return encode_base64url(standard), encode_base64url(terraform)

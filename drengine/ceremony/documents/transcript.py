@@ -43,11 +43,11 @@ KINDS: Final = (
 
 
 TOOL: Final = "drengine"
-"""Who notes what no person does."""
+"""The actor of the entries that drengine writes itself."""
 
 
 class Draft(NamedTuple):
-    """An entry that is to be written; `actor` is who did it, by name."""
+    """A transcript entry that is not written yet; `actor` is the name of the person who acted."""
 
     kind: str
     actor: str
@@ -55,13 +55,13 @@ class Draft(NamedTuple):
 
 
 def remark(text: str) -> Draft:
-    """Return what drengine itself has to note: a deviation from the script."""
+    """Return an entry in which drengine itself notes a deviation from the script."""
     return Draft("deviation", TOOL, {"text": text})
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One entry; `actor` is who did it, by name."""
+    """One entry of a transcript; `actor` is the name of the person who acted."""
 
     seq: int
     at_ms: int
@@ -76,12 +76,12 @@ class Entry:
 
     @property
     def sha256(self) -> str:
-        """What the next entry's `prev` must be."""
+        """The entry's hash, which the next entry must have as its `prev`."""
         return sha256_hex(canonical(self.to_json()) + b"\n")
 
 
 class Room(NamedTuple):
-    """How much a transcript may still grow."""
+    """An amount of free space in a transcript: entries, bytes and JSON brackets."""
 
     entries: int = 0
     size: int = 0
@@ -100,7 +100,7 @@ class Transcript:
         return self.entries[-1].sha256 if self.entries else FIRST_PREV
 
     def append(self, kind: str, actor: str, body: Mapping[str, Any], at_ms: int) -> Entry:
-        """Add an entry; a clock that went back is not followed."""
+        """Add an entry. Its time is never before that of the last entry, even if `at_ms` is."""
         last_ms = self.entries[-1].at_ms if self.entries else at_ms
         entry = Entry(len(self.entries), max(at_ms, last_ms), kind, actor, dict(body), self.head)
         self.entries.append(entry)
@@ -109,8 +109,8 @@ class Transcript:
     def to_bytes(self) -> bytes:
         """Return the document, one entry a line."""
         lines = ",\n".join(canonical(entry.to_json()).decode() for entry in self.entries)
-        rest = canonical({"head": self.head, "type": TRANSCRIPT_TYPE}).decode().removeprefix("{")
-        return f'{{"entries":[\n{lines}\n],{rest}\n'.encode()
+        trailer = canonical({"head": self.head, "type": TRANSCRIPT_TYPE}).decode().removeprefix("{")
+        return f'{{"entries":[\n{lines}\n],{trailer}\n'.encode()
 
 
 def transcript_beside(blob: Path) -> Path:
@@ -119,7 +119,7 @@ def transcript_beside(blob: Path) -> Path:
 
 
 def has_room(content: bytes, entries: int, *, spare: Room) -> bool:
-    """Return whether a transcript is within what is read back, with so much to spare."""
+    """Return whether a transcript could grow by `spare` and stay within the reader's limits."""
     return (
         entries + spare.entries <= MAX_ENTRIES
         and len(content) + spare.size <= MAX_TRANSCRIPT_BYTES
@@ -128,9 +128,9 @@ def has_room(content: bytes, entries: int, *, spare: Room) -> bool:
 
 
 def read_transcript(data: bytes) -> Transcript:
-    """Read a transcript and check its chain."""
+    """Read a transcript; raise `VerificationError` if it is malformed or its chain is broken."""
     try:
-        return _read(data)
+        return _parse_transcript(data)
     except CeremonyError as error:
         raise VerificationError(
             f"reading the ceremony transcript: {error.message}",
@@ -139,7 +139,7 @@ def read_transcript(data: bytes) -> Transcript:
         ) from None
 
 
-def _read(data: bytes) -> Transcript:
+def _parse_transcript(data: bytes) -> Transcript:
     if len(data) > MAX_TRANSCRIPT_BYTES:
         raise CeremonyError(f"it has more than {MAX_TRANSCRIPT_BYTES} bytes")
     try:
@@ -149,9 +149,9 @@ def _read(data: bytes) -> Transcript:
         raise CeremonyError("it is not JSON, or holds what no transcript holds") from None
     transcript = Transcript()
 
-    def read(found: Fields) -> None:
-        found.each("entries", partial(_follow, transcript), least=1, most=MAX_ENTRIES)
-        if transcript.head != found.digest("head"):
+    def read(fields: Fields) -> None:
+        fields.each("entries", partial(_read_next_entry, transcript), least=1, most=MAX_ENTRIES)
+        if transcript.head != fields.digest("head"):
             raise CeremonyError("its head is not the hash of its last entry")
 
     read_canonical(
@@ -162,18 +162,19 @@ def _read(data: bytes) -> Transcript:
     return transcript
 
 
-def _follow(transcript: Transcript, one: Fields) -> None:
-    body = one.raw("body")
-    seq = one.number("seq", least=0, most=MAX_ENTRIES)
+def _read_next_entry(transcript: Transcript, fields: Fields) -> None:
+    """Read an entry, check that it continues the chain, and append it to `transcript`."""
+    body = fields.raw("body")
+    seq = fields.number("seq", least=0, most=MAX_ENTRIES)
     if not isinstance(body, dict):
         raise CeremonyError(f"the body of entry {seq} is not an object")
     entry = Entry(
         seq,
-        one.time("at_ms"),
-        one.choice("kind", KINDS),
-        one.text("actor"),
+        fields.time("at_ms"),
+        fields.choice("kind", KINDS),
+        fields.text("actor"),
         body,
-        one.digest("prev"),
+        fields.digest("prev"),
     )
     last_ms = transcript.entries[-1].at_ms if transcript.entries else 0
     if entry.seq != len(transcript.entries) or entry.prev != transcript.head:
@@ -195,16 +196,16 @@ _MAX_NUMBER: Final = 2**53
 # that the request names and that is destroyed together with the one-time key.
 @dataclass(frozen=True, slots=True)
 class Made:
-    """How one blob came about.
+    """The signed record of how a restore blob was created; `made` in the transcript.
 
     Attributes:
-        request: digest of the request, which names domain, target and exchange key.
-        head: of the transcript when combining began; the contributions are before it.
-        at_ms: when the contributions were compared with the request.
-        custodians: whose shares fitted, by x5t#S256.
-        misfits: whose shares did not, each with why; the blob is made without them.
-        twins: groups of custodians, as text, who gave one and the same share.
-        plain_ms: how long the domain was plain at most, in the process `pid`.
+        request: the digest of the request, which names the domain, target and exchange key.
+        head: the transcript's head when combining began; all contributions come before it.
+        at_ms: when the contributions were checked against the request.
+        custodians: the x5t#S256 of the custodians whose shares fitted.
+        misfits: the x5t#S256 and the reason for each share that didn't fit and wasn't used.
+        twins: groups of custodians, as text, who gave the same share.
+        plain_ms: the longest time that the domain can have been decrypted in the process `pid`.
         memory_locked, swap_active: whether the memory of that process was protected.
     """
 
@@ -223,72 +224,72 @@ class Made:
     pid: int
 
     def to_json(self) -> dict[str, Any]:
-        """Return what is signed as a JSON object."""
+        """Return the record as a JSON object."""
         misfits = [{"why": why, "x5t_256": x5t_256} for x5t_256, why in self.misfits]
         return {**json_of(self), "type": MADE_TYPE, "misfits": misfits}
 
     def signed_bytes(self) -> bytes:
-        """Return what the signature covers."""
+        """Return the bytes that the signature covers."""
         return canonical(self.to_json())
 
 
 def read_made(value: object) -> Made:
-    """Read what a `combined` entry says was signed; each member must be there, and no other."""
-    return read_object(value, "'made'", _read_made, "made.")
+    """Read the `made` object of a `combined` entry; refuse missing and unknown members."""
+    return read_object(value, "'made'", _read_provenance, "made.")
 
 
-def _read_made(found: Fields) -> Made:
-    found.same("type", MADE_TYPE)
+def _read_provenance(fields: Fields) -> Made:
+    fields.same("type", MADE_TYPE)
     return Made(
-        request=found.digest("request"),
-        head=found.digest("head"),
-        at_ms=found.time("at_ms"),
-        blob_sha256=found.digest("blob_sha256"),
-        blob_size=found.number("blob_size", least=1, most=_MAX_NUMBER),
-        exchange_subject=encoding.text(found.raw("exchange_subject"), "'made.exchange_subject'"),
-        custodians=found.texts("custodians", most=MAX_CUSTODIANS),
-        misfits=tuple(found.each("misfits", _misfit, least=0, most=MAX_CUSTODIANS)),
-        twins=_twins(found.raw("twins")),
-        plain_ms=found.number("plain_ms", least=1, most=_MAX_NUMBER),
-        memory_locked=found.flag("memory_locked"),
-        swap_active=found.flag("swap_active"),
-        pid=found.number("pid", least=1, most=_MAX_NUMBER),
+        request=fields.digest("request"),
+        head=fields.digest("head"),
+        at_ms=fields.time("at_ms"),
+        blob_sha256=fields.digest("blob_sha256"),
+        blob_size=fields.number("blob_size", least=1, most=_MAX_NUMBER),
+        exchange_subject=encoding.text(fields.raw("exchange_subject"), "'made.exchange_subject'"),
+        custodians=fields.texts("custodians", most=MAX_CUSTODIANS),
+        misfits=tuple(fields.each("misfits", _read_misfit, least=0, most=MAX_CUSTODIANS)),
+        twins=_read_twins(fields.raw("twins")),
+        plain_ms=fields.number("plain_ms", least=1, most=_MAX_NUMBER),
+        memory_locked=fields.flag("memory_locked"),
+        swap_active=fields.flag("swap_active"),
+        pid=fields.number("pid", least=1, most=_MAX_NUMBER),
     )
 
 
-def _misfit(one: Fields) -> tuple[str, str]:
-    return one.thumbprint("x5t_256"), encoding.text(one.raw("why"), "'made.misfits.why'")
+def _read_misfit(fields: Fields) -> tuple[str, str]:
+    return fields.thumbprint("x5t_256"), encoding.text(fields.raw("why"), "'made.misfits.why'")
 
 
-def _twins(value: object) -> tuple[tuple[str, ...], ...]:
+def _read_twins(value: object) -> tuple[tuple[str, ...], ...]:
     groups = encoding.elements(value, "'made.twins'", least=0, most=MAX_CUSTODIANS)
     return tuple(
         tuple(
-            encoding.text(one, "'made.twins'")
-            for one in encoding.elements(group, "'made.twins'", least=2, most=MAX_CUSTODIANS)
+            encoding.text(custodian, "'made.twins'")
+            for custodian in encoding.elements(group, "'made.twins'", least=2, most=MAX_CUSTODIANS)
         )
         for group in groups
     )
 
 
-def sentence_of(made: Made, request: CeremonyRequest) -> str:
-    """Say where the plain domain was, and for how long."""
-    return SENTENCE.format(pid=made.pid, host=request.combiner_host, ms=made.plain_ms)
+def sentence_of(provenance: Made, request: CeremonyRequest) -> str:
+    """Return a sentence that says where the decrypted domain existed, and for how long."""
+    return SENTENCE.format(pid=provenance.pid, host=request.combiner_host, ms=provenance.plain_ms)
 
 
-# A verifier makes these entries again from the request and the signed data and compares them word
+# A verifier rebuilds these entries from the request and the signed record, and compares them word
 # for word. So no one can accuse, omit or excuse a custodian between the signed head and
 # `combined`.
-def entries_of(made: Made, signature: bytes, request: CeremonyRequest) -> list[Draft]:
+def entries_of(provenance: Made, signature: bytes, request: CeremonyRequest) -> list[Draft]:
     """Return the entries between the signed head and the end of combining."""
-    left_out = [remark(f"{why}; the blob is made without it") for _, why in made.misfits]
+    misfits = [remark(f"{reason}; the blob is made without it") for _, reason in provenance.misfits]
     twins = [
         remark(f"{' and '.join(group)} gave the same share: it is not the own of them all")
-        for group in made.twins
+        for group in provenance.twins
     ]
     body = {
-        "made": made.to_json(),
-        "sentence": sentence_of(made, request),
+        "made": provenance.to_json(),
+        "sentence": sentence_of(provenance, request),
         "signature": encode_base64(signature),
     }
-    return [*left_out, *twins, Draft("combined", request.combiner, body)]
+    return [*misfits, *twins, Draft("combined", request.combiner, body)]

@@ -24,7 +24,7 @@ _WORKER: Final = "drengine.ceremony.workers.enroll"
 
 @dataclass(frozen=True, slots=True)
 class NewKeys:
-    """Paths of what is to be made; `key` and `certificate` are None for a token's custodian."""
+    """Paths of the files to create; `key` and `certificate` are None if a token has the key."""
 
     signing: Path
     key: Path | None = None
@@ -34,7 +34,10 @@ class NewKeys:
 def make_keys(
     name: str, paths: NewKeys, passphrase: bytes | None, signing_passphrase: bytes | None
 ) -> None:
-    """Make a custodian's keys and write them to new files, each with mode 0600."""
+    """Generate a custodian's keys in a worker process, and write them to new files.
+
+    The key files get mode 0600. Existing files and short passphrases are refused beforehand.
+    """
     if paths.key is not None and passphrase is not None:
         require_long(passphrase, "the custodian's key")
     if signing_passphrase is not None:
@@ -42,7 +45,7 @@ def make_keys(
     for path in (paths.key, paths.certificate, paths.signing):
         if path is not None:
             require_new(path, "a key")
-    made = _ask(
+    response = _ask_worker(
         {
             "do": "make",
             "name": require_text(name, "the name"),
@@ -53,19 +56,22 @@ def make_keys(
         with_token=False,
     )
     if paths.key is not None and paths.certificate is not None:
-        write_new(paths.key, decode_base64(made["key"]), "the private key")
+        write_new(paths.key, decode_base64(response["key"]), "the private key")
         write_new(
             paths.certificate,
-            decode_base64(made["certificate"]),
+            decode_base64(response["certificate"]),
             "the certificate",
             mode=CARRIED_MODE,
         )
-    write_new(paths.signing, decode_base64(made["signing"]), "the signing key")
+    write_new(paths.signing, decode_base64(response["signing"]), "the signing key")
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """A custodian's holder and signing key; `earlier` is enrolled, and consents to the new one."""
+    """A custodian's key or token, and their signing key.
+
+    `earlier` is the enrolled signing key, if `signing` replaces it; it signs its consent.
+    """
 
     holder: KeySource | TokenSource
     signing: KeySource
@@ -73,38 +79,38 @@ class Keys:
 
 
 def public_half(signing: KeySource) -> bytes:
-    """Let a child open a signing key; return its public half."""
+    """Open a signing key in a worker process, and return its public key."""
     order = {"do": "show", "signing": signing.absolute()}
-    return decode_base64(_ask(order, with_token=False)["key"])
+    return decode_base64(_ask_worker(order, with_token=False)["key"])
 
 
 def enroll(
     keys: Keys, *, name: str, location: str, contact: str, at_ms: int
 ) -> tuple[Enrolment, Proof]:
-    """Let a child open a challenge with the custodian's key, and sign the entry."""
+    """Have a worker process decrypt a challenge and sign; return the enrolment and the proof."""
     order = {
         "do": "enroll",
         "name": require_text(name, "the name"),
         "location": require_text(location, "the location"),
         "contact": require_text(contact, "the contact"),
     }
-    made = _prove(keys, order, at_ms=at_ms, challenge=None)
+    response = _ask_for_proof(keys, order, at_ms=at_ms, challenge=None)
     return (
-        verified_enrolment(decode_base64(made["enrolment"])),
-        verified_proof(decode_base64(made["proof"])),
+        verified_enrolment(decode_base64(response["enrolment"])),
+        verified_proof(decode_base64(response["proof"])),
     )
 
 
 def check(keys: Keys, *, at_ms: int, challenge: bytes | None = None) -> Proof:
-    """Let a child prove that the custodian holds the key; nothing else is opened."""
-    made = _prove(keys, {"do": "check"}, at_ms=at_ms, challenge=challenge)
-    return verified_proof(decode_base64(made["proof"]))
+    """Have a worker process prove that the custodian has the key. No share is opened."""
+    response = _ask_for_proof(keys, {"do": "check"}, at_ms=at_ms, challenge=challenge)
+    return verified_proof(decode_base64(response["proof"]))
 
 
-def _prove(
+def _ask_for_proof(
     keys: Keys, order: dict[str, Any], *, at_ms: int, challenge: bytes | None
 ) -> dict[str, Any]:
-    complete = {
+    full_order = {
         **order,
         "holder": keys.holder.absolute(),
         "signing": keys.signing.absolute(),
@@ -112,8 +118,8 @@ def _prove(
         "challenge": challenge,
         "earlier": keys.earlier and keys.earlier.absolute(),
     }
-    return _ask(complete, with_token=isinstance(keys.holder, TokenSource))
+    return _ask_worker(full_order, with_token=isinstance(keys.holder, TokenSource))
 
 
-def _ask(order: dict[str, Any], *, with_token: bool) -> dict[str, Any]:
+def _ask_worker(order: dict[str, Any], *, with_token: bool) -> dict[str, Any]:
     return ask_holder(_WORKER, write_order(order), with_token=with_token, doing="checking keys")[0]

@@ -31,14 +31,16 @@ MIN_KEY_BITS: Final = 2048
 def check_custodians(
     certificates: Sequence[bytes], required: int, *, by_register: bool = False
 ) -> list[bytes]:
-    """Return the certificates as DER, in their order, after checking the quorum.
+    """Check the custodians and quorum of a new domain; return the certificates as DER, in order.
 
     Parameters:
-        by_register: a register says whose they are (`check_people`), not the names in them.
+        by_register: don't compare the names in the certificates, because the caller passes the
+            names from a register to `check_people`.
 
     Raises:
-        QuorumError: N is not 3 to 10, M not 2 to N, or someone is there twice.
-        InputFileError: one is not a certificate of an RSA key of 2048 bits or more.
+        QuorumError: there aren't 3 to 10 certificates, `required` isn't between 2 and their
+            number, or a key or a person appears twice.
+        InputFileError: a certificate is unreadable, or not for an RSA key of at least 2048 bits.
     """
     count = len(certificates)
     if not MIN_CUSTODIANS <= count <= MAX_CUSTODIANS:
@@ -51,19 +53,21 @@ def check_custodians(
             f"a quorum of {required} of {count} custodians is not possible; "
             f"{MIN_REQUIRED} to {count} are"
         )
-    found = [_certificate(data, number) for number, data in enumerate(certificates, start=1)]
-    if len({public for _, public in found}) != count:
+    loaded = [
+        _load_rsa_certificate(data, number) for number, data in enumerate(certificates, start=1)
+    ]
+    if len({key_numbers for _, key_numbers in loaded}) != count:
         raise QuorumError(
             "two of the certificates are of the same key; each custodian has a key of their own"
         )
-    chosen = [der for der, _ in found]
+    der_certificates = [der for der, _ in loaded]
     if not by_register:
-        check_people([_named(der) for der in chosen])
-    return chosen
+        check_people([_custodian_in_subject(der) for der in der_certificates])
+    return der_certificates
 
 
-def _named(der: bytes) -> Invited:
-    """Return whom a certificate names; no one where its subject has no common name."""
+def _custodian_in_subject(der: bytes) -> Invited:
+    """Return the custodian that a certificate names; without a common name, the name is empty."""
     certificate = load_certificate(der)
     subject = subject_of(certificate)
     return Invited(thumbprint_of(certificate), subject if "CN=" in subject else "")
@@ -71,18 +75,19 @@ def _named(der: bytes) -> Invited:
 
 def check_people(custodians: Sequence[Invited]) -> None:
     """Refuse a domain of which one person would hold two shares."""
-    for one, other in combinations(custodians, 2):
-        if common := in_common(one, other):
+    for first, second in combinations(custodians, 2):
+        if common := in_common(first, second):
             raise QuorumError(
-                f"choosing the custodians of a security domain: {one.x5t_256} ({one.name}) and"
-                f" {other.x5t_256} ({other.name}) have {common} in common: one person would hold"
+                f"choosing the custodians of a security domain: {first.x5t_256} ({first.name}) and"
+                f" {second.x5t_256} ({second.name}) have {common} in common: one person would hold"
                 " two shares; nothing was sent",
                 hint="Give one certificate a person: the newer one, where someone enrolled again."
                 " Two people of one name need certificates and entries that tell them apart.",
             )
 
 
-def _certificate(data: bytes, number: int) -> tuple[bytes, tuple[int, int]]:
+def _load_rsa_certificate(data: bytes, number: int) -> tuple[bytes, tuple[int, int]]:
+    """Return a certificate as DER, and the modulus and exponent of its key."""
     try:
         certificate = load_certificate(data)
     except CeremonyError as error:
@@ -95,7 +100,7 @@ def _certificate(data: bytes, number: int) -> tuple[bytes, tuple[int, int]]:
 
 
 def check_new_domain(data: bytes, certificates: Sequence[bytes], required: int) -> SecurityDomain:
-    """Check that a downloaded domain is the one that was asked for."""
+    """Parse a downloaded domain; refuse it unless it has the requested quorum and custodians."""
     domain = parse_security_domain(data)
     expected = tuple(thumbprint_of(load_certificate(der)) for der in certificates)
     if domain.required != required or domain.custodians != expected:
@@ -110,22 +115,24 @@ def check_new_domain(data: bytes, certificates: Sequence[bytes], required: int) 
 def names_in(
     register: Register | None, certificates: Sequence[bytes], now_ms: int
 ) -> list[Invited]:
-    """Return whose certificates they are by the register; nameless those who are not enrolled."""
-    found = []
+    """Look up each certificate's custodian in the register; the name is empty if not enrolled."""
+    custodians = []
     for der in certificates:
         x5t_256 = thumbprint_of(load_certificate(der))
         enrolment = None if register is None else register.of(x5t_256, now_ms)
-        known = () if enrolment is None else (enrolment.name, enrolment.key)
-        found.append(Invited(x5t_256, *known))
-    return found
+        if enrolment is None:
+            custodians.append(Invited(x5t_256))
+        else:
+            custodians.append(Invited(x5t_256, enrolment.name, enrolment.key))
+    return custodians
 
 
 def certificates_in(bundle: bytes) -> list[bytes]:
-    """Return the certificates of a bundle, as PEM each."""
+    """Return each certificate of a bundle as PEM; refuse a bundle that is empty or damaged."""
     try:
-        found = certificate_formats.certificates_in(bundle)
+        certificates = certificate_formats.certificates_in(bundle)
     except (ValueError, x509.InvalidVersion):
-        found = []
-    if not found:
+        certificates = []
+    if not certificates:
         raise InputFileError("the custodians' file is not a bundle of certificates in PEM")
-    return [one.public_bytes(Encoding.PEM) for one in found]
+    return [certificate.public_bytes(Encoding.PEM) for certificate in certificates]

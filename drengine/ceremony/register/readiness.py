@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.ceremony.documents.register import Enrolment, Proof, Register
+from drengine.ceremony.documents.register import Enrolment, Line, Proof, Register
 from drengine.ceremony.documents.request import Invited, in_common
 from drengine.model.times import DAY_MS
 
@@ -22,11 +22,11 @@ class CustodianStatus:
     """Whether one custodian of the domain is ready.
 
     Attributes:
-        standing: `ready`, `overdue`, `never proved`, `not enrolled`, `contested` (two entries
-            contradict each other), `clock wrong` (the entry or newest proof is dated after now) or
-            `same person` (who holds an earlier share, too).
+        standing: `ready`, `overdue`, `never proved`, `not enrolled`, `contested` (two enrolments
+            conflict), `clock wrong` (the enrolment or newest proof is dated in the future) or
+            `same person` (this custodian also holds an earlier share).
         days_since_proof: age of the last valid proof, None if there is none.
-        challenged_by_register: whether someone else drew the nonce of that proof.
+        challenged_by_register: whether someone else issued the challenge for that proof.
     """
 
     x5t_256: str
@@ -46,7 +46,7 @@ class CustodianStatus:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The answer, with the status of each custodian."""
+    """Whether a domain's quorum can be reached, with the status of each custodian."""
 
     required: int
     custodians: tuple[CustodianStatus, ...]
@@ -54,13 +54,15 @@ class Readiness:
     @property
     def ready(self) -> int:
         """How many custodians are ready."""
-        return sum(one.is_ready for one in self.custodians)
+        return sum(custodian.is_ready for custodian in self.custodians)
 
     @property
     def twice(self) -> tuple[str, ...]:
-        """The names of those who hold more than one share: no ceremony opens for such a domain."""
+        """The names of custodians with more than one share. No ceremony opens for such a domain."""
         return tuple(
-            dict.fromkeys(one.name for one in self.custodians if one.standing == SAME_PERSON)
+            dict.fromkeys(
+                custodian.name for custodian in self.custodians if custodian.standing == SAME_PERSON
+            )
         )
 
     @property
@@ -70,7 +72,7 @@ class Readiness:
 
     @property
     def spare(self) -> int:
-        """How many more may fail before it cannot."""
+        """How many more custodians may become unavailable before the quorum is lost."""
         return self.ready - self.required
 
 
@@ -81,8 +83,9 @@ def judge(
     statuses: list[CustodianStatus] = []
     people: list[Invited] = []
     for x5t_256 in custodians:
-        status = _status_of(x5t_256, register, now_ms=now_ms, max_days=max_days)
-        if (enrolment := register.of(x5t_256, now_ms)) is not None:
+        status = _custodian_status(x5t_256, register, now_ms=now_ms, max_days=max_days)
+        enrolment = register.of(x5t_256, now_ms)
+        if enrolment is not None:
             person = Invited(x5t_256, enrolment.name, enrolment.key)
             if any(in_common(person, other) for other in people):
                 status = replace(status, standing=SAME_PERSON)
@@ -91,25 +94,24 @@ def judge(
     return Readiness(required, tuple(statuses))
 
 
-def _status_of(x5t_256: str, register: Register, *, now_ms: int, max_days: int) -> CustodianStatus:
-    line = register.line(x5t_256, now_ms)
-    enrolment = line.current
+def _custodian_status(
+    x5t_256: str, register: Register, *, now_ms: int, max_days: int
+) -> CustodianStatus:
+    history = register.line(x5t_256, now_ms)
+    enrolment = history.current
     if enrolment is None:
-        standing = "contested" if line.conflicting else "not enrolled"
-        ahead = [entry.name for entry in register.entries_of(x5t_256)]
-        if ahead and not line.conflicting:
-            standing = "clock wrong"
-        return CustodianStatus(
-            x5t_256, line.names or "".join(ahead[:1]), standing, None, False, "", "", ""
-        )
+        return _status_without_enrolment(x5t_256, register, history)
     proof = register.last_proof(enrolment, now_ms)
-    days = None if proof is None else _age(register, proof, now_ms)
-    holder = (enrolment if proof is None else proof).holder
-    kind = (
-        f"token {holder.token_serial or holder.token_label}"
-        if holder.kind == "pkcs11"
-        else "PEM file"
-    )
+    if proof is None:
+        days = None
+        holder = enrolment.holder
+    else:
+        days = _age_in_days(register, proof, now_ms)
+        holder = proof.holder
+    if holder.kind == "pkcs11":
+        kind = f"token {holder.token_serial or holder.token_label}"
+    else:
+        kind = "PEM file"
     return CustodianStatus(
         x5t_256=x5t_256,
         name=enrolment.name,
@@ -122,7 +124,29 @@ def _status_of(x5t_256: str, register: Register, *, now_ms: int, max_days: int) 
     )
 
 
-def _age(register: Register, proof: Proof, now_ms: int) -> int:
+def _status_without_enrolment(x5t_256: str, register: Register, history: Line) -> CustodianStatus:
+    """Return the status of a certificate that has no valid enrolment."""
+    enrolments = register.entries_of(x5t_256)
+    if history.conflicting:
+        name, standing = history.names, "contested"
+    elif enrolments:
+        # The history ignores enrolments that are dated in the future.
+        name, standing = enrolments[0].name, "clock wrong"
+    else:
+        name, standing = "", "not enrolled"
+    return CustodianStatus(
+        x5t_256=x5t_256,
+        name=name,
+        standing=standing,
+        days_since_proof=None,
+        challenged_by_register=False,
+        holder="",
+        location="",
+        contact="",
+    )
+
+
+def _age_in_days(register: Register, proof: Proof, now_ms: int) -> int:
     proved_ms = register.proved_ms(proof) or 0
     return max(0, (now_ms - proved_ms) // DAY_MS)
 
@@ -132,6 +156,8 @@ def _standing(
 ) -> str:
     if days is not None and days <= max_days:
         return "ready"
-    if any(register.is_proof_ahead(one, now_ms) for one in register.proofs_by(enrolment)):
+    if any(register.is_proof_ahead(proof, now_ms) for proof in register.proofs_by(enrolment)):
         return "clock wrong"
-    return "never proved" if days is None else "overdue"
+    if days is None:
+        return "never proved"
+    return "overdue"

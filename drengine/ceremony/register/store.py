@@ -35,8 +35,9 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.register import Line
 
 _MAX_DOCUMENTS: Final = 2000
-# A register is there to be asked by anyone, whatever the umask of who adds to it.
-_FOLDER_MODE, _FILE_MODE = 0o755, 0o644
+# Anyone must be able to read a register, whatever the umask of the user who adds to it.
+_FOLDER_MODE: Final = 0o755
+_FILE_MODE: Final = 0o644
 ENROLMENT_PREFIX: Final = "custodian-"
 PROOF_PREFIX: Final = "proof-"
 CHALLENGE_PREFIX: Final = "challenge-"
@@ -46,16 +47,16 @@ def read_register(folder: Path, *, may_be_empty: bool = False) -> Register:
     """Read a register; every document in it must verify.
 
     Parameters:
-        may_be_empty: take a folder in which no one is enrolled, or none: the first entry is
-            about to be written. To check something against no one is to check nothing.
+        may_be_empty: accept a missing folder or one without enrolments, because the first is about
+            to be written. Otherwise these are refused, since an empty register checks nothing.
 
     Raises:
-        InputFileError: no folder, no one enrolled in it, or a document that is malformed or
-            not signed by its key.
+        InputFileError: the folder is missing, no one is enrolled in it, or a document is malformed
+            or not signed by its key.
     """
-    names = _documents(folder, may_be_empty=may_be_empty)
+    paths = _list_documents(folder, may_be_empty=may_be_empty)
     enrolments, proofs, challenges = [], [], []
-    for path in names:
+    for path in paths:
         data = read_file(path, "a document of the register", max_bytes=MAX_DOCUMENT_BYTES)
         try:
             if path.name.startswith(ENROLMENT_PREFIX):
@@ -70,11 +71,11 @@ def read_register(folder: Path, *, may_be_empty: bool = False) -> Register:
                 hint=error.hint or "Take this document from a copy of the register.",
             ) from None
     if not enrolments and not may_be_empty:
-        raise _no_one_enrolled(folder)
+        raise _empty_register_error(folder)
     return Register(tuple(enrolments), tuple(proofs), tuple(challenges))
 
 
-def _documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
+def _list_documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
     if not folder.is_dir():
         if may_be_empty and not os.path.lexists(folder):
             return []
@@ -83,21 +84,21 @@ def _documents(folder: Path, *, may_be_empty: bool) -> list[Path]:
             hint="Custodians make their entries with 'drengine ceremony enroll'.",
         )
     try:
-        names = sorted(path for path in folder.iterdir() if path.suffix == ".json")
+        paths = sorted(path for path in folder.iterdir() if path.suffix == ".json")
     except OSError as error:
         raise InputFileError(
             f"reading the custodian register {folder}: {error.strerror}",
             hint="Nothing in it is secret: its keeper makes it readable ('chmod -R a+rX').",
         ) from None
-    if len(names) > _MAX_DOCUMENTS:
+    if len(paths) > _MAX_DOCUMENTS:
         raise InputFileError(f"reading {folder}: more than {_MAX_DOCUMENTS} documents")
-    return names
+    return paths
 
 
-def _no_one_enrolled(folder: Path) -> InputFileError:
-    near = [place for place in _near(folder) if _holds_entries(place)]
-    if near:
-        hint = f"Entries are in {', '.join(map(str, near))}: give that with --register."
+def _empty_register_error(folder: Path) -> InputFileError:
+    registers = [candidate for candidate in _nearby_folders(folder) if _has_enrolments(candidate)]
+    if registers:
+        hint = f"Entries are in {', '.join(map(str, registers))}: give that with --register."
     else:
         hint = "Give the folder with the files custodian-….json that 'ceremony enroll' wrote."
     return InputFileError(
@@ -107,15 +108,15 @@ def _no_one_enrolled(folder: Path) -> InputFileError:
     )
 
 
-def _near(folder: Path) -> list[Path]:
+def _nearby_folders(folder: Path) -> list[Path]:
     try:
-        inside = sorted(path for path in folder.iterdir() if path.is_dir())
+        subfolders = sorted(path for path in folder.iterdir() if path.is_dir())
     except OSError:
-        inside = []
-    return [folder.absolute().parent, *inside[:_MAX_DOCUMENTS]]
+        subfolders = []
+    return [folder.absolute().parent, *subfolders[:_MAX_DOCUMENTS]]
 
 
-def _holds_entries(folder: Path) -> bool:
+def _has_enrolments(folder: Path) -> bool:
     try:
         return any(folder.glob(f"{ENROLMENT_PREFIX}*.json"))
     except OSError:
@@ -124,28 +125,29 @@ def _holds_entries(folder: Path) -> bool:
 
 def verified_enrolment(data: bytes) -> Enrolment:
     """Read an enrolment and check its signature and its certificate."""
-    found = parse_enrolment(data)
-    if not is_signed_by(found.key, found.signature, found.signed_bytes()):
+    enrolment = parse_enrolment(data)
+    if not is_signed_by(enrolment.key, enrolment.signature, enrolment.signed_bytes()):
         raise InputFileError("the enrolment's signature does not verify: it was changed")
-    if (found.replaced_key or found.consent) and not is_signed_by(
-        found.replaced_key, found.consent, found.consent_bytes()
+    replaces_key = enrolment.replaced_key or enrolment.consent
+    if replaces_key and not is_signed_by(
+        enrolment.replaced_key, enrolment.consent, enrolment.consent_bytes()
     ):
         raise InputFileError("the consent of the signing key before does not verify")
     try:
-        thumbprint = thumbprint_of(load_certificate(found.certificate))
+        thumbprint = thumbprint_of(load_certificate(enrolment.certificate))
     except CeremonyError as error:
         raise InputFileError(f"the enrolment's certificate: {error.message}") from None
-    if thumbprint != found.x5t_256:
+    if thumbprint != enrolment.x5t_256:
         raise InputFileError("the enrolment's x5t#S256 is not that of its certificate")
-    return found
+    return enrolment
 
 
 def verified_proof(data: bytes) -> Proof:
     """Read a proof of possession and check its signature."""
-    found = parse_proof(data)
-    if not is_signed_by(found.key, found.signature, found.signed_bytes()):
+    proof = parse_proof(data)
+    if not is_signed_by(proof.key, proof.signature, proof.signed_bytes()):
         raise InputFileError("the proof's signature does not verify: it was changed")
-    return found
+    return proof
 
 
 _PREFIXES: Final[dict[type, str]] = {
@@ -156,9 +158,9 @@ _PREFIXES: Final[dict[type, str]] = {
 
 
 def file_name_of(document: Enrolment | Proof | Challenge) -> str:
-    """Return a document's name in a register."""
-    mark = sha256_hex(document.x5t_256.encode())[:8]
-    return f"{_PREFIXES[type(document)]}{mark}-{document.at_ms}.json"
+    """Return a document's file name in a register."""
+    short_hash = sha256_hex(document.x5t_256.encode())[:8]
+    return f"{_PREFIXES[type(document)]}{short_hash}-{document.at_ms}.json"
 
 
 def add_to_register(folder: Path, document: Enrolment | Proof | Challenge) -> Path:
@@ -177,56 +179,65 @@ def add_to_register(folder: Path, document: Enrolment | Proof | Challenge) -> Pa
 
 
 def time_for(register: Register, now_ms: int) -> int:
-    """Return now, or a little later if a faster clock wrote a valid entry."""
-    counting = [one.at_ms for one in register.enrolments if not is_ahead(one.at_ms, now_ms)]
-    return max([now_ms, *(at_ms + 1 for at_ms in counting)])
+    """Return the time for a new enrolment, which must be after all valid ones.
+
+    That is `now_ms`, or slightly later if a machine with a faster clock wrote an enrolment.
+    """
+    valid_times = [
+        enrolment.at_ms
+        for enrolment in register.enrolments
+        if not is_ahead(enrolment.at_ms, now_ms)
+    ]
+    return max([now_ms, *(at_ms + 1 for at_ms in valid_times)])
 
 
 def require_open(register: Register, x5t_256: str, now_ms: int, *, another: bool) -> None:
-    """Check that a certificate may be entered, before any key is made or opened.
+    """Check that a certificate may be enrolled, before any key is created or opened.
 
     Parameters:
-        another: the entry brings a new signing key, without the one before.
+        another: the enrolment will have a new signing key, without the previous key's consent.
 
     Raises:
-        CeremonyError: it is contested, or enrolled with a signing key that is not given.
+        CeremonyError: the certificate has conflicting enrolments, or is enrolled with a signing
+            key that was not given.
     """
-    current = _uncontested(register, x5t_256, now_ms, "enrolling").current
+    current = _history_without_conflict(register, x5t_256, now_ms, "enrolling").current
     if current is not None and another:
-        raise _not_signed_by_old_key(current)
+        raise _missing_consent_error(current)
 
 
 def require_replaceable(register: Register, x5t_256: str, key: bytes, now_ms: int) -> None:
-    """Check that a signing key may consent to another one, before that one is made.
+    """Check that `key` is the enrolled signing key, before its replacement is created.
 
     Raises:
-        CeremonyError: the certificate is contested, not enrolled, or with another signing key.
+        CeremonyError: the certificate has conflicting enrolments, is not enrolled, or is enrolled
+            with another signing key.
     """
-    current = _uncontested(register, x5t_256, now_ms, "enrolling").current
+    current = _history_without_conflict(register, x5t_256, now_ms, "enrolling").current
     if current is None:
-        raise _nothing_replaced(x5t_256)
+        raise _nothing_to_replace_error(x5t_256)
     if current.key != key:
-        raise _not_signed_by_old_key(current)
+        raise _missing_consent_error(current)
 
 
 def require_following(register: Register, enrolment: Enrolment) -> None:
-    """Check that an entry follows the last one in the register."""
-    line = _uncontested(register, enrolment.x5t_256, enrolment.at_ms, "enrolling")
-    if line.current is None:
+    """Refuse an enrolment unless it is the first, keeps the signing key, or has its consent."""
+    history = _history_without_conflict(register, enrolment.x5t_256, enrolment.at_ms, "enrolling")
+    if history.current is None:
         if enrolment.replaced_key:
-            raise _nothing_replaced(enrolment.x5t_256)
-    elif line.current.key not in (enrolment.key, enrolment.replaced_key):
-        raise _not_signed_by_old_key(line.current)
+            raise _nothing_to_replace_error(enrolment.x5t_256)
+    elif history.current.key not in (enrolment.key, enrolment.replaced_key):
+        raise _missing_consent_error(history.current)
 
 
-def _uncontested(register: Register, x5t_256: str, at_ms: int, doing: str) -> Line:
-    line = register.line(x5t_256, at_ms)
-    if line.conflicting:
-        raise CeremonyError(f"{doing}: {contested(x5t_256, line)}; nothing was written")
-    return line
+def _history_without_conflict(register: Register, x5t_256: str, at_ms: int, activity: str) -> Line:
+    history = register.line(x5t_256, at_ms)
+    if history.conflicting:
+        raise CeremonyError(f"{activity}: {contested(x5t_256, history)}; nothing was written")
+    return history
 
 
-def _nothing_replaced(x5t_256: str) -> CeremonyError:
+def _nothing_to_replace_error(x5t_256: str) -> CeremonyError:
     return CeremonyError(
         f"enrolling: {x5t_256} is not enrolled in this register, so no signing key is replaced; "
         "nothing was written",
@@ -234,7 +245,7 @@ def _nothing_replaced(x5t_256: str) -> CeremonyError:
     )
 
 
-def _not_signed_by_old_key(current: Enrolment) -> CeremonyError:
+def _missing_consent_error(current: Enrolment) -> CeremonyError:
     return CeremonyError(
         f"enrolling: {current.name} ({current.x5t_256}) is enrolled with another signing key since "
         f"{utc_seconds(current.at_ms)}, and that key has not signed for this one; nothing was "
@@ -246,8 +257,8 @@ def _not_signed_by_old_key(current: Enrolment) -> CeremonyError:
 
 
 def require_enrolled(register: Register, x5t_256: str, now_ms: int) -> Enrolment:
-    """Return the valid entry of a certificate."""
-    current = _uncontested(register, x5t_256, now_ms, "checking a key").current
+    """Return a certificate's valid enrolment; raise `CeremonyError` if it has none."""
+    current = _history_without_conflict(register, x5t_256, now_ms, "checking a key").current
     if current is None:
         raise CeremonyError(
             f"checking a key: the certificate {x5t_256} is not enrolled in this register, so a "
@@ -270,10 +281,10 @@ def require_counting(register: Register, proof: Proof, now_ms: int) -> None:
 
 
 def require_asked(register: Register, challenge: bytes) -> None:
-    """Check that a challenge is the register's own."""
-    asked = parse_challenge(challenge)
-    known = {(one.commit, one.x5t_256) for one in register.challenges}
-    if (asked.commit, asked.x5t_256) not in known:
+    """Refuse a challenge that is not in the register."""
+    parsed = parse_challenge(challenge)
+    registered = {(stored.commit, stored.x5t_256) for stored in register.challenges}
+    if (parsed.commit, parsed.x5t_256) not in registered:
         raise CeremonyError(
             "checking a key: the challenge is not in this register, so its proof would not be "
             "accepted; nothing was opened",

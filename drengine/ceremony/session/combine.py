@@ -34,9 +34,9 @@ _START: Final = start_line("drengine.ceremony.workers.combine_keys")
 def combine(
     sd_file: Path, exchange_certificate: Path, keys: Sequence[KeySource], out: Path
 ) -> CombineReport:
-    """Make the restore blob for one exchange certificate from a quorum of key files.
+    """Create the restore blob for one exchange certificate from a quorum of key files.
 
-    It goes to `out`, which must not exist.
+    The blob is written to `out`, which must not exist.
     """
     require_new(out, "the restore blob")
     request = CombineRequest(
@@ -46,16 +46,17 @@ def combine(
         ),
         keys=tuple(key.absolute() for key in keys),
     )
-    answer, gone_ns = ask_child(_START, write_order(request))
-    blob, report = decode_base64(answer["blob"]), answer["report"]
+    response, ended_ns = ask_child(_START, write_order(request))
+    blob = decode_base64(response["blob"])
+    report = response["report"]
     write_new(out, blob, "the restore blob")
     since_ns = report.pop("plain_since_ns")
-    custodians = tuple(CustodianUsed(**used) for used in report.pop("custodians"))
+    custodians = tuple(CustodianUsed(**custodian) for custodian in report.pop("custodians"))
     return CombineReport(
         out=out,
         blob_sha256=sha256_hex(blob),
         blob_size_bytes=len(blob),
         custodians=custodians,
-        plain_milliseconds=max(1, (gone_ns - since_ns) // 1_000_000),
+        plain_milliseconds=max(1, (ended_ns - since_ns) // 1_000_000),
         **report,
     )

@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
     from drengine.ceremony.documents.contribution import Statement
 
-_MARK: Final = 8
+_SHORT_HASH_CHARACTERS: Final = 8
 
 
 class Contributions:
-    """Who contributed to one ceremony."""
+    """The accepted contributions to one ceremony."""
 
     def __init__(
         self, folder: Path, request: CeremonyRequest, transcript: TranscriptWriter
@@ -38,35 +38,39 @@ class Contributions:
         self._folder = folder
         self._request = request
         self._transcript = transcript
-        self._taken: dict[str, Contribution] = {}
+        self._accepted: dict[str, Contribution] = {}
         self._dropped: dict[str, str] = {}
         (folder / ATTESTATIONS_NAME).mkdir(mode=0o700, exist_ok=True)
 
     @property
     def count(self) -> int:
         """How many custodians contributed."""
-        return len(self._taken)
+        return len(self._accepted)
 
     @property
     def thumbprints(self) -> list[str]:
-        """The x5t#S256 of those who contributed."""
-        return list(self._taken)
+        """The x5t#S256 of the custodians who contributed."""
+        return list(self._accepted)
 
     @property
     def messages(self) -> list[bytes]:
         """The contributions, as they were submitted."""
-        return [one.to_bytes() for one in self._taken.values()]
+        return [contribution.to_bytes() for contribution in self._accepted.values()]
 
     def add(self, data: bytes, now_ms: int) -> str:
-        """Take a contribution in; return whose it is when it was there already.
+        """Accept a contribution.
+
+        Return the custodian's name if exactly this contribution was accepted before; otherwise an
+        empty string.
 
         Raises:
-            DrError: it is refused, which is noted, or it could not be noted.
+            DrError: the contribution is refused, which is noted in the transcript, or the
+                transcript could not be written.
         """
         try:
             contribution = parse_contribution(data)
             checks.check_contribution(contribution, self._request, now_ms=now_ms)
-            earlier = self._taken.get(contribution.statement.x5t_256)
+            earlier = self._accepted.get(contribution.statement.x5t_256)
             if earlier is not None and earlier.to_bytes() == contribution.to_bytes():
                 return contribution.statement.custodian
             self._require_distinct(contribution)
@@ -77,8 +81,11 @@ class Contributions:
         return ""
 
     def drop(self, custodian: str, by: str, reason: str, now_ms: int) -> Statement:
-        """Take a contribution out; its custodian, by name or x5t#S256, can then give another."""
-        contribution = self._of(custodian)
+        """Remove the contribution of a custodian, given by name or x5t#S256; return its statement.
+
+        The custodian can then contribute again.
+        """
+        contribution = self._find(custodian)
         statement = contribution.statement
         body = {
             "custodian": statement.custodian,
@@ -87,15 +94,15 @@ class Contributions:
             "reason": reason,
         }
         self._transcript.note(Draft("dropped", by, body), at_ms=now_ms)
-        del self._taken[statement.x5t_256]
+        del self._accepted[statement.x5t_256]
         self._dropped[sha256_hex(contribution.to_bytes())] = f"{by}: {reason}"
         with suppress(OSError):
             self._attestation_path(statement.x5t_256).unlink(missing_ok=True)
         return statement
 
     def _require_distinct(self, contribution: Contribution) -> None:
-        if found := checks.find_same(contribution, self._taken.values()):
-            earlier, common = found
+        if duplicate := checks.find_same(contribution, self._accepted.values()):
+            earlier, common = duplicate
             command = checks.drop_command(str(self._folder), earlier.statement.x5t_256)
             raise checks.counted_twice(
                 earlier,
@@ -106,7 +113,9 @@ class Contributions:
             )
 
     def _take(self, contribution: Contribution, now_ms: int) -> None:
-        attestation, statement = contribution.attestation, contribution.statement
+        """Record a contribution in the transcript, with a remark for each irregularity."""
+        attestation = contribution.attestation
+        statement = contribution.statement
         body = {"attestation": attestation.to_json()}
         drafts = [Draft("contributed", statement.custodian, body)]
         if not attestation.is_signed:
@@ -119,43 +128,47 @@ class Contributions:
             drafts.append(
                 remark(f"{statement.custodian} contributed on the combiner's own machine")
             )
-        if dropped := self._dropped.get(sha256_hex(contribution.to_bytes())):
+        if dropped_by := self._dropped.get(sha256_hex(contribution.to_bytes())):
             text = (
                 f"the contribution of {statement.custodian} is in again; it was taken out by"
-                f" {dropped}"
+                f" {dropped_by}"
             )
             drafts.append(remark(text))
         self._transcript.note(*drafts, at_ms=now_ms)
-        self._taken[statement.x5t_256] = contribution
+        self._accepted[statement.x5t_256] = contribution
         try:
             replace_file(self._attestation_path(statement.x5t_256), attestation.to_bytes())
-        except DrError as error:  # only a copy: the transcript has it, too
+        except DrError as error:  # the file is only a copy: the transcript has the attestation too
             self._transcript.show("warning", error.message)
 
     def _attestation_path(self, x5t_256: str) -> Path:
-        name = f"{sha256_hex(x5t_256.encode())[:_MARK]}.json"
+        name = f"{sha256_hex(x5t_256.encode())[:_SHORT_HASH_CHARACTERS]}.json"
         return self._folder / ATTESTATIONS_NAME / name
 
-    def _of(self, custodian: str) -> Contribution:
-        if (found := self._taken.get(custodian)) is not None:
-            return found
-        for contribution in self._taken.values():
+    def _find(self, custodian: str) -> Contribution:
+        """Return the contribution of a custodian, given by x5t#S256 or name; raise if none."""
+        if custodian in self._accepted:
+            return self._accepted[custodian]
+        for contribution in self._accepted.values():
             if comparable(contribution.statement.custodian) == comparable(custodian):
                 return contribution
-        there = [f"{one.statement.custodian} ({x5t})" for x5t, one in self._taken.items()]
+        contributors = [
+            f"{contribution.statement.custodian} ({x5t_256})"
+            for x5t_256, contribution in self._accepted.items()
+        ]
         raise CeremonyError(
             "dropping a contribution: none is of the custodian that was named; nothing changed",
-            hint=f"Contributed: {', '.join(there) or 'no one'}.",
+            hint=f"Contributed: {', '.join(contributors) or 'no one'}.",
         )
 
 
 _MAX_REFUSAL: Final = 2000
-_KEPT: Final = Room(entries=32, size=128 * 1024, brackets=256)
-"""Kept free for what one more message may need, and for the end."""
+_RESERVED_ROOM: Final = Room(entries=32, size=128 * 1024, brackets=256)
+"""Space in the transcript that is kept free for one more message and the closing entries."""
 
 
 class TranscriptWriter:
-    """The transcript of one ceremony in its folder, of which this is the only writer."""
+    """The only writer of a ceremony's transcript file. It also shows each entry to `listener`."""
 
     def __init__(self, folder: Path, listener: Callable[[str, str], None]) -> None:
         self._path = folder / TRANSCRIPT_NAME
@@ -170,22 +183,27 @@ class TranscriptWriter:
 
     @property
     def is_full(self) -> bool:
-        """Whether there is room for the end only."""
-        return not has_room(self._content, len(self._transcript.entries), spare=_KEPT)
+        """Whether the transcript has room only for the closing entries."""
+        return not has_room(self._content, len(self._transcript.entries), spare=_RESERVED_ROOM)
 
-    # Everyone who reads the file sees a transcript that was written but not synced. So its entries
-    # are valid, and the screen shows a warning.
     def note(self, *drafts: Draft, at_ms: int) -> None:
-        """Write entries, durably: all, or none of them is valid."""
+        """Write entries durably: either all of them or none.
+
+        If the file was written but could not be synced, readers already see it. The entries are
+        then valid, and the screen shows a warning.
+
+        Raises:
+            CeremonyError: the transcript could not be written.
+        """
         entries = self._transcript.entries
-        before = len(entries)
+        previous_count = len(entries)
         try:
             for draft in drafts:
                 self._transcript.append(draft.kind, draft.actor, draft.body, at_ms)
-            content = _readable(self._transcript)
+            content = _serialize_within_limits(self._transcript)
             is_synced = replace_file(self._path, content)
         except BaseException as error:
-            del entries[before:]
+            del entries[previous_count:]
             if isinstance(error, DrError):
                 raise CeremonyError(
                     f"writing the transcript: {error.message}; nothing was noted, and what was "
@@ -195,7 +213,7 @@ class TranscriptWriter:
             raise
         self._content = content
         for draft in drafts:
-            self.show(draft.kind, _text_of(draft))
+            self.show(draft.kind, _format_for_screen(draft))
         if not is_synced:
             self.show(
                 "warning",
@@ -208,14 +226,14 @@ class TranscriptWriter:
         """Record a refusal; if that fails, show it on the screen only."""
         message = error.message.encode("utf-8", "replace").decode()[:_MAX_REFUSAL]
         body = {"what": what, "code": error.code, "message": message, "sha256": sha256}
-        if self.is_full:  # the room that is left is for the end
+        if self.is_full:  # the remaining room is reserved for the closing entries
             self.show("refused", f"{what}: {message}")
             return
         try:
             self.note(Draft("refused", TOOL, body), at_ms=at_ms)
-        except CeremonyError as unwritten:
+        except CeremonyError as write_error:
             self.show("refused", f"{what}: {message}")
-            self.show("warning", unwritten.message)
+            self.show("warning", write_error.message)
 
     def show(self, kind: str, words: str) -> None:
         """Show a message on the combiner's screen, if there is one."""
@@ -223,19 +241,21 @@ class TranscriptWriter:
             self._listener(kind, words)
 
 
-def _readable(transcript: Transcript) -> bytes:
-    """Return a transcript's bytes, if they can be read back."""
+def _serialize_within_limits(transcript: Transcript) -> bytes:
+    """Return a transcript's bytes; refuse a transcript that is too large to be read back."""
     content = transcript.to_bytes()
     if not has_room(content, len(transcript.entries), spare=Room()):
         raise InputFileError("it would be longer than anyone reads it back")
     return content
 
 
-def _text_of(draft: Draft) -> str:
+def _format_for_screen(draft: Draft) -> str:
     body = draft.body
-    words = body.get("text") or body.get("message") or body.get("reason") or ""
+    text = body.get("text") or body.get("message") or body.get("reason") or ""
     if draft.kind == "dropped":
-        return f"{draft.actor} took out the contribution of {body['custodian']}: {words}"
-    if words:
-        return f"{draft.actor}: {words}"
-    return draft.actor if draft.kind == "opened" else f"{draft.actor} {draft.kind}"
+        return f"{draft.actor} took out the contribution of {body['custodian']}: {text}"
+    if text:
+        return f"{draft.actor}: {text}"
+    if draft.kind == "opened":
+        return draft.actor
+    return f"{draft.actor} {draft.kind}"

@@ -28,8 +28,8 @@ class Occasion:
     """Why a ceremony is opened, and by whom, as the operator states.
 
     Attributes:
-        accept_unenrolled: in an incident, invite custodians whom the register does not know:
-            they contribute under any name, and unsigned.
+        accept_unenrolled: in an incident, also invite custodians who are not in the register. They
+            can contribute under any name, without a signature.
     """
 
     run_class: str
@@ -55,12 +55,17 @@ def make_request(
     now_ms: int,
     tool: dict[str, str],
 ) -> CeremonyRequest:
-    """Return the request; it is refused where a rule of dual control is broken."""
+    """Build the request for a new ceremony.
+
+    Raises:
+        CeremonyError: a rule of dual control is broken, or a name or text is invalid.
+        QuorumError: the register has conflicting enrolments, or lacks the domain's custodians.
+    """
     for name in (occasion.target, occasion.purpose, occasion.combiner, *occasion.witnesses):
         require_text(name, "target, purpose or a name")
-    found = parse_security_domain(domain)
+    parsed_domain = parse_security_domain(domain)
     exchange = load_exchange_certificate(exchange_certificate)
-    refuse_custodian(exchange, found.custodians)
+    refuse_custodian(exchange, parsed_domain.custodians)
     request = CeremonyRequest(
         ceremony=f"c-{secrets.token_hex(8)}",
         run_class=occasion.run_class,
@@ -70,9 +75,11 @@ def make_request(
         target=occasion.target,
         exchange_x5t_256=thumbprint_of(exchange),
         exchange_subject=subject_of(exchange)[:200],
-        domain_sha256=found.sha256,
-        required=found.required,
-        custodians=tuple(_invited(x5t_256, register, now_ms) for x5t_256 in found.custodians),
+        domain_sha256=parsed_domain.sha256,
+        required=parsed_domain.required,
+        custodians=tuple(
+            _invite(x5t_256, register, now_ms) for x5t_256 in parsed_domain.custodians
+        ),
         combiner=occasion.combiner,
         combiner_host=host,
         combiner_key=combiner_key,
@@ -83,13 +90,13 @@ def make_request(
         tool_version=tool["version"],
         tool_sha256=tool["files_sha256"],
     )
-    _check(request, register, now_ms)
+    _check_new_request(request, register, now_ms)
     _require_enrolled(request, register, accept_unenrolled=occasion.accept_unenrolled)
     return request
 
 
-def _check(request: CeremonyRequest, register: Register, now_ms: int) -> None:
-    """Refuse what no custodian could use, before there is a code that could be read aloud."""
+def _check_new_request(request: CeremonyRequest, register: Register, now_ms: int) -> None:
+    """Refuse a request that custodians would refuse, before its code can be read aloud."""
     try:
         check_request(request)
         parse_request(request.to_bytes())
@@ -100,37 +107,49 @@ def _check(request: CeremonyRequest, register: Register, now_ms: int) -> None:
             hint="Names and texts have 240 visible characters at most: change what is named.",
         ) from None
     except CeremonyError as error:
-        entries = _entries(error.message, request, register, now_ms)
+        files_hint = _register_files_hint(error.message, request, register, now_ms)
         raise type(error)(
             f"opening a ceremony: {error.message}; nothing was opened",
-            hint=f"{error.hint}{entries}",
+            hint=f"{error.hint}{files_hint}",
         ) from None
 
 
-def _entries(message: str, request: CeremonyRequest, register: Register, now_ms: int) -> str:
-    """Return the register's files about the certificates that a refusal names."""
-    lines = {one.x5t_256: register.line(one.x5t_256, now_ms) for one in request.custodians}
-    named = [
-        f"{x5t}: {line.files}" for x5t, line in lines.items() if line.accepted and x5t in message
+def _register_files_hint(
+    message: str, request: CeremonyRequest, register: Register, now_ms: int
+) -> str:
+    """Return a hint that lists the register's files for the certificates named in `message`."""
+    histories = {
+        custodian.x5t_256: register.line(custodian.x5t_256, now_ms)
+        for custodian in request.custodians
+    }
+    files = [
+        f"{x5t}: {history.files}"
+        for x5t, history in histories.items()
+        if history.accepted and x5t in message
     ]
-    return f" In the register: {'; '.join(named)}." if named else ""
+    return f" In the register: {'; '.join(files)}." if files else ""
 
 
-def _invited(x5t_256: str, register: Register, now_ms: int) -> Invited:
-    line = register.line(x5t_256, now_ms)
-    if line.conflicting:
-        raise QuorumError(f"opening a ceremony: {contested(x5t_256, line)}; nothing was opened")
-    found = line.current
-    return Invited(x5t_256) if found is None else Invited(x5t_256, found.name, found.key)
+def _invite(x5t_256: str, register: Register, now_ms: int) -> Invited:
+    history = register.line(x5t_256, now_ms)
+    if history.conflicting:
+        raise QuorumError(f"opening a ceremony: {contested(x5t_256, history)}; nothing was opened")
+    enrolment = history.current
+    if enrolment is None:
+        return Invited(x5t_256)
+    return Invited(x5t_256, enrolment.name, enrolment.key)
 
 
 def _require_enrolled(
     request: CeremonyRequest, register: Register, *, accept_unenrolled: bool
 ) -> None:
-    """A register that knows no one of this domain is another domain's; an incident wants all."""
+    """Refuse another domain's register, and an incident with custodians who aren't enrolled.
+
+    `accept_unenrolled` lifts only the second refusal.
+    """
     missing = request.unenrolled
     if not register.enrolments:
-        _require_a_register(request, accept_unenrolled=accept_unenrolled)
+        _require_register(request, accept_unenrolled=accept_unenrolled)
     elif len(missing) == len(request.custodians):
         raise QuorumError(
             "none of the domain's custodians is in the register: it is another domain's",
@@ -145,8 +164,8 @@ def _require_enrolled(
         )
 
 
-def _require_a_register(request: CeremonyRequest, *, accept_unenrolled: bool) -> None:
-    """An incident without a register knows no custodian by a key: someone has to say so."""
+def _require_register(request: CeremonyRequest, *, accept_unenrolled: bool) -> None:
+    """Refuse an incident without a register, unless unenrolled custodians are accepted."""
     if request.run_class != "incident" or accept_unenrolled:
         return
     raise QuorumError(

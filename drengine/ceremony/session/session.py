@@ -38,29 +38,30 @@ from drengine.shell import command
 _UNNOTED_CHANGE_MS: Final = 5 * 60_000
 """A change of this machine's clock up to this size isn't noted in the transcript."""
 
-_NAP_SECONDS: Final = 0.5
+_POLL_SECONDS: Final = 0.5
 _CLIENT_SECONDS: Final = 10.0
-_NEW_ONE: Final = "Open a new one: drengine ceremony open --session NEW_FOLDER …"
+_OPEN_ANOTHER_HINT: Final = "Open a new one: drengine ceremony open --session NEW_FOLDER …"
 SWAP_TEXT: Final = (
     "the one-time key's memory could not be locked while swap is active on this machine: parts "
     "of it may be written to the swap device"
 )
-_ALWAYS: Final = ("status", "combine", "cancel")
-"""What is answered though the transcript has room for the end only."""
-_NOTE_THEMSELVES: Final = ("add", "combine")
-_Act = Callable[[dict[str, Any], int], dict[str, Any]]
+_ALLOWED_WHEN_FULL: Final = ("status", "combine", "cancel")
+"""The messages that are answered even if the transcript has room only for the closing entries."""
+_RECORD_OWN_REFUSALS: Final = ("add", "combine")
+"""The messages whose handlers record their refusals in the transcript themselves."""
+_Handler = Callable[[dict[str, Any], int], dict[str, Any]]
 
 
 class Session:
-    """A ceremony that is open.
+    """An open ceremony.
 
     Parameters:
-        folder: an existing folder of the combiner's own; request, transcript and blob go there.
+        folder: the combiner's own, existing folder for the request, transcript and blob.
         key_process: keeps the one-time key whose public half the request names.
-        now_ms: a clock that no one sets: the time of the opening and what passed since.
+        now_ms: a clock that can't be set: the time of the opening plus the time elapsed since.
         listener: called with every entry of the transcript, for the combiner's screen.
-        shown_ms: what the machine's own clock shows where it was set since; None if it was not.
-        swap_accepted: whether someone accepted memory that may be swapped out.
+        shown_ms: the machine's own clock if it has been set since the opening; otherwise None.
+        swap_accepted: whether someone accepted that memory may be swapped out.
         channel: `offline` or `connected`, for the transcript; empty if that is not known.
     """
 
@@ -85,26 +86,26 @@ class Session:
         self._exchange = exchange_certificate
         self._now_ms = now_ms
         self._shown_ms = shown_ms
-        self._set_by_ms = 0
+        self._clock_offset_ms = 0
         self._transcript = TranscriptWriter(folder, listener)
         self._contributions = Contributions(folder, request, self._transcript)
-        self._closed = ""
-        self._because = ""
-        self._acts: dict[str, _Act] = {
+        self._outcome = ""
+        self._close_reason = ""
+        self._handlers: dict[str, _Handler] = {
             "status": self._status,
             "add": self._add,
             "combine": self._combine,
-            "deviation": self._deviation,
+            "deviation": self._record_deviation,
             "drop": self._drop,
             "cancel": self._cancel,
         }
         write_new(folder / REQUEST_NAME, request.to_bytes(), "the ceremony request")
-        self._open(channel, swap_accepted=swap_accepted)
+        self._record_opening(channel, swap_accepted=swap_accepted)
 
     @property
     def outcome(self) -> str:
         """Why the ceremony is closed; empty while it is open."""
-        return self._closed
+        return self._outcome
 
     @property
     def blob_path(self) -> Path:
@@ -118,16 +119,17 @@ class Session:
 
     @property
     def memory(self) -> dict[str, bool]:
-        """What the process with the one-time key reports about its memory."""
+        """Whether the key process has locked its memory, and whether swap is active."""
         return {
             "memory_locked": self._key_process.memory_locked,
             "swap_active": self._key_process.swap_active,
         }
 
-    def _open(self, channel: str, *, swap_accepted: bool) -> None:
-        opened = {"request": self.request.to_json(), "digest": self.request.digest, **self.memory}
-        opened |= {"channel": channel} if channel else {}
-        drafts = [Draft("opened", self.request.combiner, opened)]
+    def _record_opening(self, channel: str, *, swap_accepted: bool) -> None:
+        body = {"request": self.request.to_json(), "digest": self.request.digest, **self.memory}
+        if channel:
+            body["channel"] = channel
+        drafts = [Draft("opened", self.request.combiner, body)]
         if self.may_be_swapped:
             how = "by the combiner" if channel else "with --accept-swap"
             accepted = f"; accepted {how}" if swap_accepted else ""
@@ -137,30 +139,30 @@ class Session:
     def serve(
         self, announce: Callable[[], None] = lambda: None, poll: Callable[[], None] = lambda: None
     ) -> str:
-        """Answer until the ceremony is closed; return why it was.
+        """Answer messages until the ceremony is closed; return its outcome.
 
-        `announce` announces the ceremony, once it can be reached. `poll` runs between messages.
+        `announce` is called as soon as the socket is listening. `poll` is called between messages.
         """
         with bind_in(self._folder) as listening:
-            listening.settimeout(_NAP_SECONDS)
+            listening.settimeout(_POLL_SECONDS)
             try:
                 announce()
-                while not self._closed:
+                while not self._outcome:
                     self._close_if_over(self._now_ms())
                     self._answer_one(listening)
-                    if not self._closed:
+                    if not self._outcome:
                         poll()
             finally:
                 self.end()
                 (self._folder / SOCKET_NAME).unlink(missing_ok=True)
-        return self._closed
+        return self._outcome
 
     def end(self) -> None:
-        """Let the key go and note it, if the ceremony is open still."""
+        """Destroy the one-time key and record the interruption, unless the ceremony is closed."""
         self._close("interrupted", "the session was ended", self._now_ms())
 
     def _close_if_over(self, now_ms: int) -> None:
-        """Close the ceremony when its time or its key is gone."""
+        """Close the ceremony if its request has expired or the key process has ended."""
         self._note_clock_change(now_ms)
         if now_ms >= self.request.expires_ms:
             self._close("expired", "the request's time is over", now_ms)
@@ -173,31 +175,31 @@ class Session:
             self._close("interrupted", reason, now_ms)
 
     def _note_clock_change(self, now_ms: int) -> None:
-        """Note that someone set this machine's clock: the ceremony's own time continues."""
-        if self._closed:
+        """Record that someone set this machine's clock. The ceremony's own clock is unaffected."""
+        if self._outcome:
             return
         shown_ms = self._shown_ms()
-        set_by_ms = 0 if shown_ms is None else shown_ms - now_ms
-        if abs(set_by_ms - self._set_by_ms) <= _UNNOTED_CHANGE_MS:
+        offset_ms = 0 if shown_ms is None else shown_ms - now_ms
+        if abs(offset_ms - self._clock_offset_ms) <= _UNNOTED_CHANGE_MS:
             return
-        self._set_by_ms = set_by_ms
-        noted = remark(
-            f"this machine's clock was set: it shows {abs(set_by_ms) // 60_000} minutes "
-            f"{'less' if set_by_ms < 0 else 'more'} than have passed since the ceremony was "
+        self._clock_offset_ms = offset_ms
+        draft = remark(
+            f"this machine's clock was set: it shows {abs(offset_ms) // 60_000} minutes "
+            f"{'less' if offset_ms < 0 else 'more'} than have passed since the ceremony was "
             "opened; the request's time goes by what has passed"
         )
         try:
-            self._transcript.note(noted, at_ms=now_ms)
-        except CeremonyError as unwritten:
-            self._transcript.show("warning", f"{noted.body['text']}; {unwritten.message}")
+            self._transcript.note(draft, at_ms=now_ms)
+        except CeremonyError as write_error:
+            self._transcript.show("warning", f"{draft.body['text']}; {write_error.message}")
 
     def _answer_one(self, listening: socket.socket) -> None:
         try:
             connection, _ = listening.accept()
         except TimeoutError:
             return
-        except OSError:  # out of descriptors, say: the key is worth waiting for
-            time.sleep(_NAP_SECONDS)
+        except OSError:  # such as too many open files; wait rather than lose the one-time key
+            time.sleep(_POLL_SECONDS)
             return
         with connection:
             try:
@@ -207,11 +209,11 @@ class Session:
                 message = receive(connection)
             except Exception:  # noqa: BLE001 - whatever it is, it is not a valid message
                 return
-            answer = self._answer_or_refuse(message)
+            response = self._answer_or_refuse(message)
             try:
-                reply(connection, answer)
+                reply(connection, response)
             except OSError:
-                if "blob" in answer:
+                if "blob" in response:
                     self._transcript.show(
                         "warning", "who asked for the blob went away before it came"
                     )
@@ -222,7 +224,7 @@ class Session:
         except DrError as error:
             refusal = error
         except Exception as error:  # noqa: BLE001 - no message may end the ceremony
-            refusal = self._unforeseen(message, error)
+            refusal = self._record_unexpected_error(message, error)
         return {
             "error": {
                 "kind": type(refusal).__name__,
@@ -231,47 +233,49 @@ class Session:
             }
         }
 
-    def _unforeseen(self, message: dict[str, Any], error: Exception) -> DrError:
-        """Note an exception that no one expected: its type and place, not its text."""
-        asked = message.get("do")
-        what = asked if isinstance(asked, str) and asked in self._acts else "a message"
+    def _record_unexpected_error(self, message: dict[str, Any], error: Exception) -> DrError:
+        """Record an unexpected exception by its type and location, never by its text."""
+        action = message.get("do")
+        subject = action if isinstance(action, str) and action in self._handlers else "a message"
         refusal = InternalError(
-            f"answering {what!r}: the session failed with {type(error).__name__} at "
+            f"answering {subject!r}: the session failed with {type(error).__name__} at "
             f"{place_of(error)}; what was asked for was refused, and the ceremony is open still",
             hint="Continue without this one, and report this place.",
         )
-        self._transcript.refuse(what, refusal, at_ms=self._now_ms())
+        self._transcript.refuse(subject, refusal, at_ms=self._now_ms())
         return refusal
 
-    # The time is read once, before the message is checked, and goes into the transcript: what was
-    # in time then must be in time for every later reader. Each event is in the transcript before
-    # its answer is sent.
     def answer(self, message: dict[str, Any]) -> dict[str, Any]:
-        """Do what one message asks for, or raise the refusal."""
+        """Handle one message and return the response, or raise the refusal.
+
+        The clock is read once, before the message is checked, and that time goes into the
+        transcript: a message that was in time must also be in time for every later verifier. Each
+        event is in the transcript before its response is sent.
+        """
         now_ms = self._now_ms()
         self._close_if_over(now_ms)
-        asked = str(message["do"])
-        if self._closed:
-            raise self._is_closed()
-        if asked not in self._acts:
+        action = str(message["do"])
+        if self._outcome:
+            raise self._closed_error()
+        if action not in self._handlers:
             raise CeremonyError("the session was asked for something that it does not know")
-        if asked not in _ALWAYS and self._transcript.is_full:
+        if action not in _ALLOWED_WHEN_FULL and self._transcript.is_full:
             raise CeremonyError(
                 "the transcript is full; nothing more can be noted but the end",
                 hint="Combine with those who contributed, or cancel and open a new ceremony.",
             )
         try:
-            return self._acts[asked](message, now_ms)
+            return self._handlers[action](message, now_ms)
         except DrError as error:
-            if asked not in _NOTE_THEMSELVES:
-                self._transcript.refuse(asked, error, at_ms=now_ms)
+            if action not in _RECORD_OWN_REFUSALS:
+                self._transcript.refuse(action, error, at_ms=now_ms)
             raise
 
-    def _is_closed(self) -> CeremonyError:
-        made = self._closed == "combined"
+    def _closed_error(self) -> CeremonyError:
+        has_blob = self._outcome == "combined"
         return CeremonyError(
-            f"the ceremony is closed: {self._closed} ({self._because})",
-            hint=f"The blob is in {self.blob_path}." if made else _NEW_ONE,
+            f"the ceremony is closed: {self._outcome} ({self._close_reason})",
+            hint=f"The blob is in {self.blob_path}." if has_blob else _OPEN_ANOTHER_HINT,
         )
 
     def _status(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
@@ -287,8 +291,11 @@ class Session:
         }
 
     def _add(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
-        again = self._contributions.add(decode_base64(message["contribution"]), now_ms)
-        return {**self._progress(), "again": again} if again else self._progress()
+        repeated_by = self._contributions.add(decode_base64(message["contribution"]), now_ms)
+        progress = self._progress()
+        if repeated_by:
+            progress["again"] = repeated_by
+        return progress
 
     def _drop(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
         by = require_text(str(message["by"]), "the name")
@@ -302,18 +309,18 @@ class Session:
         del message
         try:
             self._require_quorum()
-            made = self._key_process.combine(self._order(now_ms))
-            # What begins here is finished, even after Ctrl-C.
-            with _uninterrupted():
-                return self._finish(*made, now_ms)
+            blob, provenance, signature = self._key_process.combine(self._join_order(now_ms))
+            # Once the blob exists, it is saved and recorded even after Ctrl-C.
+            with _defer_signals():
+                return self._finish(blob, provenance, signature, now_ms)
         except DrError as error:
             self._transcript.refuse("combine", error, at_ms=now_ms)
             self._close_if_over(now_ms)
-            if self._closed:  # the key process died of it: do not try again
-                raise self._is_closed() from None
+            if self._outcome:  # the attempt ended the key process, so it can't be repeated
+                raise self._closed_error() from None
             raise
 
-    def _order(self, now_ms: int) -> JoinOrder:
+    def _join_order(self, now_ms: int) -> JoinOrder:
         return JoinOrder(
             request=self.request.to_bytes(),
             domain=self._domain,
@@ -324,14 +331,16 @@ class Session:
             head=self._transcript.head,
         )
 
-    def _finish(self, blob: bytes, made: Made, signature: bytes, now_ms: int) -> dict[str, Any]:
-        """Keep the blob, note it, let the key go: in this order."""
+    def _finish(
+        self, blob: bytes, provenance: Made, signature: bytes, now_ms: int
+    ) -> dict[str, Any]:
+        """Save the blob, record it in the transcript, and only then destroy the one-time key."""
         try:
             if not replace_file(self.blob_path, blob):
                 self._transcript.show(
                     "warning", f"{self.blob_path} could not be synced to its disk: copy it now"
                 )
-            self._transcript.note(*entries_of(made, signature, self.request), at_ms=now_ms)
+            self._transcript.note(*entries_of(provenance, signature, self.request), at_ms=now_ms)
         except DrError as error:
             with suppress(OSError):
                 self.blob_path.unlink(missing_ok=True)
@@ -344,8 +353,8 @@ class Session:
         self._close("combined", "the blob is made", now_ms)
         self._transcript.show("combined", f"the blob is in {self.blob_path}")
         return {
-            **made.to_json(),
-            "sentence": sentence_of(made, self.request),
+            **provenance.to_json(),
+            "sentence": sentence_of(provenance, self.request),
             "blob": encode_base64(blob),
             "kept": str(self.blob_path),
             "head": self._transcript.head,
@@ -361,7 +370,7 @@ class Session:
                 hint=f"Wait for {missing} more. The ceremony stays open.",
             )
 
-    def _deviation(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
+    def _record_deviation(self, message: dict[str, Any], now_ms: int) -> dict[str, Any]:
         text = require_text(str(message["text"]), "the deviation")
         by = require_text(str(message["by"]), "the name")
         self._transcript.note(Draft("deviation", by, {"text": text}), at_ms=now_ms)
@@ -373,41 +382,43 @@ class Session:
         noted = self._close("cancelled", reason, now_ms, actor=by)
         return {"head": self._transcript.head, "noted": noted}
 
-    def _close(self, why: str, reason: str, now_ms: int, *, actor: str = "") -> bool:
-        """Delete the key and note it; return whether it could be noted."""
-        if self._closed:
+    def _close(self, outcome: str, reason: str, now_ms: int, *, actor: str = "") -> bool:
+        """Destroy the one-time key and record that; return False if it could not be recorded."""
+        if self._outcome:
             return True
-        self._closed, self._because = why, reason
-        with suppress(OSError, ValueError):  # of its pipes; killed it is before
+        self._outcome = outcome
+        self._close_reason = reason
+        # The process is killed first, so these errors can only come from its pipes.
+        with suppress(OSError, ValueError):
             self._key_process.close()
-        body = {"why": why, "reason": reason, "one_time_key": "gone with its process"}
+        body = {"why": outcome, "reason": reason, "one_time_key": "gone with its process"}
         try:
             self._transcript.note(
                 Draft("closed", actor or self.request.combiner, body), at_ms=now_ms
             )
-        except CeremonyError as unwritten:
+        except CeremonyError as write_error:
             self._transcript.show("closed", reason)
-            self._transcript.show("warning", unwritten.message)
+            self._transcript.show("warning", write_error.message)
             return False
         return True
 
 
 @contextmanager
-def _uninterrupted() -> Iterator[None]:
-    """Hold back what would end this process, until the work inside is done.
+def _defer_signals() -> Iterator[None]:
+    """Delay SIGINT, SIGTERM and SIGHUP until the block has finished.
 
-    By handlers and not by a mask: a mask holds for one thread, and the kernel gives a signal
-    to whichever thread takes it.
+    This uses handlers and not a signal mask: a mask applies to one thread, and the kernel delivers
+    a signal to any thread that doesn't block it.
     """
-    came: list[int] = []
-    before = {
-        number: signal.signal(number, lambda taken, _: came.append(taken))
+    received: list[int] = []
+    previous_handlers = {
+        number: signal.signal(number, lambda signal_number, _: received.append(signal_number))
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     }
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
-        for delayed in dict.fromkeys(came):
+        for delayed in dict.fromkeys(received):
             signal.raise_signal(delayed)

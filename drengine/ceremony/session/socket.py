@@ -22,12 +22,12 @@ from drengine.shell import command
 
 SOCKET_NAME: Final = "session.socket"
 MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024
-_PIECE: Final = 65536
-_SECONDS: Final = 330.0
+_CHUNK_BYTES: Final = 65536
+_RESPONSE_SECONDS: Final = 330.0
 _CONNECT_SECONDS: Final = 5.0
 _NOT_LISTENING: Final = (FileNotFoundError, ConnectionRefusedError)
-"""What the kernel says where no process listens."""
-_NEXT: Final = (
+"""The errors of connecting to a socket on which no process listens."""
+_SESSION_ENDED_HINT: Final = (
     "The one-time key is gone when its session ends: open a new ceremony with "
     "'drengine ceremony open'. Contributions to the old request no longer open anything."
 )
@@ -35,18 +35,18 @@ _NEXT: Final = (
 
 @contextmanager
 def bind_in(folder: Path) -> Iterator[socket.socket]:
-    """Listen in a folder, for this user only.
+    """Listen on the socket in a ceremony's folder, for this user only.
 
     Raises:
-        CeremonyError: a session is open there already, or the folder takes no socket.
-        InputFileError: the folder is not this user's alone.
+        CeremonyError: a session is already open there, or no socket can be created there.
+        InputFileError: the folder is not private to this user.
     """
     require_private(folder)
     if is_listening(folder):
         raise CeremonyError(f"a ceremony is open in {folder} already", hint="Use a new folder.")
     (folder / SOCKET_NAME).unlink(missing_ok=True)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    before = os.umask(0o177)
+    previous_umask = os.umask(0o177)
     try:
         with _short_path(folder) as path:
             listening.bind(path)
@@ -56,7 +56,7 @@ def bind_in(folder: Path) -> Iterator[socket.socket]:
             f"listening in {folder}: {error.strerror}", hint="Use a folder on a local disk."
         ) from None
     finally:
-        os.umask(before)
+        os.umask(previous_umask)
     with listening:
         listening.listen(8)
         yield listening
@@ -64,18 +64,21 @@ def bind_in(folder: Path) -> Iterator[socket.socket]:
 
 @contextmanager
 def _short_path(folder: Path) -> Iterator[str]:
-    """A socket's path may have 107 bytes only; through a descriptor, folders may be longer."""
+    """Yield a path to the folder's socket that fits the limit of 107 bytes for socket paths.
+
+    The path leads through a descriptor in /proc. Without /proc, it is the ordinary path.
+    """
     direct = str(folder / SOCKET_NAME)
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        through = Path(f"/proc/self/fd/{descriptor}")
-        yield f"{through}/{SOCKET_NAME}" if through.exists() else direct
+        descriptor_path = Path(f"/proc/self/fd/{descriptor}")
+        yield f"{descriptor_path}/{SOCKET_NAME}" if descriptor_path.exists() else direct
     finally:
         os.close(descriptor)
 
 
 def is_listening(folder: Path) -> bool:
-    """Return whether a session takes connections in a folder; where none does, its key is gone."""
+    """Return whether a session accepts connections in a folder. If none does, its key is gone."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(_CONNECT_SECONDS)
@@ -84,11 +87,11 @@ def is_listening(folder: Path) -> bool:
     except _NOT_LISTENING:
         return False
     except OSError as error:
-        raise _unknown(folder, error) from None
+        raise _unknown_state_error(folder, error) from None
     return True
 
 
-def _unknown(folder: Path, error: OSError) -> CeremonyError:
+def _unknown_state_error(folder: Path, error: OSError) -> CeremonyError:
     return CeremonyError(
         f"asking the session in {folder}: {error.strerror or 'it does not answer'}; whether the "
         "ceremony is open, and what became of what was asked for, is not known",
@@ -101,39 +104,41 @@ def _unknown(folder: Path, error: OSError) -> CeremonyError:
 
 
 def ask_session(
-    folder: Path, message: dict[str, Any], *, seconds: float = _SECONDS
+    folder: Path, message: dict[str, Any], *, seconds: float = _RESPONSE_SECONDS
 ) -> dict[str, Any]:
-    """Ask the session of a folder; return its answer.
+    """Send a message to the session in a folder, and return its response.
 
     Raises:
-        DrError: its refusal, as the same kind of error.
-        CeremonyError: no session is open there, it does not answer, or another user answers in
-            its place.
-        InputFileError: it is not known who answers, and the folder is not this user's alone.
+        DrError: the session's refusal, as the same kind of error.
+        CeremonyError: no session is open there, it doesn't respond, or the socket belongs to
+            another user.
+        InputFileError: the peer's user is unknown, and the folder is not private to this user.
     """
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(seconds)
             with _short_path(folder) as path:
                 connection.connect(path)
-            _require_own(connection, folder)
+            _require_own_user(connection, folder)
             reply(connection, message)
             connection.shutdown(socket.SHUT_WR)
-            answer = _read_all(connection)
+            response = _read_line(connection)
     except _NOT_LISTENING as error:
         raise CeremonyError(
-            f"no ceremony is open in {folder} ({error.strerror})", hint=_NEXT
+            f"no ceremony is open in {folder} ({error.strerror})", hint=_SESSION_ENDED_HINT
         ) from None
     except OSError as error:
-        raise _unknown(folder, error) from None
+        raise _unknown_state_error(folder, error) from None
     try:
-        return read_result(answer)
+        return read_result(response)
     except (ValueError, KeyError, TypeError):
-        raise CeremonyError(f"the session in {folder} broke off", hint=_NEXT) from None
+        raise CeremonyError(
+            f"the session in {folder} broke off", hint=_SESSION_ENDED_HINT
+        ) from None
 
 
 def peer_user(connection: socket.socket) -> int | None:
-    """Return the user at the other end, None if this system does not report it."""
+    """Return the user id of the other end; None if this system does not report it."""
     option = getattr(socket, "SO_PEERCRED", None)
     if option is None:
         return None
@@ -143,12 +148,15 @@ def peer_user(connection: socket.socket) -> int | None:
 
 
 def is_own_user(connection: socket.socket) -> bool:
-    """Return whether the other end is this user; the socket's mode guards it where unknown."""
+    """Return whether the other end is this user.
+
+    An unknown user is accepted, because the socket's mode then keeps other users out.
+    """
     return peer_user(connection) in (None, os.getuid())
 
 
-def _require_own(connection: socket.socket, folder: Path) -> None:
-    """Refuse an answer by someone else, before anything is asked."""
+def _require_own_user(connection: socket.socket, folder: Path) -> None:
+    """Refuse a socket on which another user listens, before anything is sent."""
     uid = peer_user(connection)
     if uid is None:
         require_private(folder)
@@ -163,10 +171,10 @@ def _require_own(connection: socket.socket, folder: Path) -> None:
 
 def receive(connection: socket.socket) -> dict[str, Any]:
     """Read one message."""
-    found = json.loads(_read_all(connection))
-    if not isinstance(found, dict):
+    message = json.loads(_read_line(connection))
+    if not isinstance(message, dict):
         raise TypeError("a message is an object")
-    return found
+    return message
 
 
 def reply(connection: socket.socket, message: dict[str, Any]) -> None:
@@ -174,10 +182,14 @@ def reply(connection: socket.socket, message: dict[str, Any]) -> None:
     connection.sendall(json.dumps(message).encode("ascii") + b"\n")
 
 
-def _read_all(connection: socket.socket) -> bytes:
+def _read_line(connection: socket.socket) -> bytes:
+    """Read up to a line end, or until the peer closes; refuse a message that is too long."""
     content = b""
-    while not content.endswith(b"\n") and (piece := connection.recv(_PIECE)):
-        content += piece
+    while not content.endswith(b"\n"):
+        chunk = connection.recv(_CHUNK_BYTES)
+        if not chunk:
+            break
+        content += chunk
         if len(content) > MAX_MESSAGE_BYTES:
             raise ValueError("a message is too long")
     return content
@@ -187,29 +199,31 @@ REQUEST_NAME: Final = "request.json"
 TRANSCRIPT_NAME: Final = "transcript.json"
 ATTESTATIONS_NAME: Final = "attestations"
 BLOB_NAME: Final = "restore-blob.json"
-_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
-_OF_ITS_OWN: Final = "Each ceremony has a folder of its own: give a new --session."
+_GROUP_AND_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_NEW_FOLDER_HINT: Final = "Each ceremony has a folder of its own: give a new --session."
 
 
 def require_free(folder: Path) -> None:
     """Refuse a path that exists and is not an empty folder."""
     try:
-        is_free = not any(folder.iterdir())
+        is_empty = not any(folder.iterdir())
     except FileNotFoundError:
         return
     except OSError as error:
         raise InputFileError(
-            f"opening a ceremony: {folder} cannot be its folder: {error.strerror}", hint=_OF_ITS_OWN
+            f"opening a ceremony: {folder} cannot be its folder: {error.strerror}",
+            hint=_NEW_FOLDER_HINT,
         ) from None
-    if not is_free:
-        raise InputFileError(f"opening a ceremony: {folder} is not empty", hint=_OF_ITS_OWN)
+    if not is_empty:
+        raise InputFileError(f"opening a ceremony: {folder} is not empty", hint=_NEW_FOLDER_HINT)
 
 
 def take_folder(folder: Path) -> None:
-    """Make a ceremony's folder, or shut an empty one off that is this user's own.
+    """Create a ceremony's folder, or make this user's existing empty folder private.
 
     Raises:
-        InputFileError: it cannot be made, is not empty, another's, or stays open to others.
+        InputFileError: the folder cannot be created, is not empty, belongs to another user, or
+            remains accessible to others.
     """
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -225,25 +239,25 @@ def take_folder(folder: Path) -> None:
             hint="Give a --session in a folder that you may write to.",
         ) from None
     require_private(folder)
-    # Again, now that no one else can enter: what came in before would be read as a valid message.
+    # Check again, now that no one else can enter: a file that was put there before would be read
+    # as a valid message.
     require_free(folder)
 
 
 def require_private(folder: Path) -> None:
     """Refuse a ceremony's folder that is another user's, or that others may enter."""
     try:
-        found = folder.stat()
+        status = folder.stat()
     except OSError as error:
         raise InputFileError(f"reading the folder {folder}: {error.strerror}") from None
-    if found.st_uid == os.getuid() and not found.st_mode & _OTHERS:
+    if status.st_uid == os.getuid() and not status.st_mode & _GROUP_AND_OTHERS:
         return
-    whose = (
-        f"others may enter it (mode {stat.S_IMODE(found.st_mode):04o})"
-        if found.st_uid == os.getuid()
-        else f"it belongs to another user (uid {found.st_uid})"
-    )
+    if status.st_uid == os.getuid():
+        problem = f"others may enter it (mode {stat.S_IMODE(status.st_mode):04o})"
+    else:
+        problem = f"it belongs to another user (uid {status.st_uid})"
     raise InputFileError(
-        f"the folder of the ceremony, {folder}, is not yours alone: {whose}; who can write there "
+        f"the folder of the ceremony, {folder}, is not yours alone: {problem}; who can write there "
         "could answer in the session's place",
         hint="Give a new --session on a local disk, in a folder of your own.",
     )

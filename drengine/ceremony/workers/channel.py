@@ -24,37 +24,37 @@ from drengine.errors import DrError, InternalError
 from drengine.system import IS_WINDOWS
 
 _READY: Final = b"\n"
-_PIECE: Final = 1 << 16
+_CHUNK_BYTES: Final = 1 << 16
 
 
 class Traced(PermissionError):
-    """Another process traces the one that would get a secret."""
+    """Another process is tracing the process that would receive a secret."""
 
 
 # Sockets and not pipes, because a pipe can be opened again through /proc.
-def offer() -> socket.socket:
-    """Send one end of a new pair to the parent, by standard input; return the other.
+def offer_channel() -> socket.socket:
+    """Create a socket pair, send one end to the parent over standard input, and return the other.
 
     Raises:
-        OSError: standard input is no socket.
+        OSError: standard input is not a socket.
     """
-    mine, theirs = socket.socketpair()
-    with theirs, socket.socket(fileno=os.dup(0)) as parent:
-        socket.send_fds(parent, [_READY], [theirs.fileno()])
-    return mine
+    own_end, parent_end = socket.socketpair()
+    with parent_end, socket.socket(fileno=os.dup(0)) as parent:
+        socket.send_fds(parent, [_READY], [parent_end.fileno()])
+    return own_end
 
 
 def take(control: socket.socket, child: int) -> socket.socket | None:
-    """Return the end that a child sends, None if it ended without one.
+    """Return the socket that a child sends; None if the child ended without sending one.
 
     Parameters:
-        control: the other end of the child's standard input, with a time limit.
+        control: the other end of the child's standard input, with a timeout.
         child: the process id of the child.
 
     Raises:
-        TimeoutError: nothing came.
-        PermissionError: another process sent it.
-        Traced: another process traces the child, or the one that made the channel.
+        TimeoutError: the child sent nothing in time.
+        PermissionError: another process sent the socket.
+        Traced: another process traces the child, or the fork that created the socket.
     """
     received, descriptors, _, _ = socket.recv_fds(control, len(_READY), 1)
     if received != _READY or len(descriptors) != 1:
@@ -64,7 +64,7 @@ def take(control: socket.socket, child: int) -> socket.socket | None:
     channel.settimeout(control.gettimeout())
     try:
         if sys.platform == "linux":
-            require_unseen(_maker_of(channel), child)
+            require_unseen(_peer_pid(channel), child)
     except BaseException:
         channel.close()
         raise
@@ -74,29 +74,31 @@ def take(control: socket.socket, child: int) -> socket.socket | None:
 # A process that is traced from its start may have its forks traced, too. A tracer of the parent
 # itself is not checked for: it sees every message anyway.
 def require_unseen(worker: int, child: int) -> None:
-    """Check that a process is a child's own, and that no process traces either of the two.
+    """Check that `worker` is a fork of `child`, and that no other process traces either.
 
     Raises:
-        PermissionError: another process took its place.
+        PermissionError: `worker` is not a fork of `child`.
         Traced: another process traces one of them.
     """
-    if _number_in("PPid", worker) != child:
+    if _status_number("PPid", worker) != child:
         raise PermissionError("another process answered in the place of the one that was started")
-    own = _number_in("TracerPid", os.getpid())
+    own_tracer = _status_number("TracerPid", os.getpid())
     for pid in (worker, child):
-        if (tracer := _number_in("TracerPid", pid)) not in (0, own):
+        tracer = _status_number("TracerPid", pid)
+        if tracer not in (0, own_tracer):
             raise Traced(f"process {tracer} traces it and would see its secrets")
 
 
-def _maker_of(channel: socket.socket) -> int:
+def _peer_pid(channel: socket.socket) -> int:
+    """Return the id of the process that created a socket pair."""
     size = struct.calcsize("3i")
-    found = channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-    pid: int = struct.unpack("3i", found)[0]
+    credentials = channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+    pid: int = struct.unpack("3i", credentials)[0]
     return pid
 
 
-def _number_in(name: str, pid: int) -> int:
-    """Return a number that the kernel reports of a process."""
+def _status_number(name: str, pid: int) -> int:
+    """Return a numeric field of /proc/PID/status; 0 if there is no such field."""
     for line in Path(f"/proc/{pid}/status").read_text(encoding="utf-8").splitlines():
         if line.startswith(f"{name}:"):
             return int(line.split()[1])
@@ -104,10 +106,10 @@ def _number_in(name: str, pid: int) -> int:
 
 
 def read_to_end(channel: socket.socket) -> bytes:
-    """Return what is sent until the other side says that this was all."""
+    """Read until the other side shuts down its end of the socket."""
     content = bytearray()
-    while piece := channel.recv(_PIECE):
-        content += piece
+    while chunk := channel.recv(_CHUNK_BYTES):
+        content += chunk
     return bytes(content)
 
 
@@ -115,59 +117,60 @@ Perform = Callable[[bytes, Hardening], dict[str, Any]]
 
 
 def serve_once(perform: Perform, *, may_write_files: bool = False) -> NoReturn:
-    """Serve one request and end; the exit status is 0 when an answer was written.
+    """Harden this process, serve one request and exit, with status 0 if a response was written.
 
     Parameters:
-        may_write_files: leave the file-size limit alone, for token modules that keep
-            lock or state files of their own.
+        may_write_files: don't limit the file size, for token modules that keep lock or state files
+            of their own.
     """
     if IS_WINDOWS:
         hardening = harden()
-        _end_with(answer_to(sys.stdin.buffer.read(), perform, hardening))
+        _print_and_exit(answer_to(sys.stdin.buffer.read(), perform, hardening))
     try:
         harden(may_write_files=may_write_files)
         continue_unseen()
         hardening = harden(may_write_files=may_write_files)
-        channel = offer()
+        channel = offer_channel()
     except Exception as error:  # noqa: BLE001 - as in `answer_to`
-        _end_with(refusal(error))
+        _print_and_exit(encode_refusal(error))
     channel.sendall(answer_to(read_to_end(channel), perform, hardening))
     channel.close()
-    # No finalizers: nothing may run, log or write after the answer.
+    # Skip finalizers: nothing may run, log or write after the response.
     os._exit(0)
 
 
-def _end_with(answer: bytes) -> NoReturn:
+def _print_and_exit(response: bytes) -> NoReturn:
     # On a line of its own, because a token's module may have printed something.
-    sys.stdout.buffer.write(b"\n" + answer + b"\n")
+    sys.stdout.buffer.write(b"\n" + response + b"\n")
     sys.stdout.buffer.flush()
     os._exit(0)
 
 
 def answer_to(request: bytes, perform: Perform, hardening: Hardening) -> bytes:
-    """Return the answer to a request."""
+    """Perform a request and return the encoded response, or the encoded refusal."""
     try:
         return json.dumps(perform(request, hardening)).encode("ascii")
     except Exception as error:  # noqa: BLE001 - its text may quote a secret and stays here
-        return refusal(error)
+        return encode_refusal(error)
 
 
-def refusal(error: Exception) -> bytes:
-    """Return an error as it may leave this process."""
-    return write_refusal(error if isinstance(error, DrError) else unforeseen(error))
+def encode_refusal(error: Exception) -> bytes:
+    """Encode an error for the parent. The text of an unexpected exception is withheld."""
+    return write_refusal(error if isinstance(error, DrError) else unexpected_error(error))
 
 
 def place_of(error: BaseException) -> str:
-    """Return file and line of what failed; an exception's text could quote a secret."""
-    place, step = "an unknown place", error.__traceback__
-    while step is not None:
-        place = f"{Path(step.tb_frame.f_code.co_filename).name}:{step.tb_lineno}"
-        step = step.tb_next
+    """Return the file and line that raised an exception, whose text could quote a secret."""
+    place = "an unknown place"
+    traceback = error.__traceback__
+    while traceback is not None:
+        place = f"{Path(traceback.tb_frame.f_code.co_filename).name}:{traceback.tb_lineno}"
+        traceback = traceback.tb_next
     return place
 
 
-def unforeseen(error: Exception) -> InternalError:
-    """Return an unexpected exception as text without secrets."""
+def unexpected_error(error: Exception) -> InternalError:
+    """Return an error that names an unexpected exception's type and location, but not its text."""
     return InternalError(
         f"the process that opens keys failed with {type(error).__name__} at {place_of(error)}; "
         "nothing was made, and its text is withheld because it could quote a secret",

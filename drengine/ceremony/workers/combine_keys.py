@@ -41,15 +41,19 @@ def perform(request: CombineRequest, hardening: Hardening) -> dict[str, Any]:
     keys = _open_keys(request)
     shares = _open_shares(domain, keys)
     since_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
-    named = [
+    labelled_shares = [
         replace(share, holder=f"{share.holder} ({key.path})")
         for key, share in zip(keys, shares, strict=True)
     ]
-    blob = recover.make_restore_blob(recover.open_domain(domain, named), exchange, os.urandom)
+    blob = recover.make_restore_blob(
+        recover.open_domain(domain, labelled_shares), exchange, os.urandom
+    )
     report = {
         "domain_sha256": domain.sha256,
         "required": domain.required,
-        "custodians": [asdict(_custodian(*pair)) for pair in zip(keys, shares, strict=True)],
+        "custodians": [
+            asdict(_describe_custodian(*pair)) for pair in zip(keys, shares, strict=True)
+        ],
         "exchange_x5t_256": thumbprint_of(exchange),
         "exchange_subject": subject_of(exchange),
         "plain_since_ns": since_ns,
@@ -74,29 +78,31 @@ def _open_keys(request: CombineRequest) -> list[CustodianKey]:
 
 def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[Share]:
     shares: list[Share] = []
-    key_of: dict[str, CustodianKey] = {}
+    key_by_holder: dict[str, CustodianKey] = {}
     for key in keys:
         try:
             share = recover.open_share(domain, key.certificate, SoftwareKey(key.private_key))
         except ShareError as error:
             raise ShareError(f"{key.path}: {error.message}", hint=error.hint) from None
-        if share.holder in key_of:
+        if share.holder in key_by_holder:
             raise QuorumError(
-                f"{key_of[share.holder].path} and {key.path} are keys of the same custodian, "
-                f"x5t#S256 {share.holder}",
+                f"{key_by_holder[share.holder].path} and {key.path} are keys of the same "
+                f"custodian, x5t#S256 {share.holder}",
                 hint="Each custodian gives one key: give the keys of different custodians.",
             )
-        key_of[share.holder] = key
+        key_by_holder[share.holder] = key
         shares.append(share)
     return shares
 
 
-def _custodian(key: CustodianKey, share: Share) -> CustodianUsed:
-    named = key.certificate is not None and bool(listed_thumbprint(key.certificate, {share.holder}))
+def _describe_custodian(key: CustodianKey, share: Share) -> CustodianUsed:
+    is_listed = key.certificate is not None and bool(
+        listed_thumbprint(key.certificate, {share.holder})
+    )
     return CustodianUsed(
         x5t_256=share.holder,
         key_file=str(key.path),
         holder="pem",
         key_encrypted=key.encrypted,
-        matched_by="certificate" if named else "trial",
+        matched_by="certificate" if is_listed else "trial",
     )

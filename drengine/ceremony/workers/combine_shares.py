@@ -1,8 +1,8 @@
-"""Make a restore blob from the sealed shares of a quorum, in a process of its own.
+"""Create a restore blob from the sealed shares of a quorum, in a process of its own.
 
-`ceremony/workers/keeper` starts it for each attempt and gives it the one-time key, the only
-private key that it sees. If a share does not fit, the blob is made from the others where they
-are enough, and the answer names the custodian.
+`ceremony/workers/keeper` starts this process for each attempt and gives it the one-time key, the
+only private key that it sees. If a share does not fit but the others are a quorum, the blob is
+created from them, and the response names that share's custodian.
 """
 
 from __future__ import annotations
@@ -52,8 +52,13 @@ def _perform(data: bytes, hardening: Hardening) -> dict[str, Any]:
 
 
 @dataclass(slots=True)
-class _Opened:
-    """Shares as they came out, and why some custodians' do not fit: by x5t#S256."""
+class _OpenedShares:
+    """The decrypted shares.
+
+    Attributes:
+        x5t_256_of: the x5t#S256 for each share's `holder`.
+        misfits: the reason for each share that does not fit, by x5t#S256.
+    """
 
     shares: list[Share] = field(default_factory=list, repr=False)
     x5t_256_of: dict[str, str] = field(default_factory=dict)
@@ -69,34 +74,34 @@ def perform(order: JoinOrder, private_key: RSAPrivateKey) -> dict[str, Any]:
         raise DomainError("the security-domain file is not the one that the request names")
     if thumbprint_of(exchange) != request.exchange_x5t_256:
         raise CeremonyError("the exchange certificate is not the one that the request names")
-    contributions = [parse_contribution(one) for one in order.contributions]
-    _check(contributions, request, domain, order.now_ms)
+    contributions = [parse_contribution(message) for message in order.contributions]
+    _check_contributions(contributions, request, domain, order.now_ms)
     since_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
     opened = _open_shares(contributions, request, private_key)
-    joined = _join(opened, domain, order.folder)
-    blob = recover.make_restore_blob(joined.parts, exchange, os.urandom)
+    opened_domain = _open_domain(opened, domain, order.folder)
+    blob = recover.make_restore_blob(opened_domain.parts, exchange, os.urandom)
     return {
         "blob": encode_base64(blob),
         "since_ns": since_ns,
         "custodians": [
-            one.statement.x5t_256
-            for one in contributions
-            if one.statement.x5t_256 not in opened.misfits
+            contribution.statement.x5t_256
+            for contribution in contributions
+            if contribution.statement.x5t_256 not in opened.misfits
         ],
         "misfits": opened.misfits,
-        "twins": [list(group) for group in joined.twins],
+        "twins": [list(group) for group in opened_domain.twins],
         "exchange_subject": subject_of(exchange),
         "pid": os.getpid(),
     }
 
 
-def _check(
+def _check_contributions(
     contributions: Sequence[Contribution],
     request: CeremonyRequest,
     domain: SecurityDomain,
     now_ms: int,
 ) -> None:
-    """Refuse, before any share is opened, what can be refused then."""
+    """Run the checks that are possible before any share is opened."""
     if len(contributions) < domain.required:
         raise QuorumError(
             f"this ceremony needs {domain.required} of its {len(domain.shares)} custodians; "
@@ -110,8 +115,8 @@ def _check(
 
 def _open_shares(
     contributions: Sequence[Contribution], request: CeremonyRequest, private_key: RSAPrivateKey
-) -> _Opened:
-    opened = _Opened()
+) -> _OpenedShares:
+    opened = _OpenedShares()
     for contribution in contributions:
         x5t_256 = contribution.statement.x5t_256
         try:
@@ -124,30 +129,36 @@ def _open_shares(
     return opened
 
 
-def _join(opened: _Opened, domain: SecurityDomain, folder: str) -> recover.OpenedDomain:
-    """Open the domain with those that fit; enter the others in `opened.misfits`."""
+def _open_domain(
+    opened: _OpenedShares, domain: SecurityDomain, folder: str
+) -> recover.OpenedDomain:
+    """Open the domain with the shares that fit, and add the others to `opened.misfits`."""
     if len(opened.shares) < domain.required:
         raise ShareError(
             f"{'; '.join(opened.misfits.values())}; {len(opened.shares)} of the "
             f"{domain.required} needed shares are left, no blob was made",
-            hint=_advice(opened.misfits, folder),
+            hint=_retry_hint(opened.misfits, folder),
         )
     try:
-        joined = recover.open_with_quorum(domain, opened.shares)
+        opened_domain = recover.open_with_quorum(domain, opened.shares)
     except QuorumError as error:
         text = "; ".join((error.message, *opened.misfits.values()))
-        raise QuorumError(text, hint=_advice(opened.misfits, folder)) from None
-    for holder in joined.wrong_holders:
+        raise QuorumError(text, hint=_retry_hint(opened.misfits, folder)) from None
+    for holder in opened_domain.wrong_holders:
         x5t_256 = opened.x5t_256_of[holder]
         opened.misfits[x5t_256] = f"the share of {holder} is not of this security domain"
-    return joined
+    return opened_domain
 
 
-def _advice(misfits: Mapping[str, str], folder: str) -> str:
-    """Say what to do; the ceremony is open still."""
-    more = (
+def _retry_hint(misfits: Mapping[str, str], folder: str) -> str:
+    """Return how to continue after a failed attempt, which leaves the ceremony open."""
+    advice = (
         "The ceremony stays open. Add the contribution of one more custodian and combine again: "
         "with enough right shares the wrong ones are found and left out."
     )
-    drops = [drop_command(folder, x5t_256) for x5t_256 in misfits] or [drop_command(folder, "X5T")]
-    return f"{more} To have someone contribute again, take theirs out first: {'; '.join(drops)}"
+    commands = [drop_command(folder, x5t_256) for x5t_256 in misfits] or [
+        drop_command(folder, "X5T")
+    ]
+    return (
+        f"{advice} To have someone contribute again, take theirs out first: {'; '.join(commands)}"
+    )

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 def main(*, with_token: bool = False) -> NoReturn:
-    """Serve one order and end; a token's module may write its own lock files."""
+    """Serve one order and exit. With a token, the module may write its own lock files."""
     serve_once(_perform, may_write_files=with_token)
 
 
@@ -59,28 +59,33 @@ def _perform(data: bytes, hardening: Hardening) -> dict[str, Any]:
 
 
 def perform(order: ContributeOrder, gaps: Sequence[str] = ()) -> Contribution:
-    """Open one share, seal it to the combiner, and state what was done and what was missing."""
+    """Open one share and seal it to the combiner.
+
+    The statement lists `gaps`, the protections that this process lacks, and those of the key.
+    """
     request = parse_request(order.request)
     combiner_key_of(request)
     if sha256_hex(order.domain) != request.domain_sha256:
         raise DomainError("the security-domain file is not the one that the request names")
     domain = parse_security_domain(order.domain)
     signing_key = None if order.signing is None else open_signing_key(order.signing)
-    signs = b"" if signing_key is None else public_bytes(signing_key)
+    public_signing_key = b"" if signing_key is None else public_bytes(signing_key)
     with open_holder(order.holder) as (holder, certificate):
         x5t_256 = "" if certificate is None else listed_thumbprint(certificate, domain.custodians)
-        check_signing_key(request, order.custodian, x5t_256, signs)
+        check_signing_key(request, order.custodian, x5t_256, public_signing_key)
         _require_encrypted(order, request, holder.facts)
         share = open_share(domain, certificate, holder)
-        facts, gaps = holder.facts, [*gaps, *holder.gaps]
+        facts = holder.facts
+        gaps = [*gaps, *holder.gaps]
     check_person(request, order.custodian, share.holder)
     order = replace(order, host=host_with_gaps(order.host, system_name(), gaps))
-    return _contribution(order, request, share, facts, signing_key)
+    return _seal_and_sign(order, request, share, facts, signing_key)
 
 
 def _require_encrypted(
     order: ContributeOrder, request: CeremonyRequest, facts: HolderFacts
 ) -> None:
+    """Refuse a key without a passphrase in an incident, unless the custodian accepts that."""
     if facts.encrypted or request.run_class != "incident" or order.accept_plain_key:
         return
     raise ShareError(
@@ -89,7 +94,7 @@ def _require_encrypted(
     )
 
 
-def _contribution(
+def _seal_and_sign(
     order: ContributeOrder,
     request: CeremonyRequest,
     share: Share,

@@ -50,14 +50,14 @@ _VALID_DAYS = 3650
 
 
 def main(*, with_token: bool = False) -> NoReturn:
-    """Serve one order and end; a token's module may write its own lock files."""
+    """Serve one order and exit. With a token, the module may write its own lock files."""
     serve_once(_perform, may_write_files=with_token)
 
 
 def _perform(data: bytes, _hardening: Hardening) -> dict[str, Any]:
     order = read_order(data)
-    acts = {"make": make_keys, "show": show_signing_key}
-    return dict(acts.get(order["do"], prove_possession)(order))
+    handlers = {"make": make_keys, "show": show_signing_key}
+    return dict(handlers.get(order["do"], prove_possession)(order))
 
 
 def show_signing_key(order: dict[str, Any]) -> dict[str, str]:
@@ -66,24 +66,24 @@ def show_signing_key(order: dict[str, Any]) -> dict[str, str]:
 
 
 def make_keys(order: dict[str, Any]) -> dict[str, str]:
-    """Make what is asked for of: the key that opens shares, its certificate, the signing key."""
-    made: dict[str, str] = {}
+    """Generate a signing key and, if ordered, the RSA key that opens shares and its certificate."""
+    response: dict[str, str] = {}
     if order["wrapping"]:
         key = rsa.generate_private_key(65537, CUSTODIAN_KEY_BITS)
-        made["key"] = encode_base64(_pem(key, order["passphrase"]))
-        made["certificate"] = encode_base64(_certificate(key, str(order["name"])))
+        response["key"] = encode_base64(_private_key_pem(key, order["passphrase"]))
+        response["certificate"] = encode_base64(_self_signed_certificate(key, str(order["name"])))
     signing = ed25519.Ed25519PrivateKey.generate()
-    made["signing"] = encode_base64(_pem(signing, order["signing_passphrase"]))
-    return made
+    response["signing"] = encode_base64(_private_key_pem(signing, order["signing_passphrase"]))
+    return response
 
 
-def _pem(key: rsa.RSAPrivateKey | Ed25519PrivateKey, passphrase: bytes | None) -> bytes:
+def _private_key_pem(key: rsa.RSAPrivateKey | Ed25519PrivateKey, passphrase: bytes | None) -> bytes:
     if passphrase is not None:
         return lock_key(key, passphrase)
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def _certificate(key: rsa.RSAPrivateKey, name: str) -> bytes:
+def _self_signed_certificate(key: rsa.RSAPrivateKey, name: str) -> bytes:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name[:64])])
     now = dt.datetime.now(dt.UTC)
     builder = (
@@ -95,15 +95,15 @@ def _certificate(key: rsa.RSAPrivateKey, name: str) -> bytes:
         .not_valid_after(now + dt.timedelta(days=_VALID_DAYS))
         .public_key(key.public_key())
     )
-    # The one signature that this key ever makes, over its own certificate.
+    # This is the only signature that the key ever makes.
     return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
 def prove_possession(order: dict[str, Any]) -> dict[str, str]:
-    """Open a challenge with the holder; sign an enrolment or a proof that says so.
+    """Decrypt a challenge with the custodian's key; sign a proof and, if ordered, an enrolment.
 
     Raises:
-        ShareError: the holder or the signing key does not open, or is not the certificate's.
+        ShareError: a key cannot be opened, or the custodian's key doesn't match the certificate.
     """
     signing_key = open_signing_key(order["signing"])
     with open_holder(order["holder"]) as (holder, certificate):
@@ -114,23 +114,24 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
             )
         if certificate.public_key() != holder.public_key:
             raise ShareError("the private key does not belong to its certificate")
-        challenge = (
-            seal_challenge(certificate, os.urandom, at_ms=int(order["at_ms"]))
-            if order["challenge"] is None
-            else parse_challenge(order["challenge"])
-        )
+        if order["challenge"] is None:
+            challenger = "self"
+            challenge = seal_challenge(certificate, os.urandom, at_ms=int(order["at_ms"]))
+        else:
+            challenger = "register"
+            challenge = parse_challenge(order["challenge"])
         nonce = open_challenge(challenge, certificate, holder)
         facts = holder.facts
     proof = Proof(
         x5t_256=thumbprint_of(certificate),
         nonce=nonce,
-        challenger="self" if order["challenge"] is None else "register",
+        challenger=challenger,
         holder=facts,
         key=public_bytes(signing_key),
         at_ms=int(order["at_ms"]),
     )
     proof = replace(proof, signature=signing_key.sign(proof.signed_bytes()))
-    made = {"proof": encode_base64(proof.to_bytes())}
+    response = {"proof": encode_base64(proof.to_bytes())}
     if order["do"] == "enroll":
         enrolment = Enrolment(
             name=str(order["name"]),
@@ -142,42 +143,42 @@ def prove_possession(order: dict[str, Any]) -> dict[str, str]:
             key=proof.key,
             at_ms=proof.at_ms,
         )
-        earlier = order["earlier"] and open_signing_key(order["earlier"])
-        signed = _signed_enrolment(enrolment, signing_key, earlier)
-        made["enrolment"] = encode_base64(signed.to_bytes())
-    return made
+        previous_key = order["earlier"] and open_signing_key(order["earlier"])
+        signed = _sign_enrolment(enrolment, signing_key, previous_key)
+        response["enrolment"] = encode_base64(signed.to_bytes())
+    return response
 
 
-def _signed_enrolment(
-    enrolment: Enrolment, signing_key: Ed25519PrivateKey, earlier: Ed25519PrivateKey | None
+def _sign_enrolment(
+    enrolment: Enrolment, signing_key: Ed25519PrivateKey, previous_key: Ed25519PrivateKey | None
 ) -> Enrolment:
-    if earlier is not None:
-        enrolment = replace(enrolment, replaced_key=public_bytes(earlier))
-        consent = earlier.sign(enrolment.consent_bytes())
+    if previous_key is not None:
+        enrolment = replace(enrolment, replaced_key=public_bytes(previous_key))
+        consent = previous_key.sign(enrolment.consent_bytes())
         enrolment = replace(enrolment, consent=consent)
     return replace(enrolment, signature=signing_key.sign(enrolment.signed_bytes()))
 
 
-_KEY_ID = "drengine challenge"
+_CHALLENGE_KEY_ID = "drengine challenge"
 
 
 def seal_challenge(certificate: Certificate, entropy: Entropy, *, at_ms: int) -> Challenge:
-    """Draw a nonce and seal it to a certificate, which must be of an RSA key."""
+    """Generate a nonce and seal it to a certificate, which must be for an RSA key."""
     public_key = certificate.public_key()
     if not isinstance(public_key, RSAPublicKey):
         raise ShareError("the certificate is not of an RSA key")
     nonce = entropy(NONCE_BYTES)
-    sealed = seal_to_key(nonce, public_key, _KEY_ID, entropy)
+    sealed = seal_to_key(nonce, public_key, _CHALLENGE_KEY_ID, entropy)
     return Challenge(thumbprint_of(certificate), sealed.to_text(), sha256_hex(nonce), at_ms)
 
 
 def open_challenge(challenge: Challenge, certificate: Certificate, holder: Unwrapper) -> bytes:
-    """Return the nonce, after making sure that a challenge is what is opened."""
+    """Decrypt a challenge and return its nonce; refuse anything that is not a challenge."""
     if challenge.x5t_256 != thumbprint_of(certificate):
         raise ShareError(f"the challenge is for {challenge.x5t_256}, another certificate")
     try:
-        # The key id and the length keep this from opening a share in the disguise of a challenge.
-        jwe = parse_jwe(challenge.sealed, KeyAgreement.RSA, kid=_KEY_ID)
+        # The key id and the length keep a share from being passed off as a challenge.
+        jwe = parse_jwe(challenge.sealed, KeyAgreement.RSA, kid=_CHALLENGE_KEY_ID)
         nonce = open_with(jwe, holder)
     except CeremonyError as error:
         raise ShareError(f"the challenge does not open: {error.message}") from None

@@ -26,14 +26,14 @@ _PR_GET_DUMPABLE: Final = 3
 _PR_SET_DUMPABLE: Final = 4
 _MCL_CURRENT_AND_FUTURE: Final = 1 | 2
 _CAP_IPC_LOCK: Final = 14
-# With less, an allocation could fail in the middle of the work once all is locked.
+# With a lower limit, an allocation could fail in the middle of the work once all memory is locked.
 _AMPLE_LOCKED_BYTES: Final = 512 * 1024 * 1024
 _SYSTEMS: Final = {"linux": "Linux", "win32": "Windows", "darwin": "macOS"}
 
 
 @dataclass(frozen=True, slots=True)
 class Hardening:
-    """What was achieved, read back from the kernel if possible; None is unknown."""
+    """The protections in effect, read back from the kernel where possible; None is unknown."""
 
     core_dumps_off: bool
     not_dumpable: bool
@@ -48,13 +48,15 @@ class Hardening:
     @property
     def gaps(self) -> list[str]:
         """The protections that are missing or unknown."""
-        found = {
-            "memory not locked": self.may_swap,
-            "swap active" if self.swap_active else "swap or page file unknown": self.may_swap,
-            "debuggers not blocked": not self.not_dumpable,
-            "crash dumps not blocked": not self.core_dumps_off,
-        }
-        return [text for text, applies in found.items() if applies]
+        gaps = []
+        if self.may_swap:
+            gaps.append("memory not locked")
+            gaps.append("swap active" if self.swap_active else "swap or page file unknown")
+        if not self.not_dumpable:
+            gaps.append("debuggers not blocked")
+        if not self.core_dumps_off:
+            gaps.append("crash dumps not blocked")
+        return gaps
 
 
 def system_name() -> str:
@@ -73,7 +75,7 @@ def require_linux_to_combine() -> None:
 # A piped core pattern ignores the limit on core files. Only clearing the dumpable flag prevents
 # such a dump, and keeps other processes of the same user out of this memory.
 def harden(*, may_write_files: bool = False) -> Hardening:
-    """Switch off core dumps, tracing by others, file writes, and lock the memory.
+    """Disable core dumps, tracing by other processes and file writes, and lock the memory.
 
     Parameters:
         may_write_files: for token modules, which keep lock or state files of their own.
@@ -94,7 +96,7 @@ def harden(*, may_write_files: bool = False) -> Hardening:
         core_dumps_off=resource.getrlimit(resource.RLIMIT_CORE) == (0, 0),
         not_dumpable=clear_dumpable(),
         memory_locked=_lock_memory(),
-        swap_active=len(_lines("/proc/swaps")) > 1 if sys.platform == "linux" else None,
+        swap_active=len(_read_lines("/proc/swaps")) > 1 if sys.platform == "linux" else None,
     )
     if not achieved.core_dumps_off or (sys.platform == "linux" and not achieved.not_dumpable):
         raise CeremonyError(
@@ -106,9 +108,10 @@ def harden(*, may_write_files: bool = False) -> Hardening:
 
 
 def clear_dumpable() -> bool:
-    """Keep other processes of this user from this one's memory and pipes; return whether it worked.
+    """Deny this user's other processes access to this process's memory and pipes.
 
-    For a process that asks for a secret, too: anyone who can open its end of a pipe reads along.
+    Return whether that worked. A process that only prompts for a secret needs this too, because
+    anyone who can open its end of a pipe can read the secret.
     """
     if sys.platform != "linux":
         return False
@@ -124,28 +127,29 @@ def may_be_traced() -> bool:
     if sys.platform != "linux":
         return False
     # Without Yama there is no such file, and no such rule.
-    return _lines("/proc/sys/kernel/yama/ptrace_scope")[:1] in ([], ["0"])
+    return _read_lines("/proc/sys/kernel/yama/ptrace_scope")[:1] in ([], ["0"])
 
 
 def continue_unseen() -> None:
-    """Continue in a fork of this process, which must have shut itself off; end as the fork ends.
+    """Continue in a fork of this already hardened process; the original exits as the fork does.
 
-    Memory of this process that others opened before shows nothing of the fork. A tracer that
-    asked to be given its forks (PTRACE_O_TRACEFORK) gets this one too: the parent checks
-    for that. The fork dies with this process.
+    Other processes that opened the original's memory before it was hardened see nothing of the
+    fork. A tracer that asked for forks (PTRACE_O_TRACEFORK) traces this one too, which the process
+    that started the original checks for. The fork is killed when the original ends.
     """
     parent = os.getpid()
     worker = os.fork()
     if worker:
         _, status = os.waitpid(worker, 0)
-        _end_as(os.waitstatus_to_exitcode(status))
+        _exit_with(os.waitstatus_to_exitcode(status))
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)
 
 
-def _end_as(exitcode: int) -> None:
+def _exit_with(exitcode: int) -> None:
+    """Exit with a status; a negative status ends this process with that signal."""
     if exitcode < 0:
         # Python ignores or handles a few signals; here each must end the process.
         if -exitcode not in (signal.SIGKILL, signal.SIGSTOP):
@@ -155,6 +159,7 @@ def _end_as(exitcode: int) -> None:
 
 
 def _lock_memory() -> bool:
+    """Lock all current and future memory, if the limit allows; return whether it is locked."""
     if sys.platform != "linux":
         return False
     _, hard = resource.getrlimit(resource.RLIMIT_MEMLOCK)
@@ -166,13 +171,15 @@ def _lock_memory() -> bool:
 
 
 def _may_lock_anything() -> bool:
-    for line in _lines("/proc/self/status"):
+    """Return whether this process has CAP_IPC_LOCK, which lifts the limit on locked memory."""
+    for line in _read_lines("/proc/self/status"):
         if line.startswith("CapEff:"):
             return bool(int(line.split()[1], 16) >> _CAP_IPC_LOCK & 1)
     return False
 
 
-def _lines(path: str) -> list[str]:
+def _read_lines(path: str) -> list[str]:
+    """Return the lines of a file; empty if it cannot be read."""
     try:
         return Path(path).read_text(encoding="utf-8").splitlines()
     except OSError:

@@ -38,95 +38,97 @@ if TYPE_CHECKING:
 
 
 ONE_TIME_KEY_BITS: Final = 3072
-_LAST_SECONDS: Final = 2.0
+_EXIT_WAIT_SECONDS: Final = 2.0
 _MAX_SUBJECT: Final = 200
 _START: Final = spawn.start_line("drengine.ceremony.workers.keeper")
-_JOINING: Final = spawn.start_line("drengine.ceremony.workers.combine_shares")
+_COMBINE_START: Final = spawn.start_line("drengine.ceremony.workers.combine_shares")
 
 
 def main() -> NoReturn:
-    """Keep one key until the parent lets go."""
+    """Generate the one-time keys, then serve attempts to combine until standard input closes."""
     try:
         harden()
         continue_unseen()
         hardening = harden()
     except DrError as error:
-        _say(messages.write_refusal(error))
+        _send(messages.write_refusal(error))
         os._exit(0)
     key = rsa.generate_private_key(65537, ONE_TIME_KEY_BITS)
-    private = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
-    public = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    signs = Ed25519PrivateKey.generate()
-    opened = {
-        "key": encode_base64(public),
-        "signs": encode_base64(public_bytes(signs)),
+    private_der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    public_der = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    signing_key = Ed25519PrivateKey.generate()
+    greeting = {
+        "key": encode_base64(public_der),
+        "signs": encode_base64(public_bytes(signing_key)),
         "memory_locked": hardening.memory_locked,
         "swap_active": hardening.swap_active,
         "pid": os.getpid(),
     }
-    _say(json.dumps(opened).encode("ascii"))
+    _send(json.dumps(greeting).encode("ascii"))
     while order := sys.stdin.buffer.readline():
-        _say(_attempt(order, private, signs.sign))
+        _send(_attempt(order, private_der, signing_key.sign))
     os._exit(0)
 
 
-def _say(answer: bytes) -> None:
-    sys.stdout.buffer.write(answer + b"\n")
+def _send(response: bytes) -> None:
+    sys.stdout.buffer.write(response + b"\n")
     sys.stdout.buffer.flush()
 
 
-def _attempt(line: bytes, private: bytes, sign: Callable[[bytes], bytes]) -> bytes:
+def _attempt(line: bytes, private_der: bytes, sign: Callable[[bytes], bytes]) -> bytes:
+    """Combine in a new process, and return the blob with its signed record, or the refusal."""
     order: JoinOrder = messages.read_order(line)
     try:
-        found, gone_ns = spawn.ask_child(
-            _JOINING, messages.write_order(replace(order, key=private))
+        report, ended_ns = spawn.ask_child(
+            _COMBINE_START, messages.write_order(replace(order, key=private_der))
         )
     except DrError as error:
         return messages.write_refusal(error)
     except (OSError, MemoryError) as error:
-        return messages.write_refusal(_not_started(error))
-    made = made_by(order, found, gone_ns)
-    signature = encode_base64(sign(made.signed_bytes()))
-    answer_for = {"blob": found["blob"], "made": made.to_json(), "signature": signature}
-    return json.dumps(answer_for).encode("ascii")
+        return messages.write_refusal(_not_started_error(error))
+    provenance = build_provenance(order, report, ended_ns)
+    signature = encode_base64(sign(provenance.signed_bytes()))
+    response = {"blob": report["blob"], "made": provenance.to_json(), "signature": signature}
+    return json.dumps(response).encode("ascii")
 
 
-def made_by(order: JoinOrder, found: dict[str, Any], gone_ns: int) -> Made:
-    """Put together what is signed, from the order and from the child's report about itself."""
-    blob = decode_base64(found["blob"])
+def build_provenance(order: JoinOrder, report: dict[str, Any], ended_ns: int) -> Made:
+    """Build the record to sign from the order and the report of the process that combined."""
+    blob = decode_base64(report["blob"])
     return Made(
         request=sha256_hex(order.request),
         head=order.head,
         at_ms=order.now_ms,
         blob_sha256=sha256_hex(blob),
         blob_size=len(blob),
-        exchange_subject=str(found["exchange_subject"])[:_MAX_SUBJECT],
-        custodians=tuple(found["custodians"]),
-        misfits=tuple(found["misfits"].items()),
-        twins=tuple(tuple(group) for group in found["twins"]),
-        plain_ms=max(1, (gone_ns - int(found["since_ns"])) // 1_000_000),
-        memory_locked=bool(found["memory_locked"]),
-        swap_active=bool(found["swap_active"]),
-        pid=int(found["pid"]),
+        exchange_subject=str(report["exchange_subject"])[:_MAX_SUBJECT],
+        custodians=tuple(report["custodians"]),
+        misfits=tuple(report["misfits"].items()),
+        twins=tuple(tuple(group) for group in report["twins"]),
+        plain_ms=max(1, (ended_ns - int(report["since_ns"])) // 1_000_000),
+        memory_locked=bool(report["memory_locked"]),
+        swap_active=bool(report["swap_active"]),
+        pid=int(report["pid"]),
     )
 
 
-def _not_started(error: OSError | MemoryError) -> CeremonyError:
-    why = error.strerror if isinstance(error, OSError) else ""
+def _not_started_error(error: OSError | MemoryError) -> CeremonyError:
+    reason = error.strerror if isinstance(error, OSError) else ""
     return CeremonyError(
         "combining: the process that opens shares could not be started "
-        f"({why or type(error).__name__}); nothing was opened, and the one-time key is still there",
+        f"({reason or type(error).__name__}); nothing was opened, and the one-time key is still "
+        "there",
         hint="The ceremony stays open. Make room: end other programs, check 'ulimit -u' and at "
         "the free memory. Then combine again.",
     )
 
 
 class KeyProcess:
-    """The handle on a running key process.
+    """A running process that keeps the one-time key.
 
     Attributes:
         public_key: the one-time key's public half, as SubjectPublicKeyInfo.
-        signs: the public half of the key that signs which blob was made, and how.
+        signs: the public half of the key that signs the record of the blob.
     """
 
     def __init__(self) -> None:
@@ -136,50 +138,50 @@ class KeyProcess:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env=spawn.child_environment(),
-            # A Ctrl-C at the session's terminal is the session's to answer.
+            # Ctrl-C at the terminal must reach only the session, which decides what to do.
             start_new_session=True,
         )
         try:
-            found = self._read()
-            self._require_unseen(int(found["pid"]))
-            self.public_key = decode_base64(found["key"])
-            self.signs = decode_base64(found["signs"])
-            self.memory_locked = bool(found["memory_locked"])
-            self.swap_active = bool(found["swap_active"])
+            greeting = self._read()
+            self._require_untraced(int(greeting["pid"]))
+            self.public_key = decode_base64(greeting["key"])
+            self.signs = decode_base64(greeting["signs"])
+            self.memory_locked = bool(greeting["memory_locked"])
+            self.swap_active = bool(greeting["swap_active"])
         except BaseException:
             self.close()
             raise
 
-    def _require_unseen(self, worker: int) -> None:
-        """Refuse a process that another one traces: that one could read the one-time key."""
+    def _require_untraced(self, worker: int) -> None:
+        """Refuse a key process that is traced, because the tracer could read the one-time key."""
         if sys.platform != "linux":
             return
         try:
             require_unseen(worker, self._running.pid)
         except Traced as error:
-            what = f"that would keep the one-time key is not used: {error}"
-            raise spawn.no_answer("opening a ceremony", what, hint=spawn.UNTRACED) from None
+            problem = f"that would keep the one-time key is not used: {error}"
+            raise spawn.no_answer("opening a ceremony", problem, hint=spawn.UNTRACED) from None
         except OSError:
-            raise self._gone() from None
+            raise self._reap() from None
 
     def combine(self, order: JoinOrder) -> tuple[bytes, Made, bytes]:
-        """Let a new child make the blob; return it, how it was made, and the signature on that."""
+        """Create the blob in a new process; return it, its record and the record's signature."""
         if self._running.stdin is None:
             raise spawn.no_answer("combining", "is not there")
         try:
             self._running.stdin.write(messages.write_order(order) + b"\n")
             self._running.stdin.flush()
         except OSError:
-            raise self._gone() from None
-        found = self._read()
+            raise self._reap() from None
+        response = self._read()
         return (
-            decode_base64(found["blob"]),
-            read_made(found["made"]),
-            decode_base64(found["signature"]),
+            decode_base64(response["blob"]),
+            read_made(response["made"]),
+            decode_base64(response["signature"]),
         )
 
     def close(self) -> None:
-        """End the key process: the one-time key is gone with it."""
+        """Kill the key process, which destroys the one-time key."""
         self._running.kill()
         if self._running.stdout and not self._running.stdout.closed:
             self._running.communicate()
@@ -190,20 +192,20 @@ class KeyProcess:
         return self._running.poll() is None
 
     def how_it_ended(self) -> str:
-        """Return how a key process ended that is no longer running."""
-        ended = self._running.poll()
-        return "ended" if ended is None else spawn.how_it_ended(ended)
+        """Return a phrase that says how the key process ended."""
+        returncode = self._running.poll()
+        return "ended" if returncode is None else spawn.how_it_ended(returncode)
 
     def _read(self) -> dict[str, Any]:
         line = b"" if self._running.stdout is None else self._running.stdout.readline()
         if not line.endswith(b"\n"):
-            raise self._gone()
+            raise self._reap()
         return messages.read_result(line)
 
-    def _gone(self) -> DrError:
-        # Its pipe ended: so has it, or it is no longer of use.
+    def _reap(self) -> DrError:
+        """End a key process whose pipe has closed, and return the error to raise."""
         with suppress(subprocess.TimeoutExpired):
-            self._running.wait(_LAST_SECONDS)
+            self._running.wait(_EXIT_WAIT_SECONDS)
         how = self.how_it_ended()
         self._running.kill()
         self._running.wait()

@@ -52,7 +52,7 @@ class CustodianKey:
 
 def open_key_file(source: KeySource) -> CustodianKey:
     """Read a custodian's key and certificate."""
-    opened, identity, exposed = _open(source)
+    opened, identity, exposed = _open_key(source)
     if not isinstance(opened.key, RSAPrivateKey):
         raise ShareError(
             f"{source.path}: it is not an RSA key; security domains are shared to RSA keys",
@@ -70,7 +70,7 @@ def open_key_file(source: KeySource) -> CustodianKey:
 
 def open_signing_key(source: KeySource) -> Ed25519PrivateKey:
     """Read a custodian's signing key, under the same rules as a key that opens shares."""
-    key = _open(source)[0].key
+    key = _open_key(source)[0].key
     if not isinstance(key, Ed25519PrivateKey):
         raise ShareError(
             f"{source.path}: it is not an Ed25519 key; attestations are signed by a key of their "
@@ -82,11 +82,12 @@ def open_signing_key(source: KeySource) -> Ed25519PrivateKey:
 
 # The file is opened once, without following a link, and the open file is checked. A path that is
 # checked first could lead to another file when it is opened.
-def _read_guarded(source: KeySource) -> tuple[bytes, tuple[int, int], Exposure | None]:
+def _read_key_file(source: KeySource) -> tuple[bytes, tuple[int, int], Exposure | None]:
+    """Return a key file's content, its device and inode, and why others can read it, if so."""
     path, flags = source.path, os.O_RDONLY | O_BINARY | O_NONBLOCK | O_NOFOLLOW
     try:
         if not O_NOFOLLOW and path.is_symlink():
-            raise _unreadable(path, OSError(errno.ELOOP, ""))
+            raise _unreadable_error(path, OSError(errno.ELOOP, ""))
         descriptor = os.open(path, flags)
         try:
             status = os.fstat(descriptor)
@@ -98,13 +99,13 @@ def _read_guarded(source: KeySource) -> tuple[bytes, tuple[int, int], Exposure |
         finally:
             os.close(descriptor)
     except OSError as error:
-        raise _unreadable(path, error) from None
+        raise _unreadable_error(path, error) from None
     if len(content) > MAX_KEY_BYTES:
         raise ShareError(f"{path}: it has more than {MAX_KEY_BYTES} bytes, so it is not a key file")
     return content, (status.st_dev, status.st_ino), exposed
 
 
-def _unreadable(path: Path, error: OSError) -> ShareError:
+def _unreadable_error(path: Path, error: OSError) -> ShareError:
     if error.errno == errno.ELOOP:
         return ShareError(
             f"{path}: it is a symbolic link; key files are opened without following links",
@@ -117,6 +118,10 @@ def _unreadable(path: Path, error: OSError) -> ShareError:
 
 
 def _require_private(source: KeySource, status: os.stat_result, exposed: Exposure | None) -> None:
+    """Refuse a key file that is another user's or that others can read.
+
+    FAT has no permissions, so they aren't checked there; see `_open_key`.
+    """
     path = source.path
     if source.accept_open_permissions:
         return
@@ -143,18 +148,20 @@ def _require_private(source: KeySource, status: os.stat_result, exposed: Exposur
         )
 
 
-def _open(source: KeySource) -> tuple[OpenedKey, tuple[int, int], Exposure | None]:
-    content, identity, exposed = _read_guarded(source)
+def _open_key(source: KeySource) -> tuple[OpenedKey, tuple[int, int], Exposure | None]:
+    content, identity, exposed = _read_key_file(source)
     try:
         # A passphrase for a key without encryption is not an error: the report shows it.
         opened = open_private_key(content, source.passphrase, str(source.path))
-    except KeyRefused as refused:
-        error = ShareError(f"{source.path}: {refused}", hint=refused.hint)
-        if isinstance(refused, PassphraseMissing | PassphraseRefused):
+    except KeyRefused as refusal:
+        error = ShareError(f"{source.path}: {refusal}", hint=refusal.hint)
+        if isinstance(refusal, PassphraseMissing | PassphraseRefused):
             error.locked_file = str(source.path)
         raise error from None
-    # Windows can't mount a stick for one user. Refusing would only get the key copied to a disk.
-    if exposed and not (opened.encrypted or source.accept_open_permissions or IS_WINDOWS):
+    # Windows can't mount a USB drive for one user only. If the key were refused there, people would
+    # copy it to a disk.
+    may_be_exposed = opened.encrypted or source.accept_open_permissions or IS_WINDOWS
+    if exposed and not may_be_exposed:
         raise ShareError(
             f"{source.path}: the key isn't encrypted, and {exposed.reason}",
             hint="Mount the drive with umask=077, or add --accept-open-permissions.",
@@ -165,7 +172,10 @@ def _open(source: KeySource) -> tuple[OpenedKey, tuple[int, int], Exposure | Non
 # The certificate only identifies the custodian's share. Without one, the key is tried on every
 # share.
 def find_certificate(source: KeySource) -> Certificate | None:
-    """Return the certificate given with a key, or the one next to it; opens no key."""
+    """Return the certificate given with a key, else the one next to it, else None.
+
+    The key itself is not opened.
+    """
     if source.certificate is not None:
         return _read_certificate(source.path, source.certificate)
     for suffix in _CERTIFICATE_SUFFIXES:

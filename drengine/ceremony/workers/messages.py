@@ -15,7 +15,7 @@ from typing import Any, Final
 from drengine import errors
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 
-_CROSSING: Final[dict[str, type[errors.DrError]]] = {
+_ERRORS_BY_NAME: Final[dict[str, type[errors.DrError]]] = {
     kind.__name__: kind
     for kind in (
         errors.CeremonyError,
@@ -30,11 +30,12 @@ _CROSSING: Final[dict[str, type[errors.DrError]]] = {
 
 @dataclass(frozen=True, slots=True)
 class KeySource:
-    """One custodian's key file, the certificate where it is not next to it, a passphrase.
+    """Where one custodian's key file is, and its passphrase.
 
     Attributes:
-        accept_open_permissions: read it though it is another user's, or others may read it, for
-            media that know neither owners nor modes.
+        certificate: the certificate's path, if it is not next to the key file.
+        accept_open_permissions: read the file even if it is another user's or others can read it,
+            for media that have no owners or modes.
     """
 
     path: Path
@@ -43,7 +44,7 @@ class KeySource:
     accept_open_permissions: bool = False
 
     def absolute(self) -> KeySource:
-        """Return it with absolute paths, not resolved: links must be seen and refused."""
+        """Return a copy with absolute paths. Links aren't resolved, so they can be refused."""
         certificate = None if self.certificate is None else self.certificate.absolute()
         return replace(self, path=self.path.absolute(), certificate=certificate)
 
@@ -60,13 +61,13 @@ class TokenSource:
     pin: bytes = field(default=b"", repr=False)
 
     def absolute(self) -> TokenSource:
-        """Return it with an absolute path of its certificate."""
+        """Return a copy with an absolute certificate path."""
         return replace(self, certificate=self.certificate.absolute())
 
 
 @dataclass(frozen=True, slots=True)
 class CombineRequest:
-    """What the child is asked to do."""
+    """The order to create a restore blob from key files that are all on this machine."""
 
     domain: bytes = field(repr=False)
     exchange_certificate: bytes = field(repr=False)
@@ -75,12 +76,12 @@ class CombineRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinOrder:
-    """What a restore blob is made from.
+    """The order to create a restore blob from the contributions to a ceremony.
 
     Attributes:
-        head: of the transcript now; it is signed with everything that is stated about the blob.
+        head: the transcript's current head, which is signed with the record of the blob.
         key: the one-time key, which only `keeper` has and adds.
-        folder: the ceremony's folder, for the advice in a refusal; nothing is read there.
+        folder: the ceremony's folder, for the hint in a refusal; nothing is read there.
     """
 
     request: bytes
@@ -95,7 +96,7 @@ class JoinOrder:
 
 @dataclass(frozen=True, slots=True)
 class ContributeOrder:
-    """What the child is asked to do: all that a contribution is made from."""
+    """The order to open one custodian's share and seal it to the combiner."""
 
     request: bytes
     domain: bytes = field(repr=False)
@@ -109,7 +110,7 @@ class ContributeOrder:
     accept_plain_key: bool = False
 
 
-_ORDERS: Final[dict[str, type]] = {
+_ORDERS_BY_NAME: Final[dict[str, type]] = {
     kind.__name__: kind
     for kind in (KeySource, TokenSource, CombineRequest, JoinOrder, ContributeOrder)
 }
@@ -117,30 +118,34 @@ _ORDERS: Final[dict[str, type]] = {
 
 def write_order(order: Any) -> bytes:
     """Return an order as a key process reads it: one line of JSON."""
-    return json.dumps(order, default=_named).encode("ascii")
+    return json.dumps(order, default=_encode_typed).encode("ascii")
 
 
 def read_order(data: bytes) -> Any:
-    """Read what `write_order` wrote in the parent process."""
-    return json.loads(data, object_hook=_restored)
+    """Decode an order that the parent process encoded with `write_order`."""
+    return json.loads(data, object_hook=_decode_typed)
 
 
 # JSON has no bytes, paths and dataclasses: each is an object whose only member names its type.
-def _named(value: Any) -> dict[str, Any]:
+def _encode_typed(value: Any) -> dict[str, Any]:
     if isinstance(value, bytes):
         return {"bytes": encode_base64(value)}
     if isinstance(value, Path):
         return {"Path": str(value)}
-    return {type(value).__name__: {each.name: getattr(value, each.name) for each in fields(value)}}
+    return {
+        type(value).__name__: {member.name: getattr(value, member.name) for member in fields(value)}
+    }
 
 
-def _restored(found: dict[str, Any]) -> Any:
-    name = next(iter(found), "")
-    if name in _ORDERS:
-        return _ORDERS[name](**found[name])
-    if name in ("bytes", "Path"):
-        return decode_base64(found[name]) if name == "bytes" else Path(found[name])
-    return found
+def _decode_typed(members: dict[str, Any]) -> Any:
+    type_name = next(iter(members), "")
+    if type_name in _ORDERS_BY_NAME:
+        return _ORDERS_BY_NAME[type_name](**members[type_name])
+    if type_name == "bytes":
+        return decode_base64(members[type_name])
+    if type_name == "Path":
+        return Path(members[type_name])
+    return members
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +164,9 @@ class CustodianUsed:
 
 @dataclass(frozen=True, slots=True)
 class CombineReport:
-    """What a combine did, for people and for evidence.
+    """The result of combining key files on one machine, for display and for evidence.
 
-    `plain_milliseconds` runs from the first decryption until the child was gone.
+    `plain_milliseconds` runs from the first decryption until the worker process ended.
     """
 
     out: Path
@@ -184,27 +189,27 @@ class CombineReport:
 
 
 def read_result(data: bytes) -> dict[str, Any]:
-    """Read what a child answered: an object, or a refusal.
+    """Decode a child's response, or raise its refusal.
 
     Raises:
         DrError: the child's refusal, as the same kind of error.
-        ValueError, KeyError, TypeError: this is no answer; the child broke off.
+        ValueError, KeyError, TypeError: the response is malformed or incomplete.
     """
-    answer = json.loads(data)
-    if not isinstance(answer, dict) or not answer:
+    response = json.loads(data)
+    if not isinstance(response, dict) or not response:
         raise TypeError("an answer is an object with members")
-    if "error" in answer:
-        refusal = answer["error"]
-        kind = _CROSSING.get(refusal["kind"], errors.InternalError)
+    if "error" in response:
+        refusal = response["error"]
+        kind = _ERRORS_BY_NAME.get(refusal["kind"], errors.InternalError)
         error = kind(refusal["message"], hint=refusal["hint"])
         if isinstance(error, errors.ShareError):
             error.locked_file = refusal.get("locked_file", "")
         raise error
-    return answer
+    return response
 
 
 def write_refusal(error: errors.DrError) -> bytes:
-    """Return the child's other answer: an error by name, with its text."""
+    """Encode an error as a response: its class name, message and hint."""
     refusal = {"kind": type(error).__name__, "message": error.message, "hint": error.hint}
     if isinstance(error, errors.ShareError):
         refusal["locked_file"] = error.locked_file

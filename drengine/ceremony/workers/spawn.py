@@ -30,7 +30,7 @@ _TOKEN_ENVIRONMENT: Final = (
     *("HOME", "SOFTHSM2_CONF", "P11_KIT_STRICT"),
     *("USERPROFILE", "APPDATA", "LOCALAPPDATA", "PROGRAMDATA", "PROGRAMFILES", "PROGRAMFILES(X86)"),
 )
-"""What PKCS#11 modules read their configuration by; passed on for tokens only."""
+"""The variables through which PKCS#11 modules find their configuration; only passed for tokens."""
 UNTRACED: Final = (
     "Find out what that process is, and end it. 'sysctl kernel.yama.ptrace_scope=1' keeps programs "
     "of one user from tracing what they did not start. Then try again."
@@ -38,10 +38,10 @@ UNTRACED: Final = (
 
 
 def start_line(module: str, arguments: str = "") -> str:
-    """Return the one line that a child runs; it calls `main` of a module.
+    """Return the line of Python that a child runs to call `main` of a module.
 
-    `-I` leaves out the current folder and PYTHON* variables. The package is loaded from the folder
-    of this process's own, so that another one that is installed too does not take its place.
+    `-I` ignores the current folder and PYTHON* variables. The package is loaded from the same
+    folder as in this process, so that another installed copy can't take its place.
     """
     return (
         "import sys; from importlib import util;"
@@ -53,7 +53,7 @@ def start_line(module: str, arguments: str = "") -> str:
 
 
 def command_of(start: str) -> list[str]:
-    """Return the command of a child."""
+    """Return the command line of a child that runs `start`; see `start_line`."""
     package = str(Path(drengine.__file__).parent.absolute())
     return [sys.executable, "-I", "-c", start, package]
 
@@ -75,24 +75,24 @@ def ask_holder(
 def ask_child(
     start: str, request: bytes, *, with_token: bool = False, doing: str = "combining"
 ) -> tuple[dict[str, Any], int]:
-    """Run a child on one request; return its answer and the moment it was gone.
+    """Run a child for one request; return its response and when it ended, in nanoseconds.
 
     Raises:
-        DrError: its refusal, as the same kind of error.
-        CeremonyError: it ended without an answer.
+        DrError: the child's refusal, as the same kind of error.
+        CeremonyError: the child ended without a response.
     """
     clear_dumpable()  # the request is in this process, too
     ask = _ask_by_pipes if IS_WINDOWS else _ask_by_socket
     try:
-        answer, status = ask(start, request, child_environment(with_token=with_token), doing)
+        response, status = ask(start, request, child_environment(with_token=with_token), doing)
     except (TimeoutError, subprocess.TimeoutExpired):
-        ended = f"did not answer within {CHILD_SECONDS} seconds and was ended"
-        raise no_answer(doing, ended) from None
-    gone_ns = time.perf_counter_ns()  # the same clock in all processes; CLOCK_MONOTONIC on Linux
+        problem = f"did not answer within {CHILD_SECONDS} seconds and was ended"
+        raise no_answer(doing, problem) from None
+    ended_ns = time.perf_counter_ns()  # the same clock in all processes; CLOCK_MONOTONIC on Linux
     if status != 0:
         raise no_answer(doing, how_it_ended(status))
     try:
-        return read_result(answer), gone_ns
+        return read_result(response), ended_ns
     except (ValueError, KeyError, TypeError):
         raise no_answer(doing, "broke off in the middle of its answer") from None
 
@@ -100,7 +100,7 @@ def ask_child(
 # On Windows, a pair of sockets would be a TCP connection, which other users' tools can capture.
 def _ask_by_pipes(start: str, request: bytes, env: dict[str, str], doing: str) -> tuple[bytes, int]:
     try:
-        done = subprocess.run(  # noqa: S603 - own interpreter, fixed words, no shell
+        completed = subprocess.run(  # noqa: S603 - own interpreter, fixed words, no shell
             command_of(start),
             input=request,
             stdout=subprocess.PIPE,
@@ -111,8 +111,8 @@ def _ask_by_pipes(start: str, request: bytes, env: dict[str, str], doing: str) -
         )
     except OSError as error:
         raise no_answer(doing, f"could not be started: {error.strerror}") from None
-    answers = (line for line in reversed(done.stdout.splitlines()) if line.startswith(b"{"))
-    return next(answers, b""), done.returncode
+    json_lines = (line for line in reversed(completed.stdout.splitlines()) if line.startswith(b"{"))
+    return next(json_lines, b""), completed.returncode
 
 
 def _ask_by_socket(
@@ -132,7 +132,7 @@ def _ask_by_socket(
     ):
         standard_input.close()
         try:
-            return _talk(child, control, request), child.wait(CHILD_SECONDS)
+            return _exchange(child, control, request), child.wait(CHILD_SECONDS)
         except TimeoutError:
             raise  # an OSError, but the child is still running
         except Traced as error:
@@ -145,10 +145,10 @@ def _ask_by_socket(
             child.kill()
 
 
-def _talk(child: subprocess.Popen[bytes], control: socket.socket, request: bytes) -> bytes:
-    """Send the request when the child is ready for it, and return the answer."""
+def _exchange(child: subprocess.Popen[bytes], control: socket.socket, request: bytes) -> bytes:
+    """Send the request when the child is ready for it, and return the response."""
     channel = take(control, child.pid)
-    if channel is None:  # it could not shut itself off, and says so where anyone may read it
+    if channel is None:  # the child couldn't harden itself, and reports that on standard output
         return child.stdout.read() if child.stdout else b""
     with channel:
         channel.sendall(request)
@@ -157,14 +157,14 @@ def _talk(child: subprocess.Popen[bytes], control: socket.socket, request: bytes
 
 
 def how_it_ended(returncode: int) -> str:
-    """Say how a child ended that gave no answer."""
+    """Return a phrase that says how a child ended without responding."""
     if returncode < 0:
         return f"was ended by {signal.Signals(-returncode).name}"
     return f"ended with status {returncode} before it answered"
 
 
 def no_answer(doing: str, what: str, *, hint: str = "") -> CeremonyError:
-    """Return the error for a child without an answer."""
+    """Return the error for a child that gave no response."""
     return CeremonyError(
         f"{doing}: the process that opens keys {what}; nothing was written",
         hint=hint

@@ -32,8 +32,8 @@ from drengine.system import IS_WINDOWS
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
-# GeneralError and FunctionFailed are what some tokens say of a ciphertext that is not theirs.
-_DOES_NOT_OPEN: Final = (
+# Some tokens report GeneralError or FunctionFailed for a ciphertext that is for another key.
+_WRONG_KEY_ERRORS: Final = (
     "EncryptedDataInvalid",
     "EncryptedDataLenRange",
     "DataInvalid",
@@ -65,7 +65,7 @@ def open_token(source: TokenSource, expected: RSAPublicKey) -> Iterator[TokenKey
         with token.open(user_pin=source.pin.decode()) as session:
             yield _find_key(pkcs11, session, token, source, expected)
     except pkcs11.PKCS11Error as error:
-        raise _refused(error, source) from None
+        raise _token_error(error, source) from None
     except UnicodeDecodeError:
         raise ShareError("the PIN is not text; the token was not asked") from None
 
@@ -83,21 +83,21 @@ class TokenKey:
 
     @property
     def public_key(self) -> RSAPublicKey:
-        """The public half."""
+        """The public key."""
         return self._public_key
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
-        """Undo RSA-OAEP-256, in the token where it can."""
+        """Decrypt with RSA-OAEP-256, or with raw RSA if the token doesn't support that."""
         pkcs11 = self._pkcs11
         parameters = (pkcs11.Mechanism.SHA256, pkcs11.MGF.SHA256, None)
         try:
             opened = self._key.decrypt(
                 wrapped_key, mechanism=pkcs11.Mechanism.RSA_PKCS_OAEP, mechanism_param=parameters
             )
-        except _unsupported(pkcs11):
+        except _unsupported_mechanism_errors(pkcs11):
             return self._unwrap_raw(wrapped_key)
         except pkcs11.PKCS11Error as error:
-            raise _unopened(error) from None
+            raise _decryption_error(error) from None
         self.facts = replace(self.facts, unwrap="oaep-in-token")
         return bytes(opened)
 
@@ -105,18 +105,18 @@ class TokenKey:
         pkcs11 = self._pkcs11
         try:
             block = self._key.decrypt(wrapped_key, mechanism=pkcs11.Mechanism.RSA_X_509)
-        except _unsupported(pkcs11) as error:
+        except _unsupported_mechanism_errors(pkcs11) as error:
             raise CeremonyError(
                 f"the token does neither OAEP with SHA-256 nor raw RSA ({type(error).__name__})"
             ) from None
         except pkcs11.PKCS11Error as error:
-            raise _unopened(error) from None
+            raise _decryption_error(error) from None
         self.facts = replace(self.facts, unwrap="raw-rsa-in-token")
         return unpad_oaep(bytes(block), len(wrapped_key), CONTENT_KEY_BYTES)
 
 
-def _unsupported(pkcs11: Any) -> tuple[type[Exception], ...]:
-    """What a token says of a mechanism that it does not have."""
+def _unsupported_mechanism_errors(pkcs11: Any) -> tuple[type[Exception], ...]:
+    """Return the errors by which a token reports that it doesn't support a mechanism."""
     return (
         pkcs11.ArgumentsBad,
         pkcs11.MechanismParamInvalid,
@@ -125,11 +125,11 @@ def _unsupported(pkcs11: Any) -> tuple[type[Exception], ...]:
     )
 
 
-def _unopened(error: Exception) -> Exception:
-    """Return what a failed decryption says of the share; of the token itself, the error."""
+def _decryption_error(error: Exception) -> Exception:
+    """Return a `CeremonyError` if the key is wrong for the share; otherwise the same error."""
     name = type(error).__name__
-    if name not in _DOES_NOT_OPEN:
-        return error  # the token was removed or needs something: that does not concern the share
+    if name not in _WRONG_KEY_ERRORS:
+        return error  # a problem of the token, such as its removal, says nothing about the share
     return CeremonyError(f"this key does not open it (the token says {name})")
 
 
@@ -141,24 +141,26 @@ def _find_token(pkcs11: Any, source: TokenSource) -> Any:
         raise ShareError(
             f"the PKCS#11 module {source.module} does not start: {type(error).__name__}"
         ) from None
-    tokens = [token for slot in slots if (token := _token_in(pkcs11, slot)) is not None]
-    fitting = [
+    in_slots = (_token_in(pkcs11, slot) for slot in slots)
+    tokens = [token for token in in_slots if token is not None]
+    matching = [
         token
         for token in tokens
-        if _plain(token.label) == source.token_label
+        if _printable_text(token.label) == source.token_label
         and source.token_serial in ("", _serial_of(token))
     ]
-    if len(fitting) != 1:
-        seen = ", ".join(f"{_plain(t.label)!r} ({_serial_of(t)})" for t in tokens) or "none"
+    if len(matching) != 1:
+        labels = [f"{_printable_text(token.label)!r} ({_serial_of(token)})" for token in tokens]
+        present = ", ".join(labels) or "none"
         raise ShareError(
-            f"{len(fitting)} tokens are labelled {source.token_label!r}; tokens here: {seen}",
+            f"{len(matching)} tokens are labelled {source.token_label!r}; tokens here: {present}",
             hint="Is the token plugged in? If two have the same label, add --token-serial.",
         )
-    return fitting[0]
+    return matching[0]
 
 
 def _token_in(pkcs11: Any, slot: Any) -> Any:
-    """Return the token in a slot, None if it is none that this module reads."""
+    """Return the token in a slot; None if the module cannot read it."""
     try:
         return slot.get_token()
     except pkcs11.PKCS11Error:
@@ -187,6 +189,7 @@ def _find_key(
 
 
 def _public_key_of(pkcs11: Any, key: Any) -> RSAPublicKey | None:
+    """Return the public half of a token's private key; None if it is not a valid RSA key."""
     try:
         modulus = int.from_bytes(key[pkcs11.Attribute.MODULUS], "big")
     except (pkcs11.PKCS11Error, AttributeError):
@@ -205,15 +208,15 @@ def _facts_of(pkcs11: Any, key: Any, token: Any) -> HolderFacts:
     return HolderFacts(
         kind="pkcs11",
         encrypted=True,
-        token_label=_plain(token.label),
+        token_label=_printable_text(token.label),
         token_serial=_serial_of(token),
-        extractable=_answer(pkcs11, key, pkcs11.Attribute.EXTRACTABLE),
-        never_extractable=_answer(pkcs11, key, pkcs11.Attribute.NEVER_EXTRACTABLE),
+        extractable=_read_yes_no(pkcs11, key, pkcs11.Attribute.EXTRACTABLE),
+        never_extractable=_read_yes_no(pkcs11, key, pkcs11.Attribute.NEVER_EXTRACTABLE),
         unwrap="oaep-in-token",
     )
 
 
-def _answer(pkcs11: Any, key: Any, attribute: Any) -> str:
+def _read_yes_no(pkcs11: Any, key: Any, attribute: Any) -> str:
     try:
         return "yes" if key[attribute] else "no"
     except (pkcs11.PKCS11Error, AttributeError):
@@ -222,15 +225,15 @@ def _answer(pkcs11: Any, key: Any, attribute: Any) -> str:
 
 def _serial_of(token: Any) -> str:
     serial = token.serial
-    return _plain(serial.decode("latin-1") if isinstance(serial, bytes) else str(serial))
+    return _printable_text(serial.decode("latin-1") if isinstance(serial, bytes) else str(serial))
 
 
-def _plain(text: str) -> str:
-    shown = "".join(sign if sign.isprintable() else "?" for sign in text.strip(" \0"))
-    return shown[:MAX_TEXT]
+def _printable_text(text: str) -> str:
+    printable = "".join(char if char.isprintable() else "?" for char in text.strip(" \0"))
+    return printable[:MAX_TEXT]
 
 
-def _refused(error: Exception, source: TokenSource) -> ShareError:
+def _token_error(error: Exception, source: TokenSource) -> ShareError:
     name = type(error).__name__
     where = f"the token {source.token_label!r}"
     if name in ("PinIncorrect", "PinInvalid", "PinLenRange"):
@@ -250,14 +253,14 @@ def _refused(error: Exception, source: TokenSource) -> ShareError:
     return ShareError(f"{where} refuses: {name}; nothing was sent")
 
 
-_WRITABLE: Final = stat.S_IWGRP | stat.S_IWOTH
-_ROOT: Final = 0
+_WRITABLE_BY_OTHERS: Final = stat.S_IWGRP | stat.S_IWOTH
+_ROOT_UID: Final = 0
 
 
 # Loading a module runs its code. So the file and every folder above it must belong to root and be
 # writable by root only, also where links lead.
 def trusted_module(path: Path) -> Path:
-    """Return the real path of a module that no one but root can have put there."""
+    """Return a module's real path; refuse it unless only an administrator can have put it there."""
     if not path.is_absolute():
         raise ShareError(
             f"the PKCS#11 module {path} is not an absolute path, so it could be any file",
@@ -265,22 +268,22 @@ def trusted_module(path: Path) -> Path:
         )
     try:
         real = path.resolve(strict=True)
-        regular = stat.S_ISREG(os.stat(real).st_mode)  # noqa: PTH116 - one check for all
-        links = _links_of(path)
+        is_regular_file = stat.S_ISREG(os.stat(real).st_mode)  # noqa: PTH116 - one check for all
+        link_folders = _folders_along_links(path)
     except (OSError, RuntimeError) as error:
         reason = getattr(error, "strerror", None) or "it leads in a circle"
         raise ShareError(f"the PKCS#11 module {path} cannot be checked: {reason}") from None
-    if not regular:
+    if not is_regular_file:
         raise ShareError(f"the PKCS#11 module {path} is not a regular file")
     if IS_WINDOWS:
-        return _installed_module(real)
-    for place in [real, *real.parents, *links]:
-        _require_roots(path, place)
+        return _require_admin_folder(real)
+    for place in [real, *real.parents, *link_folders]:
+        _require_root_only(path, place)
     return real
 
 
-def _installed_module(real: Path) -> Path:
-    """Accept only the folders of Windows that, by default, only administrators can write to."""
+def _require_admin_folder(real: Path) -> Path:
+    """Accept only the Windows folders that, by default, only administrators can write to."""
     programs = filter(None, map(os.environ.get, ("PROGRAMFILES", "PROGRAMFILES(X86)")))
     system = Path(os.environ.get("SYSTEMROOT", ""), "System32")  # some subfolders are writable
     if real.parent == system or any(map(real.is_relative_to, programs)):
@@ -292,29 +295,31 @@ def _installed_module(real: Path) -> Path:
     )
 
 
-def _links_of(path: Path) -> list[Path]:
-    """Return the folders in which a link could be changed on the way to the file."""
-    found: list[Path] = []
+def _folders_along_links(path: Path) -> list[Path]:
+    """Return the folders in which a link on the way to the file could be changed."""
+    folders: list[Path] = []
     current = path
     for _ in range(16):
-        found += current.parents
+        folders += current.parents
         if not current.is_symlink():
             break
         current = current.parent / current.readlink()
-    return found
+    return folders
 
 
-def _require_roots(module: Path, place: Path) -> None:
+def _require_root_only(module: Path, place: Path) -> None:
+    """Refuse the module unless `place` belongs to root and only root can write to it."""
     status = place.stat()
-    # A sticky folder such as /tmp lets no one replace what root put there.
-    open_folder = status.st_mode & _WRITABLE and not (
-        stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
-    )
-    if status.st_uid == _ROOT and not open_folder:
+    # In a sticky folder such as /tmp, no one can replace a file that root put there.
+    is_sticky_folder = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
+    if status.st_mode & _WRITABLE_BY_OTHERS and not is_sticky_folder:
+        problem = "may be written by others"
+    elif status.st_uid != _ROOT_UID:
+        problem = "does not belong to root"
+    else:
         return
-    whose = "may be written by others" if open_folder else "does not belong to root"
     raise ShareError(
-        f"the PKCS#11 module {module} is not loaded: {place} {whose}, so someone else could "
+        f"the PKCS#11 module {module} is not loaded: {place} {problem}, so someone else could "
         "have put it there; loading it would run it",
         hint="Install the module from the system's packages.",
     )
@@ -332,33 +337,34 @@ def unpad_oaep(block: bytes, size: int, message_bytes: int) -> bytes:
     """Return the message in an OAEP block.
 
     Parameters:
-        block: what the raw RSA operation gave; leading zero bytes may be missing.
-        size: bytes of the modulus.
+        block: the result of the raw RSA operation; leading zero bytes may be missing.
+        size: the length of the modulus in bytes.
         message_bytes: the only length that the message may have.
 
     Raises:
-        CeremonyError: it is no such block; the error gives no details.
+        CeremonyError: the block is invalid; the error gives no details.
     """
     # Sizes are public: a block that cannot hold the message is recognized by its length alone.
     if len(block) > size or size < 2 * _HASH_BYTES + 2 + message_bytes:
         raise CeremonyError("this key does not open it")
     padded = block.rjust(size, b"\0")
-    first, masked_seed = padded[:1], padded[1 : 1 + _HASH_BYTES]
+    first_byte = padded[:1]
+    masked_seed = padded[1 : 1 + _HASH_BYTES]
     masked = padded[1 + _HASH_BYTES :]
-    seed = _xor(masked_seed, _mask(masked, _HASH_BYTES))
-    content = _xor(masked, _mask(seed, len(masked)))
+    seed = _xor(masked_seed, _mgf1(masked, _HASH_BYTES))
+    content = _xor(masked, _mgf1(seed, len(masked)))
     zeros = len(content) - _HASH_BYTES - 1 - message_bytes
     separator = b"\0" * zeros + b"\1"
     # The length of the message is known, so the padding is one fixed text to compare.
-    good = hmac.compare_digest(first, b"\0")
-    good &= hmac.compare_digest(content[:_HASH_BYTES], _EMPTY_LABEL)
-    good &= hmac.compare_digest(content[_HASH_BYTES:-message_bytes], separator)
-    if not good:
+    is_valid = hmac.compare_digest(first_byte, b"\0")
+    is_valid &= hmac.compare_digest(content[:_HASH_BYTES], _EMPTY_LABEL)
+    is_valid &= hmac.compare_digest(content[_HASH_BYTES:-message_bytes], separator)
+    if not is_valid:
         raise CeremonyError("this key does not open it")
     return content[-message_bytes:]
 
 
-def _mask(seed: bytes, length: int) -> bytes:
+def _mgf1(seed: bytes, length: int) -> bytes:
     """Return MGF1 with SHA-256."""
     blocks = b""
     for counter in range(-(-length // _HASH_BYTES)):
@@ -367,12 +373,12 @@ def _mask(seed: bytes, length: int) -> bytes:
 
 
 def _xor(left: bytes, right: bytes) -> bytes:
-    both = int.from_bytes(left, "big") ^ int.from_bytes(right, "big")
-    return both.to_bytes(len(left), "big")
+    combined = int.from_bytes(left, "big") ^ int.from_bytes(right, "big")
+    return combined.to_bytes(len(left), "big")
 
 
 class FileHolder(SoftwareKey):
-    """A key read from a PEM file, with its description."""
+    """A key read from a file, with the same `facts` and `gaps` as a `TokenKey`."""
 
     facts: HolderFacts
     gaps: tuple[str, ...]
@@ -382,7 +388,7 @@ class FileHolder(SoftwareKey):
 def open_holder(
     source: KeySource | TokenSource,
 ) -> Iterator[tuple[FileHolder | TokenKey, Certificate | None]]:
-    """Open a holder; yield it with the certificate that names its key, where there is one."""
+    """Open a key file or token; yield the key with its certificate, or None if it has none."""
     if isinstance(source, KeySource):
         key = open_key_file(source)
         holder = FileHolder(key.private_key)
@@ -396,7 +402,7 @@ def open_holder(
 
 
 def token_certificate(source: TokenSource) -> tuple[Certificate, RSAPublicKey]:
-    """Return the certificate that names a token's key, which must be RSA."""
+    """Return the certificate of a token's key and its public key, which must be RSA."""
     data = read_file(source.certificate, "the custodian's certificate", max_bytes=MAX_KEY_BYTES)
     try:
         certificate = load_certificate(data)

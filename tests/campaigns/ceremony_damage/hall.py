@@ -19,7 +19,7 @@ from drengine.ceremony.documents.request import Invited
 from drengine.ceremony.session.open import Occasion, make_request
 from drengine.ceremony.session.session import Session
 from drengine.ceremony.workers.combine_shares import perform as join
-from drengine.ceremony.workers.keeper import made_by
+from drengine.ceremony.workers.keeper import build_provenance
 
 HOUR = 3_600_000
 FALSE = Share("liar", 3, (7,) * 32)
@@ -39,7 +39,7 @@ class Key:
         self.before()
         facts = {"memory_locked": self.memory_locked, "swap_active": self.swap_active}
         found = {**join(order, self.key), **facts, "since_ns": 0}
-        made = made_by(order, found, 9_000_000)
+        made = build_provenance(order, found, 9_000_000)
         return decode_base64(found["blob"]), made, self.signing.sign(made.signed_bytes())
 
     def how_it_ended(self):

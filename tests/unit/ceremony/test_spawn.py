@@ -143,7 +143,7 @@ def test_a_keeper_that_is_traced_keeps_no_key(monkeypatch) -> None:
 @linux_only
 @pytest.mark.parametrize(("scope", "expected"), [([], True), (["0"], True), (["1"], False)])
 def test_whether_programs_of_one_user_may_trace_each_other(monkeypatch, scope, expected) -> None:
-    monkeypatch.setattr(hardening, "_lines", lambda _: scope)
+    monkeypatch.setattr(hardening, "_read_lines", lambda _: scope)
     assert hardening.may_be_traced() is expected
 
 

@@ -37,7 +37,7 @@ _PAUSES = {
     "app.runs.relay": ("_FOLDER_SECONDS", "_KIT_SECONDS", "_OUTAGE_SECONDS"),
     "app.decisions.waiting": ("_POLL_SECONDS",),
     "cli.ceremony.guided.questions": ("_POLL_SECONDS",),
-    "ceremony.session.session": ("_NAP_SECONDS",),
+    "ceremony.session.session": ("_POLL_SECONDS",),
 }
 _PAUSE_SECONDS = 0.2
 _HASTE = 50

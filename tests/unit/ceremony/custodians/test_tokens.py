@@ -20,7 +20,7 @@ from drengine.ceremony.documents.contribution import HolderFacts
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.workers import token
 from drengine.ceremony.workers.messages import TokenSource
-from drengine.ceremony.workers.token import TokenKey, _refused
+from drengine.ceremony.workers.token import TokenKey, _token_error
 from drengine.errors import ShareError
 
 SOFTHSM = Path("/usr/lib/softhsm/libsofthsm2.so")
@@ -215,7 +215,7 @@ def test_a_token_that_goes_away_is_no_damaged_share(name, domain, people):
     with pytest.raises(gone):
         open_share(parse_security_domain(domain.data), people[0].certificate, key)
     source = TokenSource(Path("/m.so"), "ada", Path("ada.cer"))
-    told = _refused(gone(), source).message
+    told = _token_error(gone(), source).message
     assert "the token 'ada'" in told
     assert "damaged" not in told
 
