@@ -13,7 +13,7 @@ from drengine.app.ceremony.mailbox import Mailbox, Message, Need
 from drengine.app.kit.messages import Reply, open_calls
 from drengine.app.kit.unpack import register_folder
 from drengine.app.this_host import host_name
-from drengine.ceremony.crypto.checks import check_contribution
+from drengine.ceremony.crypto.sealed_shares import check_contribution
 from drengine.ceremony.documents.contribution import parse_contribution
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.fields import comparable, require_text
@@ -22,8 +22,7 @@ from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.documents.result import CeremonyResult
 from drengine.ceremony.documents.spoken import blob_words
 from drengine.ceremony.register.store import read_register
-from drengine.ceremony.session.open import Occasion, make_request
-from drengine.ceremony.session.session import Session
+from drengine.ceremony.session.session import Occasion, Session, make_request
 from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, take_folder
 from drengine.ceremony.session.verify import prove
 from drengine.ceremony.workers.keeper import KeyProcess

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine.ceremony.documents.thumbprints import thumbprints_of
+from drengine.ceremony.documents.domain import thumbprints_of
 from drengine.errors import CeremonyError
 from drengine.keyfiles.certificates import certificates_in, last_of_chain
 

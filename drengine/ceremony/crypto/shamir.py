@@ -61,7 +61,7 @@ class Share:
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveredSecret:
+class Recovered:
     """A secret that passed the check, and the holders whose shares don't belong to it."""
 
     secret: bytes = field(repr=False)
@@ -72,7 +72,7 @@ class RecoveredSecret:
 # Trying every quorum identifies a wrong share even if it carries an honest custodian's x.
 def recover(
     shares: Sequence[Share], required: int, check: Callable[[bytes], bool]
-) -> RecoveredSecret | None:
+) -> Recovered | None:
     """Find the secret that `check` accepts, trying every quorum among the shares.
 
     At most C(10, 5) = 252 quorums exist. Return None if no quorum gives an accepted secret; it is
@@ -90,7 +90,7 @@ def recover(
             wrong_holders = tuple(
                 share.holder for share in shares if _values_at(quorum, share.x) != share.values
             )
-            return RecoveredSecret(secret, wrong_holders)
+            return Recovered(secret, wrong_holders)
     return None
 
 

@@ -7,6 +7,7 @@ about a key or an authentication tag.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import re
@@ -14,7 +15,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.ceremony.documents import encoding
-from drengine.ceremony.documents.encoding import CompactJwe, KeyAgreement, parse_jwe
+from drengine.ceremony.documents.encoding import (
+    CompactJwe,
+    KeyAgreement,
+    encode_base64url,
+    parse_jwe,
+)
 from drengine.errors import CeremonyError, DomainError, InputFileError
 
 if TYPE_CHECKING:
@@ -103,6 +109,18 @@ def describe_domain(data: bytes) -> dict[str, Any]:
         }
     except CeremonyError as error:
         raise DomainError(f"reading the security domain's description: {error.message}") from None
+
+
+def thumbprints_of(der: bytes) -> tuple[str, str]:
+    """Return a certificate's x5t#S256, and what Terraform's azurerm provider sends in its place.
+
+    The provider hashes the base64 text of the certificate instead of its bytes. It also pads the
+    result, but the padding is removed when a domain is read. Source: `securityDomainDownload` in
+    the provider's package `managedhsm`.
+    """
+    standard = hashlib.sha256(der).digest()
+    terraform = hashlib.sha256(base64.b64encode(der)).digest()
+    return encode_base64url(standard), encode_base64url(terraform)
 
 
 def _parse_domain(data: bytes) -> SecurityDomain:

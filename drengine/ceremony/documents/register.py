@@ -13,8 +13,8 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.ceremony.documents.contribution import HolderFacts
+from drengine.ceremony.documents.domain import thumbprints_of
 from drengine.ceremony.documents.fields import Fields, comparable, json_of, read_document
-from drengine.ceremony.documents.thumbprints import thumbprints_of
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.times import SKEW_MS, utc_seconds
 

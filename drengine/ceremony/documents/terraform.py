@@ -19,6 +19,7 @@ from drengine.model.canonical import sha256_hex
 from drengine.text import utf8_bytes
 
 _ATTRIBUTE: Final = "security_domain_encrypted_data"
+_DOMAIN_MEMBERS: Final = frozenset({"EncData", "SharedKeys", "version"})
 _TERRAFORM_MARKERS: Final = re.compile(
     rb'"(?:terraform_version|lineage|sensitive|%s)"\s*:|\\"(?:EncData|SharedKeys)\\"'
     % _ATTRIBUTE.encode()
@@ -148,11 +149,7 @@ def _domain_bytes(value: object) -> bytes:
         document = json.loads(value)
     except ValueError:
         return b""
-    is_domain = isinstance(document, dict) and document.keys() == {
-        "EncData",
-        "SharedKeys",
-        "version",
-    }
+    is_domain = isinstance(document, dict) and document.keys() == _DOMAIN_MEMBERS
     return value.encode() if is_domain else b""
 
 

@@ -10,8 +10,12 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from drengine.ceremony.crypto.certificates import listed_thumbprint
-from drengine.ceremony.crypto.checks import check_contribution, check_person, check_signing_key
-from drengine.ceremony.crypto.sealing import combiner_key_of
+from drengine.ceremony.crypto.sealed_shares import (
+    check_contribution,
+    check_person,
+    check_signing_key,
+    combiner_key_of,
+)
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64

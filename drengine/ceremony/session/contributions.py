@@ -10,7 +10,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from drengine.ceremony.crypto import checks
+from drengine.ceremony.crypto.sealed_shares import (
+    check_contribution,
+    counted_twice,
+    drop_command,
+    find_same,
+)
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.request import CeremonyRequest
@@ -69,7 +74,7 @@ class Contributions:
         """
         try:
             contribution = parse_contribution(data)
-            checks.check_contribution(contribution, self._request, now_ms=now_ms)
+            check_contribution(contribution, self._request, now_ms=now_ms)
             earlier = self._accepted.get(contribution.statement.x5t_256)
             if earlier is not None and earlier.to_bytes() == contribution.to_bytes():
                 return contribution.statement.custodian
@@ -101,10 +106,10 @@ class Contributions:
         return statement
 
     def _require_distinct(self, contribution: Contribution) -> None:
-        if duplicate := checks.find_same(contribution, self._accepted.values()):
+        if duplicate := find_same(contribution, self._accepted.values()):
             earlier, common = duplicate
-            command = checks.drop_command(str(self._folder), earlier.statement.x5t_256)
-            raise checks.counted_twice(
+            command = drop_command(str(self._folder), earlier.statement.x5t_256)
+            raise counted_twice(
                 earlier,
                 common,
                 contribution,

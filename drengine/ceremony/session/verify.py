@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.ceremony.crypto.checks import check_attestation
+from drengine.ceremony.crypto.sealed_shares import check_attestation
 from drengine.ceremony.documents.contribution import Attestation, is_signed_by, parse_attestation
 from drengine.ceremony.documents.domain import MIN_REQUIRED, inspect_restore_blob
 from drengine.ceremony.documents.encoding import decode_base64
@@ -232,11 +232,10 @@ def _verify_attestations(entries: Sequence[Entry], request: CeremonyRequest) -> 
         attestation = parse_attestation(canonical(entry.body["attestation"]))
         check_attestation(attestation, request)
         statement = attestation.statement
+        name = comparable(statement.custodian)
         for earlier in attestations:
             has_same_certificate = earlier.statement.x5t_256 == statement.x5t_256
-            has_same_name = comparable(earlier.statement.custodian) == comparable(
-                statement.custodian
-            )
+            has_same_name = comparable(earlier.statement.custodian) == name
             if has_same_certificate or has_same_name:
                 raise _verification_error(f"entry {entry.seq} counts {statement.custodian} twice")
         if entry.at_ms >= request.expires_ms:

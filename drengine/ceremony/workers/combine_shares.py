@@ -17,8 +17,12 @@ from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from drengine.ceremony.crypto import recover
 from drengine.ceremony.crypto.certificates import subject_of, thumbprint_of
-from drengine.ceremony.crypto.checks import check_contribution, check_distinct, drop_command
-from drengine.ceremony.crypto.sealing import open_sealed_share
+from drengine.ceremony.crypto.sealed_shares import (
+    check_contribution,
+    check_distinct,
+    drop_command,
+    open_sealed_share,
+)
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import encode_base64

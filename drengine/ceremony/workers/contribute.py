@@ -13,9 +13,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from drengine.ceremony.crypto.certificates import listed_thumbprint
-from drengine.ceremony.crypto.checks import check_person, check_signing_key
 from drengine.ceremony.crypto.recover import open_share
-from drengine.ceremony.crypto.sealing import combiner_key_of, seal_share
+from drengine.ceremony.crypto.sealed_shares import (
+    check_person,
+    check_signing_key,
+    combiner_key_of,
+    seal_share,
+)
 from drengine.ceremony.documents.contribution import (
     Contribution,
     Statement,

@@ -28,8 +28,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from drengine.ceremony.documents.request import CeremonyRequest
-    from drengine.ceremony.session.open import Occasion
-    from drengine.ceremony.session.session import Session
+    from drengine.ceremony.session.session import Occasion, Session
     from drengine.ceremony.workers.keeper import KeyProcess
 
 _MAX_CERTIFICATE_BYTES: Final = 64 * 1024
@@ -101,7 +100,7 @@ def open_command(
     until 'ceremony cancel' or Ctrl-C, or until the request expires. The key is not on any disk:
     if the command ends early, you must open a new ceremony.
     """
-    from drengine.ceremony.session.open import Occasion  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.session.session import Occasion  # noqa: PLC0415 - lazy for --help
     from drengine.files import require_new  # noqa: PLC0415 - lazy for --help
 
     occasion = Occasion(
@@ -194,8 +193,7 @@ def _open(
     from drengine.ceremony.documents.register import Register  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.session.open import make_request  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.session.session import Session  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.session.session import Session, make_request  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import require_free, take_folder  # noqa: PLC0415 - lazy
     from drengine.ceremony.workers.keeper import KeyProcess  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help

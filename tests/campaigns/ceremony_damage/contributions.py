@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from drengine.ceremony.crypto.sealing import seal_share
+from drengine.ceremony.crypto.sealed_shares import seal_share
 from drengine.ceremony.crypto.shamir import Share
 from drengine.ceremony.documents.contribution import (
     Contribution,

@@ -16,8 +16,7 @@ from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.register import Register
 from drengine.ceremony.documents.request import Invited
-from drengine.ceremony.session.open import Occasion, make_request
-from drengine.ceremony.session.session import Session
+from drengine.ceremony.session.session import Occasion, Session, make_request
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.keeper import build_provenance
 

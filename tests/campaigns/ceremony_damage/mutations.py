@@ -33,7 +33,7 @@ from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import Register
 from drengine.ceremony.session.contribute import check_request_and_domain, require_code
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import JoinOrder
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.errors import DrError

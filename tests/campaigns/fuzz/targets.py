@@ -24,10 +24,9 @@ from campaigns.fuzz.changes import Draw, change, changed_bytes, changed_json, ne
 from drengine.actions.lookup.storage import sas_facts, sas_problems
 from drengine.actions.registry import CATALOGUE
 from drengine.azure.answers import MAX_RETRY_AFTER_SECONDS, retry_after_seconds, service_error
-from drengine.ceremony.crypto.checks import check_contribution
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_domain, open_share
-from drengine.ceremony.crypto.sealing import open_sealed_share
+from drengine.ceremony.crypto.sealed_shares import check_contribution, open_sealed_share
 from drengine.ceremony.documents.contribution import parse_attestation, parse_contribution
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.documents.request import parse_request

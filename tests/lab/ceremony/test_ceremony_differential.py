@@ -23,7 +23,7 @@ import pytest
 
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import Register
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_keys import perform as combine_on_one_machine
 from drengine.ceremony.workers.combine_shares import JoinOrder
 from drengine.ceremony.workers.combine_shares import perform as join

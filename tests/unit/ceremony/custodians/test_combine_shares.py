@@ -9,12 +9,12 @@ import os
 import pytest
 from campaigns.ceremony_damage.mutations import Scene, campaign, readers
 
-from drengine.ceremony.crypto.sealing import seal_share
+from drengine.ceremony.crypto.sealed_shares import seal_share
 from drengine.ceremony.crypto.shamir import Share
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import Register
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import JoinOrder
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.contribute import ContributeOrder

@@ -16,7 +16,7 @@ from support.memory_search import inverted
 from drengine.ceremony.documents.register import Register
 from drengine.ceremony.session import combine as combine_module
 from drengine.ceremony.session.combine import KeySource, combine
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers import spawn
 from drengine.ceremony.workers.contribute import perform as contribute
 from drengine.ceremony.workers.messages import ContributeOrder, JoinOrder, write_order

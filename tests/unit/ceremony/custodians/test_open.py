@@ -13,7 +13,7 @@ from drengine.ceremony.documents.contribution import HolderFacts, public_bytes
 from drengine.ceremony.documents.register import Enrolment, Register
 from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request
 from drengine.ceremony.register.store import verified_enrolment
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.errors import CeremonyError, QuorumError
 
 NOW = 1_800_000_000_000

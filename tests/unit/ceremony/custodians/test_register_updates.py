@@ -19,7 +19,7 @@ from drengine.ceremony.register.store import (
     require_open,
     time_for,
 )
-from drengine.ceremony.session.open import Occasion, make_request
+from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.enroll import seal_challenge
 from drengine.errors import CeremonyError, InputFileError, QuorumError
 from drengine.model.times import DAY_MS
