@@ -22,13 +22,13 @@ from drengine.lab.http_messages import LabFault, Request
 from drengine.lab.store import Tx
 
 SECONDARY: Final = "-secondary"
-"""What an account's name ends with in the host of its read-only endpoint."""
+"""The suffix of an account's name in the host name of its read-only secondary endpoint."""
 ALL_RIGHTS: Final = frozenset("racwdxyltmeopi")
 _ROLE_RIGHTS: Final = {
     "Storage Blob Data Owner": ALL_RIGHTS,
     "Storage Blob Data Contributor": frozenset("racwdxyltmei"),
     "Storage Blob Data Reader": frozenset("rl"),
-    "Storage Blob Delegator": frozenset("K"),  # no letter of a SAS: it only gets a delegation key
+    "Storage Blob Delegator": frozenset("K"),  # not a SAS letter: may only get a delegation key
 }
 _SIGNED_HEADERS: Final = (
     *("content-encoding", "content-language", "content-length", "content-md5", "content-type"),
@@ -37,7 +37,7 @@ _SIGNED_HEADERS: Final = (
 
 
 def account_document(tx: Tx, account: str) -> dict[str, Any]:
-    """Return an account's document, by the name of either endpoint."""
+    """Return an account's document by the name of either of its endpoints, or raise a 404."""
     missing = LabFault(404, "ResourceNotFound", "The specified resource does not exist.")
     return tx.require("storage.account", account.lower().removesuffix(SECONDARY), missing)
 
@@ -45,18 +45,21 @@ def account_document(tx: Tx, account: str) -> dict[str, Any]:
 def role_rights(
     tx: Tx, account: str, principal_id: str, container: str | None = None
 ) -> frozenset[str]:
-    """Return the letters that a principal's data roles on an account and a container amount to."""
+    """Return the SAS letters that a principal's roles on an account and a container grant."""
     rights = _assigned_rights(tx, account, principal_id)
     if container:
         rights |= _assigned_rights(tx, f"{account}/{container}", principal_id)
     return rights
 
 
-def _assigned_rights(tx: Tx, place: str, principal_id: str) -> frozenset[str]:
-    doc = tx.get("storage.role", f"{place.lower()}/{principal_id.lower()}")
+def _assigned_rights(tx: Tx, scope: str, principal_id: str) -> frozenset[str]:
+    """Return the SAS letters of the roles in effect at `ACCOUNT` or `ACCOUNT/CONTAINER`."""
+    assignment = tx.get("storage.role", f"{scope.lower()}/{principal_id.lower()}")
     rights: frozenset[str] = frozenset()
-    for role in doc["roles"] if doc else ():
-        if (doc or {}).get("from_ms", {}).get(role, 0) <= tx.now_ms:
+    if not assignment:
+        return rights
+    for role in assignment["roles"]:
+        if assignment.get("from_ms", {}).get(role, 0) <= tx.now_ms:
             rights |= _ROLE_RIGHTS[role]
     return rights
 
@@ -64,40 +67,53 @@ def _assigned_rights(tx: Tx, place: str, principal_id: str) -> frozenset[str]:
 def token_rights(
     tx: Tx, account: str, container: str | None, blob: str | None, token: str
 ) -> frozenset[str]:
-    """Return the letters that a SAS grants on a container, blob or the account."""
+    """Return the permission letters that a SAS grants on a container, a blob or the account.
+
+    Raise a 403 if the token is outside its validity period, is wrongly signed or doesn't cover
+    the resource.
+    """
     parsed = sas.parse_token(token)
-    doc = account_document(tx, account)
+    account_doc = account_document(tx, account)
     sas.check_window(parsed, tx.now_ms)
     if parsed.get("ss") and parsed.get("srt"):
-        return _account_token_rights(parsed, account, doc, container, blob)
+        return _account_token_rights(parsed, account, account_doc, container, blob)
     if container is None:
         raise sas.failed_authentication("The token does not cover the account.")
     resource = _signed_resource(parsed, container, blob)
     if parsed.get("skoid"):
-        return _delegated_rights(tx, parsed, account, doc, resource)
+        return _delegated_rights(tx, parsed, account, account_doc, resource)
     text = sas.service_text(parsed, account, resource)
-    _require_signature(parsed, [key["value"] for key in doc["keys"]], (text,))
+    _require_signature(parsed, [key["value"] for key in account_doc["keys"]], (text,))
     return parsed.permissions
 
 
 def _account_token_rights(
-    token: sas.SasToken, account: str, doc: dict[str, Any], container: str | None, blob: str | None
+    token: sas.SasToken,
+    account: str,
+    account_doc: dict[str, Any],
+    container: str | None,
+    blob: str | None,
 ) -> frozenset[str]:
     text = sas.account_text(token, account)
-    _require_signature(token, [key["value"] for key in doc["keys"]], (text,))
+    _require_signature(token, [key["value"] for key in account_doc["keys"]], (text,))
     if "b" not in token.get("ss"):
         raise fault("AuthorizationServiceMismatch")
-    kind = "o" if blob is not None else "c" if container is not None else "s"
-    # Listing a container's blobs is a container operation, an HSM's use of it touches both.
-    if kind not in token.get("srt"):
+    if blob is not None:
+        resource_type = "o"
+    elif container is not None:
+        resource_type = "c"
+    else:
+        resource_type = "s"
+    # Listing a container's blobs is a container operation; an HSM needs both types.
+    if resource_type not in token.get("srt"):
         raise fault("AuthorizationResourceTypeMismatch")
     return token.permissions
 
 
 def _delegated_rights(
-    tx: Tx, token: sas.SasToken, account: str, doc: dict[str, Any], resource: str
+    tx: Tx, token: sas.SasToken, account: str, account_doc: dict[str, Any], resource: str
 ) -> frozenset[str]:
-    key = sas.delegation_key(doc["delegation_secret"], token.fields)
+    key = sas.delegation_key(account_doc["delegation_secret"], token.fields)
     _require_signature(token, [key], sas.delegation_texts(token, account, resource))
     container = resource.partition("/")[0]
     return token.permissions & role_rights(tx, account, token.get("skoid"), container)
@@ -120,11 +136,11 @@ def _require_signature(token: sas.SasToken, keys: list[str], texts: tuple[str, .
 def request_rights(
     tx: Tx, request: Request, account: str, container: str | None, blob: str | None
 ) -> frozenset[str]:
-    """Return what the sender of a request may do to a resource."""
-    doc = account_document(tx, account)
+    """Authenticate a request and return the SAS letters that its sender has on a resource."""
+    account_doc = account_document(tx, account)
     scheme = request.headers.get("authorization", "").split(" ", 1)[0].lower()
     if scheme == "sharedkey":
-        _check_shared_key(request, account, doc)
+        _check_shared_key(request, account, account_doc)
         return ALL_RIGHTS
     if "sig" in request.query:
         query = request.raw_target.partition("?")[2]
@@ -134,37 +150,44 @@ def request_rights(
     raise fault("NoAuthenticationInformation")
 
 
-def _check_shared_key(request: Request, account: str, doc: dict[str, Any]) -> None:
-    claimed, _, signature = request.headers["authorization"].partition(" ")[2].partition(":")
+def _check_shared_key(request: Request, account: str, account_doc: dict[str, Any]) -> None:
+    claimed_account, _, signature = (
+        request.headers["authorization"].partition(" ")[2].partition(":")
+    )
     token = sas.SasToken({"sig": signature})
-    texts = tuple(_shared_key_text(request, account, order) for order in (_without_hyphens, str))
-    if claimed.lower() != account.lower():
+    texts = tuple(
+        _shared_key_string_to_sign(request, account, order) for order in (_without_hyphens, str)
+    )
+    if claimed_account.lower() != account.lower():
         raise sas.failed_authentication("The account name does not fit the host.")
-    _require_signature(token, [key["value"] for key in doc["keys"]], texts)
+    _require_signature(token, [key["value"] for key in account_doc["keys"]], texts)
 
 
 def _without_hyphens(name: str) -> str:
-    # The service sorts header names as words, where a hyphen weighs nothing.
+    # The service ignores hyphens when it sorts header names.
     return name.replace("-", "")
 
 
-def _shared_key_text(request: Request, account: str, order: Callable[[str], str]) -> str:
+def _shared_key_string_to_sign(
+    request: Request, account: str, sort_key: Callable[[str], str]
+) -> str:
     headers = request.headers
     lines = [request.method]
     for name in _SIGNED_HEADERS:
         value = headers.get(name, "")
         lines.append("" if name == "content-length" and value == "0" else value)
-    names = sorted((name for name in headers if name.startswith("x-ms-")), key=order)
+    names = sorted((name for name in headers if name.startswith("x-ms-")), key=sort_key)
     lines += [f"{name}:{headers[name].strip()}" for name in names]
     path = request.raw_target.partition("?")[0]
     lines.append(f"/{account}{path}")
-    lines += [f"{name}:{value}" for name, value in _decoded_query(request.raw_target)]
+    lines += [f"{name}:{value}" for name, value in _canonical_query(request.raw_target)]
     return "\n".join(lines)
 
 
-def _decoded_query(target: str) -> list[tuple[str, str]]:
-    found: dict[str, list[str]] = {}
+def _canonical_query(target: str) -> list[tuple[str, str]]:
+    """Return the decoded query parameters, sorted, with repeated values joined by commas."""
+    values_by_name: dict[str, list[str]] = {}
     for pair in filter(None, target.partition("?")[2].split("&")):
         name, _, value = pair.partition("=")
-        found.setdefault(unquote(name).lower(), []).append(unquote(value))
-    return [(name, ",".join(sorted(found[name]))) for name in sorted(found)]
+        values_by_name.setdefault(unquote(name).lower(), []).append(unquote(value))
+    return [(name, ",".join(sorted(values_by_name[name]))) for name in sorted(values_by_name)]

@@ -1,8 +1,7 @@
 """Operations on a single blob: put, blocks, append, read, delete, properties, WORM.
 
-Each function answers one combination of method and `comp`; `routes` chooses it. Rights,
-conditions, lease and immutability are checked here, in Azure's order, before anything
-changes.
+Each handler serves one combination of method and `comp`, and `routes` selects it. Permissions,
+conditions, lease and immutability are checked here, in Azure's order, before anything changes.
 """
 
 from __future__ import annotations
@@ -51,82 +50,88 @@ def put_blob(target: Target) -> Response:
             "MissingRequiredHeader" if not kind else "InvalidHeaderValue",
             "An HTTP header that's mandatory for this request is not specified or not supported.",
         )
-    old = _check_replace(target)
+    existing = _check_replace(target)
     body = target.request.body
     digest = _check_md5(target, body)
     if kind == "AppendBlob" and body:
         raise LabFault(400, "InvalidBlobOrBlock", "The blob content is not valid.")
-    doc = content.replace_block_blob(target.tx, target.key, old, body)
-    doc["type"] = kind
-    _set_properties(target, doc)
+    blob = content.replace_block_blob(target.tx, target.key, existing, body)
+    blob["type"] = kind
+    _set_properties(target, blob)
     if kind == "BlockBlob":
-        doc["headers"]["content-md5"] = digest
-    _set_worm_headers(target, doc)
-    return _saved(target, doc, "blob.put", 201, {**_ENCRYPTED, "content-md5": digest})
+        blob["headers"]["content-md5"] = digest
+    _set_worm_headers(target, blob)
+    return _save_and_respond(target, blob, "blob.put", 201, {**_ENCRYPTED, "content-md5": digest})
 
 
-def _saved(
-    target: Target, doc: content.Blob, effect: str, status: int, headers: Mapping[str, str]
+def _save_and_respond(
+    target: Target, blob: content.Blob, effect: str, status: int, headers: Mapping[str, str]
 ) -> Response:
-    """Save a blob, name what happened to it, and answer with its new version."""
-    content.save(target.tx, target.key, doc)
+    """Save a blob, log the effect, and return a response with the blob's new version."""
+    content.save(target.tx, target.key, blob)
     target.changed(effect)
-    return Response(status, {**version_headers(doc), **headers})
+    return Response(status, {**version_headers(blob), **headers})
 
 
 def _check_replace(target: Target) -> content.Blob | None:
-    old = target.find_blob("cw")
-    check_write_conditions(target, old)
-    if old is None:
+    """Check that the sender may write the blob; return the existing blob, None if it is new."""
+    existing = target.find_blob("cw")
+    check_write_conditions(target, existing)
+    if existing is None:
         return None
     if "w" not in target.rights:
         raise fault("UnauthorizedBlobOverwrite")
-    check_lease(target, old)
-    content.check_mutable(old, target.tx.now_ms)
-    return old
+    check_lease(target, existing)
+    content.check_mutable(existing, target.tx.now_ms)
+    return existing
 
 
 def _check_md5(target: Target, body: bytes) -> str:
+    """Return the base64 MD5 of a body; raise a 400 if it differs from `Content-MD5`."""
     digest = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
-    claimed = target.header("content-md5")
-    if claimed and claimed != digest:
+    expected_digest = target.header("content-md5")
+    if expected_digest and expected_digest != digest:
         raise fault("Md5Mismatch")
     return digest
 
 
-def _set_properties(target: Target, doc: content.Blob) -> None:
-    doc["headers"] = {
-        name: value for name in CONTENT_HEADERS if (value := target.header(f"x-ms-blob-{name}"))
-    }
-    if "content-type" not in doc["headers"]:
-        doc["headers"]["content-type"] = target.header("content-type") or "application/octet-stream"
-    doc["metadata"] = metadata_of(target.request)
+def _set_properties(target: Target, blob: content.Blob) -> None:
+    blob["headers"] = {}
+    for name in CONTENT_HEADERS:
+        header_value = target.header(f"x-ms-blob-{name}")
+        if header_value:
+            blob["headers"][name] = header_value
+    if "content-type" not in blob["headers"]:
+        blob["headers"]["content-type"] = (
+            target.header("content-type") or "application/octet-stream"
+        )
+    blob["metadata"] = metadata_of(target.request)
 
 
-def _set_worm_headers(target: Target, doc: content.Blob) -> None:
+def _set_worm_headers(target: Target, blob: content.Blob) -> None:
     until = target.header("x-ms-immutability-policy-until-date")
     if until:
-        doc["immutability"] = {
+        blob["immutability"] = {
             "until_ms": parse_http_date(until),
             "mode": target.header("x-ms-immutability-policy-mode") or "Unlocked",
         }
     if target.header("x-ms-legal-hold"):
-        doc["legal_hold"] = target.header("x-ms-legal-hold").lower() == "true"
+        blob["legal_hold"] = target.header("x-ms-legal-hold").lower() == "true"
 
 
 def put_block(target: Target) -> Response:
     """Stage a block; nothing is visible before the block list is put."""
-    old = target.find_blob("cw")
-    check_lease(target, old)
-    _check_kind(old, "BlockBlob")
-    block_id = _block_id(target.request.query.get("blockid", ""))
+    existing = target.find_blob("cw")
+    check_lease(target, existing)
+    _check_blob_type(existing, "BlockBlob")
+    block_id = _validate_block_id(target.request.query.get("blockid", ""))
     digest = _check_md5(target, target.request.body)
     content.stage(target.tx, target.key, block_id, target.request.body)
     target.changed("blob.put-block")
     return Response(201, {**_ENCRYPTED, "content-md5": digest})
 
 
-def _block_id(text: str) -> str:
+def _validate_block_id(text: str) -> str:
     try:
         if 0 < len(base64.b64decode(text, validate=True)) <= 64:  # noqa: PLR2004 - REST: Put Block
             return text
@@ -135,122 +140,129 @@ def _block_id(text: str) -> str:
     raise LabFault(400, "InvalidQueryParameterValue", "The block id is not valid base64.")
 
 
-def _check_kind(doc: content.Blob | None, kind: str) -> None:
-    if doc is not None and doc["type"] != kind:
+def _check_blob_type(blob: content.Blob | None, kind: str) -> None:
+    if blob is not None and blob["type"] != kind:
         raise LabFault(409, "InvalidBlobType", "The blob type is invalid for this operation.")
 
 
 def put_block_list(target: Target) -> Response:
-    """Make the blob of the listed blocks."""
-    old = _check_replace(target)
-    _check_kind(old, "BlockBlob")
-    doc = content.commit_blocks(target.tx, target.key, old, _block_list(target.request.body))
-    _set_properties(target, doc)
-    _set_worm_headers(target, doc)
-    return _saved(target, doc, "blob.put-block-list", 201, _ENCRYPTED)
+    """Commit the listed blocks as the content of the blob."""
+    existing = _check_replace(target)
+    _check_blob_type(existing, "BlockBlob")
+    blob = content.commit_blocks(
+        target.tx, target.key, existing, _parse_block_list(target.request.body)
+    )
+    _set_properties(target, blob)
+    _set_worm_headers(target, blob)
+    return _save_and_respond(target, blob, "blob.put-block-list", 201, _ENCRYPTED)
 
 
-def _block_list(body: bytes) -> list[tuple[str, str]]:
-    found = [(child.tag.lower(), (child.text or "").strip()) for child in read_xml(body)]
-    if any(where not in ("committed", "uncommitted", "latest") for where, _ in found):
+def _parse_block_list(body: bytes) -> list[tuple[str, str]]:
+    """Return, for each listed block, the list to take it from and its id."""
+    blocks = [(child.tag.lower(), (child.text or "").strip()) for child in read_xml(body)]
+    if any(source not in ("committed", "uncommitted", "latest") for source, _ in blocks):
         raise fault("InvalidXmlDocument")
-    return found
+    return blocks
 
 
 def get_block_list(target: Target) -> Response:
     """List committed and staged blocks."""
-    doc = target.find_blob("r")
+    blob = target.find_blob("r")
     staged = content.staged_blocks(target.tx, target.key)
-    if doc is None and not staged:
+    if blob is None and not staged:
         raise fault("BlobNotFound")
-    kind = target.request.query.get("blocklisttype", "committed").lower()
+    list_type = target.request.query.get("blocklisttype", "committed").lower()
     root = ET.Element("BlockList")
-    if kind in ("committed", "all"):
-        _add_blocks(root, "CommittedBlocks", doc["blocks"] if doc else [])
-    if kind in ("uncommitted", "all"):
-        listed = [{"id": name, **block} for name, block in staged.items()]
-        _add_blocks(root, "UncommittedBlocks", listed)
-    if doc is None:
+    if list_type in ("committed", "all"):
+        _add_blocks(root, "CommittedBlocks", blob["blocks"] if blob else [])
+    if list_type in ("uncommitted", "all"):
+        uncommitted = [{"id": name, **block} for name, block in staged.items()]
+        _add_blocks(root, "UncommittedBlocks", uncommitted)
+    if blob is None:
         return xml_response(root)
-    length = {"x-ms-blob-content-length": str(doc["length"])}
-    return xml_response(root, {**version_headers(doc), **length})
+    length = {"x-ms-blob-content-length": str(blob["length"])}
+    return xml_response(root, {**version_headers(blob), **length})
 
 
 def _add_blocks(root: ET.Element, tag: str, blocks: list[dict[str, Any]]) -> None:
     group = ET.SubElement(root, tag)
     for block in blocks:
-        entry = ET.SubElement(group, "Block")
-        ET.SubElement(entry, "Name").text = block["id"]
-        ET.SubElement(entry, "Size").text = str(block["size"])
+        block_element = ET.SubElement(group, "Block")
+        ET.SubElement(block_element, "Name").text = block["id"]
+        ET.SubElement(block_element, "Size").text = str(block["size"])
 
 
 def append_block(target: Target) -> Response:
     """Append to an append blob, at the position the caller expects."""
-    doc = _changeable(target, "aw", "AppendBlob")
-    content.check_mutable(doc, target.tx.now_ms)
-    _check_append_position(target, doc)
+    blob = _require_changeable_blob(target, "aw", "AppendBlob")
+    content.check_mutable(blob, target.tx.now_ms)
+    _check_append_position(target, blob)
     digest = _check_md5(target, target.request.body)
-    offset = doc["length"]
-    content.append(target.tx, doc, target.request.body)
+    offset = blob["length"]
+    content.append(target.tx, blob, target.request.body)
     headers = {
         **_ENCRYPTED,
         "content-md5": digest,
         "x-ms-blob-append-offset": str(offset),
-        "x-ms-blob-committed-block-count": str(doc["block_count"]),
+        "x-ms-blob-committed-block-count": str(blob["block_count"]),
     }
-    return _saved(target, doc, "blob.append", 201, headers)
+    return _save_and_respond(target, blob, "blob.append", 201, headers)
 
 
-def _check_append_position(target: Target, doc: content.Blob) -> None:
-    if doc["sealed"]:
+def _check_append_position(target: Target, blob: content.Blob) -> None:
+    if blob["sealed"]:
         raise fault("BlobIsSealed")
-    if doc["block_count"] >= _MAX_APPEND_BLOCKS:
+    if blob["block_count"] >= _MAX_APPEND_BLOCKS:
         raise LabFault(409, "BlockCountExceedsLimit", "The committed block count is at its limit.")
     position = target.number("x-ms-blob-condition-appendpos")
-    if position is not None and position != doc["length"]:
+    if position is not None and position != blob["length"]:
         raise fault("AppendPositionConditionNotMet")
     limit = target.number("x-ms-blob-condition-maxsize")
-    if limit is not None and doc["length"] + len(target.request.body) > limit:
+    if limit is not None and blob["length"] + len(target.request.body) > limit:
         raise fault("MaxBlobSizeConditionNotMet")
 
 
 def seal(target: Target) -> Response:
-    """Make an append blob read-only for good; repeating it changes nothing."""
-    doc = _changeable(target, "aw", "AppendBlob")
-    doc["sealed"] = True
-    return _saved(target, doc, "blob.seal", 200, {"x-ms-blob-sealed": "true"})
+    """Make an append blob permanently read-only; repeating the request changes nothing."""
+    blob = _require_changeable_blob(target, "aw", "AppendBlob")
+    blob["sealed"] = True
+    return _save_and_respond(target, blob, "blob.seal", 200, {"x-ms-blob-sealed": "true"})
 
 
 def get_blob(target: Target) -> Response:
     """Return a blob's bytes, all or a range."""
-    doc = target.existing_blob("r")
-    check_read_conditions(target, doc)
-    if doc.get("tier") == "Archive":
+    blob = target.existing_blob("r")
+    check_read_conditions(target, blob)
+    if blob.get("tier") == "Archive":
         raise fault("BlobArchived")
-    headers = property_headers(target, doc)
-    asked = target.header("x-ms-range") or target.header("range")
-    span = _range(asked, doc["length"])
+    headers = property_headers(target, blob)
+    range_header = target.header("x-ms-range") or target.header("range")
+    span = _parse_range(range_header, blob["length"])
     if span is None:
-        return Response(200, headers, content.read_range(target.tx, doc, 0, doc["length"]))
+        return Response(200, headers, content.read_range(target.tx, blob, 0, blob["length"]))
     start, end = span
-    data = content.read_range(target.tx, doc, start, end)
+    data = content.read_range(target.tx, blob, start, end)
     if "content-md5" in headers:
         headers["x-ms-blob-content-md5"] = headers.pop("content-md5")
     if target.header("x-ms-range-get-content-md5").lower() == "true":
         digest = hashlib.md5(data, usedforsecurity=False).digest()
         headers["content-md5"] = base64.b64encode(digest).decode()
-    headers["content-range"] = f"bytes {start}-{end - 1}/{doc['length']}"
+    headers["content-range"] = f"bytes {start}-{end - 1}/{blob['length']}"
     return Response(206, headers, data)
 
 
-def _range(text: str, length: int) -> tuple[int, int] | None:
+def _parse_range(text: str, length: int) -> tuple[int, int] | None:
+    """Return start and exclusive end of a `Range` header, None if it is absent or malformed.
+
+    Raise a 416 if the range has no byte of the blob.
+    """
     if not text:
         return None
-    found = _RANGE.fullmatch(text.strip())
-    if found is None:
+    match = _RANGE.fullmatch(text.strip())
+    if match is None:
         return None
-    start = int(found[1])
-    end = min(int(found[2]) + 1 if found[2] else length, length)
+    start = int(match[1])
+    end = min(int(match[2]) + 1, length) if match[2] else length
     if start >= length or end <= start:
         raise LabFault(
             416,
@@ -263,158 +275,163 @@ def _range(text: str, length: int) -> tuple[int, int] | None:
 
 def head_blob(target: Target) -> Response:
     """Return a blob's properties."""
-    doc = target.existing_blob("r")
-    check_read_conditions(target, doc)
-    return Response(200, {**property_headers(target, doc), "content-length": str(doc["length"])})
+    blob = target.existing_blob("r")
+    check_read_conditions(target, blob)
+    return Response(200, {**property_headers(target, blob), "content-length": str(blob["length"])})
 
 
-def property_headers(target: Target, doc: content.Blob) -> dict[str, str]:
+def property_headers(target: Target, blob: content.Blob) -> dict[str, str]:
     """Return the headers that describe a blob."""
     headers = {
-        **version_headers(doc),
-        **doc["headers"],
-        **{f"x-ms-meta-{name}": value for name, value in doc["metadata"].items()},
-        **lease_headers(doc, target.tx.now_ms),
+        **version_headers(blob),
+        **blob["headers"],
+        **{f"x-ms-meta-{name}": value for name, value in blob["metadata"].items()},
+        **lease_headers(blob, target.tx.now_ms),
         "accept-ranges": "bytes",
-        "x-ms-blob-type": doc["type"],
-        "x-ms-creation-time": http_date(doc["created_ms"]),
+        "x-ms-blob-type": blob["type"],
+        "x-ms-creation-time": http_date(blob["created_ms"]),
         "x-ms-server-encrypted": "true",
     }
-    if doc["type"] == "AppendBlob":
-        headers["x-ms-blob-committed-block-count"] = str(doc["block_count"])
-        if doc["sealed"]:
+    if blob["type"] == "AppendBlob":
+        headers["x-ms-blob-committed-block-count"] = str(blob["block_count"])
+        if blob["sealed"]:
             headers["x-ms-blob-sealed"] = "true"
-    return headers | _worm_headers(doc)
+    return headers | _worm_headers(blob)
 
 
-def _worm_headers(doc: content.Blob) -> dict[str, str]:
+def _worm_headers(blob: content.Blob) -> dict[str, str]:
     headers = {}
-    policy = doc.get("immutability")
+    policy = blob.get("immutability")
     if policy:
         headers["x-ms-immutability-policy-until-date"] = http_date(policy["until_ms"])
         headers["x-ms-immutability-policy-mode"] = policy["mode"].lower()
-    if doc.get("legal_hold"):
+    if blob.get("legal_hold"):
         headers["x-ms-legal-hold"] = "true"
     return headers
 
 
 def delete_blob(target: Target) -> Response:
-    """Delete a blob for good; the lab keeps no soft-deleted blobs."""
-    doc = _changeable(target, "d")
-    content.check_mutable(doc, target.tx.now_ms)
-    content.remove(target.tx, target.key, doc)
+    """Delete a blob permanently; the lab has no soft delete for blobs."""
+    blob = _require_changeable_blob(target, "d")
+    content.check_mutable(blob, target.tx.now_ms)
+    content.remove(target.tx, target.key, blob)
     target.changed("blob.delete")
     return Response(202, {"x-ms-delete-type-permanent": "true"})
 
 
 def set_metadata(target: Target) -> Response:
     """Replace a blob's metadata."""
-    doc = _changeable(target, "w")
-    content.check_mutable(doc, target.tx.now_ms)
-    doc["metadata"] = metadata_of(target.request)
-    content.touch(target.tx, doc)
-    return _saved(target, doc, "blob.set-metadata", 200, {})
+    blob = _require_changeable_blob(target, "w")
+    content.check_mutable(blob, target.tx.now_ms)
+    blob["metadata"] = metadata_of(target.request)
+    content.touch(target.tx, blob)
+    return _save_and_respond(target, blob, "blob.set-metadata", 200, {})
 
 
 def set_properties(target: Target) -> Response:
     """Replace a blob's content headers."""
-    doc = _changeable(target, "w")
-    content.check_mutable(doc, target.tx.now_ms)
-    metadata = doc["metadata"]
-    _set_properties(target, doc)
-    doc["metadata"] = metadata
-    content.touch(target.tx, doc)
-    return _saved(target, doc, "blob.set-properties", 200, {})
+    blob = _require_changeable_blob(target, "w")
+    content.check_mutable(blob, target.tx.now_ms)
+    metadata = blob["metadata"]
+    _set_properties(target, blob)
+    blob["metadata"] = metadata
+    content.touch(target.tx, blob)
+    return _save_and_respond(target, blob, "blob.set-properties", 200, {})
 
 
 def set_tier(target: Target) -> Response:
-    """Change a block blob's access tier. Azure takes hours to leave the archive; the lab none."""
-    doc = _changeable(target, "w", "BlockBlob")
+    """Change a block blob's access tier. Rehydration is immediate here; Azure takes hours."""
+    blob = _require_changeable_blob(target, "w", "BlockBlob")
     tier = target.header("x-ms-access-tier").capitalize()
     if tier not in ("Hot", "Cool", "Cold", "Archive"):
         raise fault("InvalidHeaderValue")
-    is_rehydrated = doc.get("tier") == "Archive" and tier != "Archive"
-    doc["tier"] = tier
-    return _saved(target, doc, "blob.set-tier", 202 if is_rehydrated else 200, {})
+    is_rehydrated = blob.get("tier") == "Archive" and tier != "Archive"
+    blob["tier"] = tier
+    return _save_and_respond(target, blob, "blob.set-tier", 202 if is_rehydrated else 200, {})
 
 
-def _changeable(target: Target, any_of: str, kind: str = "") -> content.Blob:
-    """Return a blob that the sender may change, by rights, kind, conditions and lease."""
-    doc = target.existing_blob(any_of)
+def _require_changeable_blob(target: Target, any_of: str, kind: str = "") -> content.Blob:
+    """Return a blob after checking permissions, blob type, conditional headers and lease.
+
+    The sender needs one of the SAS letters in `any_of`. An empty `kind` accepts every blob type.
+    """
+    blob = target.existing_blob(any_of)
     if kind:
-        _check_kind(doc, kind)
-    check_write_conditions(target, doc)
-    check_lease(target, doc)
-    return doc
+        _check_blob_type(blob, kind)
+    check_write_conditions(target, blob)
+    check_lease(target, blob)
+    return blob
 
 
 def lease_blob(target: Target) -> Response:
     """Perform a lease action on a blob."""
-    doc = target.existing_blob("w")
-    check_write_conditions(target, doc)
-    answer = change_lease(target, doc)
+    blob = target.existing_blob("w")
+    check_write_conditions(target, blob)
+    response = change_lease(target, blob)
     action = target.header("x-ms-lease-action").lower()
-    return _saved(target, doc, f"blob.lease-{action}", answer.status, answer.headers)
+    return _save_and_respond(
+        target, blob, f"blob.lease-{action}", response.status, response.headers
+    )
 
 
 def set_immutability(target: Target) -> Response:
-    """Set or extend the time-based policy of a blob; a locked one only grows."""
-    doc = target.existing_blob("i")
+    """Set or extend a blob's time-based policy; a locked policy can only be extended."""
+    blob = target.existing_blob("i")
     until = parse_http_date(target.header("x-ms-immutability-policy-until-date"))
     mode = (target.header("x-ms-immutability-policy-mode") or "Unlocked").capitalize()
-    old = doc.get("immutability")
-    locked = old is not None and old["mode"].lower() == "locked"
+    policy = blob.get("immutability")
+    is_locked = policy is not None and policy["mode"].lower() == "locked"
     if until <= target.tx.now_ms:
         raise LabFault(400, "InvalidHeaderValue", "The until date is in the past.")
-    if locked and old is not None and (until < old["until_ms"] or mode != "Locked"):
+    if policy is not None and is_locked and (until < policy["until_ms"] or mode != "Locked"):
         raise fault("BlobImmutableDueToPolicy")
-    doc["immutability"] = {"until_ms": until, "mode": mode}
-    content.save(target.tx, target.key, doc)
+    blob["immutability"] = {"until_ms": until, "mode": mode}
+    content.save(target.tx, target.key, blob)
     target.changed("blob.set-immutability")
-    return Response(200, _worm_headers(doc))
+    return Response(200, _worm_headers(blob))
 
 
 def delete_immutability(target: Target) -> Response:
     """Remove an unlocked policy from a blob."""
-    doc = target.existing_blob("i")
-    old = doc.get("immutability")
-    if old is not None and old["mode"].lower() == "locked":
+    blob = target.existing_blob("i")
+    policy = blob.get("immutability")
+    if policy is not None and policy["mode"].lower() == "locked":
         raise fault("BlobImmutableDueToPolicy")
-    doc["immutability"] = None
-    content.save(target.tx, target.key, doc)
+    blob["immutability"] = None
+    content.save(target.tx, target.key, blob)
     target.changed("blob.delete-immutability")
     return Response(200)
 
 
 def set_legal_hold(target: Target) -> Response:
     """Set or clear the legal hold of a blob."""
-    doc = target.existing_blob("i")
-    doc["legal_hold"] = target.header("x-ms-legal-hold").lower() == "true"
-    content.save(target.tx, target.key, doc)
+    blob = target.existing_blob("i")
+    blob["legal_hold"] = target.header("x-ms-legal-hold").lower() == "true"
+    content.save(target.tx, target.key, blob)
     target.changed("blob.set-legal-hold")
-    return Response(200, {"x-ms-legal-hold": str(doc["legal_hold"]).lower()})
+    return Response(200, {"x-ms-legal-hold": str(blob["legal_hold"]).lower()})
 
 
 _ZONE = ".blob.core.windows.net"
 
 
 def copy_blob(target: Target) -> Response:
-    """Write a blob with the content of the one that `x-ms-copy-source` names."""
-    old = target.find_blob("cw")
-    check_write_conditions(target, old)
-    source = _source(target)
-    if old is not None:
-        content.check_mutable(old, target.tx.now_ms)
+    """Write a blob with the content of the blob that `x-ms-copy-source` names."""
+    existing = target.find_blob("cw")
+    check_write_conditions(target, existing)
+    source = _find_copy_source(target)
+    if existing is not None:
+        content.check_mutable(existing, target.tx.now_ms)
     body = content.read_range(target.tx, source, 0, source["length"])
-    doc = content.replace_block_blob(target.tx, target.key, old, body)
-    doc["headers"] = dict(source["headers"])
-    doc["metadata"] = metadata_of(target.request) or dict(source["metadata"])
+    blob = content.replace_block_blob(target.tx, target.key, existing, body)
+    blob["headers"] = dict(source["headers"])
+    blob["metadata"] = metadata_of(target.request) or dict(source["metadata"])
     headers = {"x-ms-copy-id": str(uuid.uuid4()), "x-ms-copy-status": "success"}
-    return _saved(target, doc, "blob.copy", 202, headers)
+    return _save_and_respond(target, blob, "blob.copy", 202, headers)
 
 
-def _source(target: Target) -> content.Blob:
-    """Return the document of the source, which the sender must be allowed to read."""
+def _find_copy_source(target: Target) -> content.Blob:
+    """Return the source blob of a copy; raise a 404 if it is missing or may not be read."""
     parts = urlsplit(target.header("x-ms-copy-source"))
     host = (parts.hostname or "").lower()
     account = host.removesuffix(_ZONE)
@@ -427,7 +444,7 @@ def _source(target: Target) -> content.Blob:
         rights = target.rights
     else:
         rights = frozenset()
-    found = target.tx.get(content.BLOBS, content.blob_key(account, container, name))
-    if "r" not in rights or found is None:
+    source = target.tx.get(content.BLOBS, content.blob_key(account, container, name))
+    if "r" not in rights or source is None:
         raise LabFault(404, "CannotVerifyCopySource", "The specified blob does not exist.")
-    return found
+    return source

@@ -24,7 +24,7 @@ from drengine.lab.blob.target import (
 )
 from drengine.lab.http_messages import LabFault, Response, whole_number
 
-_PAGE: Final = 5000
+_MAX_PAGE_SIZE: Final = 5000
 _LISTED_HEADERS: Final = {
     "content-type": "Content-Type",
     "content-encoding": "Content-Encoding",
@@ -40,39 +40,39 @@ def create(target: Target) -> Response:
     target.require("cw")
     if target.tx.get(content.CONTAINERS, target.container_key) is not None:
         raise LabFault(409, "ContainerAlreadyExists", "The specified container already exists.")
-    doc = content.new_container(target.tx, metadata_of(target.request))
-    target.tx.put(content.CONTAINERS, target.container_key, doc)
+    container = content.new_container(target.tx, metadata_of(target.request))
+    target.tx.put(content.CONTAINERS, target.container_key, container)
     target.changed("container.create")
-    return Response(201, version_headers(doc))
+    return Response(201, version_headers(container))
 
 
 def properties(target: Target) -> Response:
     """Return a container's properties."""
-    doc = target.find_container("rl")
+    container = target.find_container("rl")
     headers = {
-        **version_headers(doc),
-        **lease_headers(doc, target.tx.now_ms),
-        **{f"x-ms-meta-{name}": value for name, value in doc["metadata"].items()},
-        "x-ms-has-immutability-policy": _flag(doc.get("immutable_days")),
-        "x-ms-has-legal-hold": _flag(doc.get("legal_hold")),
+        **version_headers(container),
+        **lease_headers(container, target.tx.now_ms),
+        **{f"x-ms-meta-{name}": value for name, value in container["metadata"].items()},
+        "x-ms-has-immutability-policy": _format_bool(container.get("immutable_days")),
+        "x-ms-has-legal-hold": _format_bool(container.get("legal_hold")),
     }
     return Response(200, headers)
 
 
-def _flag(value: object) -> str:
-    return "true" if value else "false"
+def _format_bool(condition: object) -> str:
+    return "true" if condition else "false"
 
 
 def delete(target: Target) -> Response:
-    """Delete a container with its blobs; refused while one is immutable."""
-    doc = target.find_container("d")
-    check_lease(target, doc)
-    start = f"{target.container_key}/"
-    blobs = list(content.iterate_blobs(target.tx, start, ""))
+    """Delete a container with its blobs; refused while any of the blobs is immutable."""
+    container = target.find_container("d")
+    check_lease(target, container)
+    key_prefix = f"{target.container_key}/"
+    blobs = list(content.iterate_blobs(target.tx, key_prefix, ""))
     for _, blob in blobs:
         content.check_mutable(blob, target.tx.now_ms)
     for name, blob in blobs:
-        content.remove(target.tx, start + name, blob)
+        content.remove(target.tx, key_prefix + name, blob)
     target.tx.delete(content.CONTAINERS, target.container_key)
     target.changed("container.delete")
     return Response(202)
@@ -80,30 +80,30 @@ def delete(target: Target) -> Response:
 
 def set_metadata(target: Target) -> Response:
     """Replace a container's metadata."""
-    doc = target.find_container("w")
-    doc |= {
+    container = target.find_container("w")
+    container |= {
         "metadata": metadata_of(target.request),
         "etag": content.fresh_etag(),
         "modified_ms": target.tx.now_ms,
     }
-    target.tx.put(content.CONTAINERS, target.container_key, doc)
+    target.tx.put(content.CONTAINERS, target.container_key, container)
     target.changed("container.set-metadata")
-    return Response(200, version_headers(doc))
+    return Response(200, version_headers(container))
 
 
 def lease(target: Target) -> Response:
     """Perform a lease action on a container."""
-    doc = target.find_container("w")
-    answer = change_lease(target, doc)
-    target.tx.put(content.CONTAINERS, target.container_key, doc)
+    container = target.find_container("w")
+    response = change_lease(target, container)
+    target.tx.put(content.CONTAINERS, target.container_key, container)
     target.changed(f"container.lease-{target.header('x-ms-lease-action').lower()}")
-    return Response(answer.status, {**version_headers(doc), **answer.headers})
+    return Response(response.status, {**version_headers(container), **response.headers})
 
 
 def get_acl(target: Target) -> Response:
     """Return the container's access policy, which is always empty: no public access."""
-    doc = target.find_container("r")
-    return xml_response(ET.Element("SignedIdentifiers"), version_headers(doc))
+    container = target.find_container("r")
+    return xml_response(ET.Element("SignedIdentifiers"), version_headers(container))
 
 
 def list_blobs(target: Target) -> Response:
@@ -112,64 +112,69 @@ def list_blobs(target: Target) -> Response:
     query = target.request.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     limit = _page_size(query.get("maxresults", ""))
-    after = _read_marker(query.get("marker", ""))
-    found = content.iterate_blobs(target.tx, f"{target.container_key}/", prefix)
-    entries = _entries(found, prefix, delimiter, after)
-    page, rest = entries[:limit], entries[limit:]
-    root = _listing(target, container=target.container)
-    _add_text(root, {"Prefix": prefix, "Marker": query.get("marker", "")})
-    _add_text(root, {"MaxResults": query.get("maxresults", ""), "Delimiter": delimiter})
+    start_name = _decode_marker(query.get("marker", ""))
+    blobs = content.iterate_blobs(target.tx, f"{target.container_key}/", prefix)
+    entries = _group_by_delimiter(blobs, prefix, delimiter, start_name)
+    page, remaining = entries[:limit], entries[limit:]
+    root = _new_listing(target, container=target.container)
+    _add_text_elements(root, {"Prefix": prefix, "Marker": query.get("marker", "")})
+    _add_text_elements(root, {"MaxResults": query.get("maxresults", ""), "Delimiter": delimiter})
     group = ET.SubElement(root, "Blobs")
-    for name, doc in page:
-        _add_entry(target, group, name, doc)
-    ET.SubElement(root, "NextMarker").text = _marker(rest[0][0]) if rest else ""
+    for name, blob in page:
+        _add_entry(target, group, name, blob)
+    ET.SubElement(root, "NextMarker").text = _encode_marker(remaining[0][0]) if remaining else ""
     return xml_response(root)
 
 
-def _entries(
-    found: Iterable[tuple[str, content.Blob]], prefix: str, delimiter: str, after: str
+def _group_by_delimiter(
+    blobs: Iterable[tuple[str, content.Blob]], prefix: str, delimiter: str, start_name: str
 ) -> list[tuple[str, content.Blob | None]]:
-    """Return names with documents; a folder has none and represents all blobs in it."""
+    """Return the entries of a listing from `start_name` on, as name and blob.
+
+    Blobs with the delimiter after the prefix are combined into one folder, whose blob is None.
+    """
     entries: list[tuple[str, content.Blob | None]] = []
-    for name, doc in found:
-        cut = name.find(delimiter, len(prefix)) if delimiter else -1
-        shown = name if cut < 0 else name[: cut + len(delimiter)]
-        if shown < after or (entries and entries[-1][0] == shown):
+    for name, blob in blobs:
+        position = name.find(delimiter, len(prefix)) if delimiter else -1
+        is_in_folder = position >= 0
+        listed_name = name[: position + len(delimiter)] if is_in_folder else name
+        if listed_name < start_name or (entries and entries[-1][0] == listed_name):
             continue
-        entries.append((shown, doc if cut < 0 else None))
+        entries.append((listed_name, None if is_in_folder else blob))
     return entries
 
 
-def _add_entry(target: Target, group: ET.Element, name: str, doc: content.Blob | None) -> None:
-    if doc is None:
+def _add_entry(target: Target, group: ET.Element, name: str, blob: content.Blob | None) -> None:
+    if blob is None:
         folder = ET.SubElement(group, "BlobPrefix")
         ET.SubElement(folder, "Name").text = name
         return
-    entry = ET.SubElement(group, "Blob")
-    ET.SubElement(entry, "Name").text = name
-    values = ET.SubElement(entry, "Properties")
-    _add_text(
-        values,
+    blob_element = ET.SubElement(group, "Blob")
+    ET.SubElement(blob_element, "Name").text = name
+    properties_element = ET.SubElement(blob_element, "Properties")
+    content_headers = {tag: blob["headers"].get(key, "") for key, tag in _LISTED_HEADERS.items()}
+    _add_text_elements(
+        properties_element,
         {
-            "Creation-Time": http_date(doc["created_ms"]),
-            "Last-Modified": http_date(doc["modified_ms"]),
-            "Etag": doc["etag"].strip('"'),
-            "Content-Length": str(doc["length"]),
-            **{tag: doc["headers"].get(name, "") for name, tag in _LISTED_HEADERS.items()},
-            "BlobType": doc["type"],
-            "AccessTier": doc.get("tier", ""),
-            **_listed_lease(doc, target.tx.now_ms),
-            "Sealed": "true" if doc["sealed"] else "",
-            "LegalHold": "true" if doc["legal_hold"] else "",
+            "Creation-Time": http_date(blob["created_ms"]),
+            "Last-Modified": http_date(blob["modified_ms"]),
+            "Etag": blob["etag"].strip('"'),
+            "Content-Length": str(blob["length"]),
+            **content_headers,
+            "BlobType": blob["type"],
+            "AccessTier": blob.get("tier", ""),
+            **_lease_properties(blob, target.tx.now_ms),
+            "Sealed": "true" if blob["sealed"] else "",
+            "LegalHold": "true" if blob["legal_hold"] else "",
             "ServerEncrypted": "true",
         },
     )
     if "metadata" in target.request.query.get("include", ""):
-        metadata = ET.SubElement(entry, "Metadata")
-        _add_text(metadata, doc["metadata"])
+        metadata = ET.SubElement(blob_element, "Metadata")
+        _add_text_elements(metadata, blob["metadata"])
 
 
-def _listed_lease(doc: dict[str, Any], now_ms: int) -> dict[str, str]:
+def _lease_properties(doc: dict[str, Any], now_ms: int) -> dict[str, str]:
     headers = lease_headers(doc, now_ms)
     return {
         "LeaseStatus": headers["x-ms-lease-status"],
@@ -182,26 +187,27 @@ def list_containers(target: Target) -> Response:
     """List the account's containers, one page."""
     target.require("l")
     query = target.request.query
-    start = f"{target.account.lower()}/"
-    prefix = start + query.get("prefix", "")
-    limit, after = _page_size(query.get("maxresults", "")), _read_marker(query.get("marker", ""))
-    found = [(k[len(start) :], doc) for k, doc in target.tx.find(content.CONTAINERS, prefix)]
-    found = [(name, doc) for name, doc in found if name >= after]
-    root = _listing(target)
+    key_prefix = f"{target.account.lower()}/"
+    limit = _page_size(query.get("maxresults", ""))
+    start_name = _decode_marker(query.get("marker", ""))
+    stored = target.tx.find(content.CONTAINERS, key_prefix + query.get("prefix", ""))
+    containers = [(key[len(key_prefix) :], container) for key, container in stored]
+    containers = [(name, container) for name, container in containers if name >= start_name]
+    root = _new_listing(target)
     group = ET.SubElement(root, "Containers")
-    for name, doc in found[:limit]:
-        entry = ET.SubElement(group, "Container")
-        ET.SubElement(entry, "Name").text = name
-        values = {
-            "Last-Modified": http_date(doc["modified_ms"]),
-            "Etag": doc["etag"],
-            **_listed_lease(doc, target.tx.now_ms),
-            "HasImmutabilityPolicy": _flag(doc.get("immutable_days")),
-            "HasLegalHold": _flag(doc.get("legal_hold")),
+    for name, container in containers[:limit]:
+        container_element = ET.SubElement(group, "Container")
+        ET.SubElement(container_element, "Name").text = name
+        texts_by_tag = {
+            "Last-Modified": http_date(container["modified_ms"]),
+            "Etag": container["etag"],
+            **_lease_properties(container, target.tx.now_ms),
+            "HasImmutabilityPolicy": _format_bool(container.get("immutable_days")),
+            "HasLegalHold": _format_bool(container.get("legal_hold")),
         }
-        _add_text(ET.SubElement(entry, "Properties"), values)
-    following = _marker(found[limit][0]) if len(found) > limit else ""
-    ET.SubElement(root, "NextMarker").text = following
+        _add_text_elements(ET.SubElement(container_element, "Properties"), texts_by_tag)
+    next_marker = _encode_marker(containers[limit][0]) if len(containers) > limit else ""
+    ET.SubElement(root, "NextMarker").text = next_marker
     return xml_response(root)
 
 
@@ -244,7 +250,7 @@ def service_properties(target: Target) -> Response:
     return xml_response(root)
 
 
-def _listing(target: Target, container: str = "") -> ET.Element:
+def _new_listing(target: Target, container: str = "") -> ET.Element:
     root = ET.Element("EnumerationResults")
     root.set("ServiceEndpoint", f"https://{target.request.host}/")
     if container:
@@ -252,26 +258,27 @@ def _listing(target: Target, container: str = "") -> ET.Element:
     return root
 
 
-def _add_text(parent: ET.Element, values: dict[str, str]) -> None:
-    for tag, value in values.items():
-        if value:
-            ET.SubElement(parent, tag).text = value
+def _add_text_elements(parent: ET.Element, texts_by_tag: dict[str, str]) -> None:
+    """Add a child element for each text that isn't empty."""
+    for tag, text in texts_by_tag.items():
+        if text:
+            ET.SubElement(parent, tag).text = text
 
 
 def _page_size(text: str) -> int:
     if not text:
-        return _PAGE
-    found = whole_number(text)
-    if not found:
+        return _MAX_PAGE_SIZE
+    size = whole_number(text)
+    if not size:
         raise LabFault(400, "OutOfRangeQueryParameterValue", "maxresults must be at least 1.")
-    return min(found, _PAGE)
+    return min(size, _MAX_PAGE_SIZE)
 
 
-def _marker(name: str) -> str:
+def _encode_marker(name: str) -> str:
     return "2!" + base64.urlsafe_b64encode(name.encode()).decode()
 
 
-def _read_marker(text: str) -> str:
+def _decode_marker(text: str) -> str:
     if not text:
         return ""
     try:

@@ -1,12 +1,12 @@
-"""How blobs are kept: one document per blob, its bytes in separate parts.
+"""Stored blobs: one document for each blob, with its bytes in separate parts.
 
-Knows nothing of HTTP or rights. Parts let an append blob grow without rewriting what
-it already holds: small appends are merged into the last part until it is full.
+This module doesn't deal with HTTP or permissions. Parts let an append blob grow without
+rewriting its content: small appends are merged into the last part until that part is full.
 
 Rules:
 - a blob's document and its parts change in the same transaction;
 - a part is never changed in place: a new key is written and the old one deleted, so a
-  document always points to bytes that belong to it.
+document always points to bytes that belong to it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def blob_key(account: str, container: str, name: str) -> str:
 
 
 def new_container(tx: Tx, metadata: dict[str, str]) -> dict[str, Any]:
-    """Return the document of a container that is made now."""
+    """Return the document of a new container."""
     return {"etag": fresh_etag(), "modified_ms": tx.now_ms, "metadata": metadata, "lease": None}
 
 
@@ -49,14 +49,17 @@ def fresh_etag() -> str:
     return f'"0x8D{secrets.token_hex(7).upper()}"'
 
 
-def iterate_blobs(tx: Tx, start: str, prefix: str) -> Iterator[tuple[str, Blob]]:
-    """Yield names and documents of a container's blobs below a prefix, in order."""
-    for key, doc in tx.find(BLOBS, start + prefix):
-        if key.startswith(start + prefix):
-            yield key[len(start) :], doc
+def iterate_blobs(tx: Tx, container_prefix: str, prefix: str) -> Iterator[tuple[str, Blob]]:
+    """Yield name and document of a container's blobs that start with `prefix`, sorted by name.
+
+    `container_prefix` is the container's document key followed by a slash.
+    """
+    for key, blob in tx.find(BLOBS, container_prefix + prefix):
+        if key.startswith(container_prefix + prefix):
+            yield key[len(container_prefix) :], blob
 
 
-def new_blob(tx: Tx, kind: str, old: Blob | None) -> Blob:
+def new_blob(tx: Tx, kind: str, previous: Blob | None) -> Blob:
     """Return the document of an empty blob; a lease survives an overwrite."""
     return {
         "type": kind,
@@ -70,93 +73,94 @@ def new_blob(tx: Tx, kind: str, old: Blob | None) -> Blob:
         "blocks": [],
         "block_count": 0,
         "sealed": False,
-        "lease": old["lease"] if old else None,
+        "lease": previous["lease"] if previous else None,
         "immutability": None,
         "legal_hold": False,
     }
 
 
-def touch(tx: Tx, doc: Blob) -> None:
+def touch(tx: Tx, blob: Blob) -> None:
     """Give a changed blob a new entity tag and time."""
-    doc["etag"] = fresh_etag()
-    doc["modified_ms"] = tx.now_ms
+    blob["etag"] = fresh_etag()
+    blob["modified_ms"] = tx.now_ms
 
 
-def save(tx: Tx, key: str, doc: Blob) -> None:
-    """Write a blob's document; a new one is as immutable as its container wants it."""
+def save(tx: Tx, key: str, blob: Blob) -> None:
+    """Write a blob's document. A blob without an immutability policy inherits its container's."""
     container = tx.get(CONTAINERS, "/".join(key.split("/")[:2])) or {}
     days = container.get("immutable_days")
-    if days and doc["immutability"] is None:
-        until = doc["created_ms"] + days * DAY_MS
-        doc["immutability"] = {"until_ms": until, "mode": "Unlocked"}
-    tx.put(BLOBS, key, doc)
+    if days and blob["immutability"] is None:
+        until = blob["created_ms"] + days * DAY_MS
+        blob["immutability"] = {"until_ms": until, "mode": "Unlocked"}
+    tx.put(BLOBS, key, blob)
 
 
-def add_part(tx: Tx, doc: Blob, data: bytes) -> None:
-    """Add bytes at the end of a blob without touching what it holds."""
+def add_part(tx: Tx, blob: Blob, data: bytes) -> None:
+    """Add bytes at the end of a blob, as a new part."""
     if not data:
         return
     part = f"blob/{secrets.token_hex(16)}"
     tx.put_blob(part, data)
-    doc["parts"].append({"key": part, "size": len(data)})
-    doc["length"] += len(data)
+    blob["parts"].append({"key": part, "size": len(data)})
+    blob["length"] += len(data)
 
 
-def append(tx: Tx, doc: Blob, data: bytes) -> None:
+def append(tx: Tx, blob: Blob, data: bytes) -> None:
     """Append a block to an append blob."""
-    parts = doc["parts"]
+    parts = blob["parts"]
     if parts and parts[-1]["size"] < MERGE_BELOW:
         last = parts.pop()
-        doc["length"] -= last["size"]
+        blob["length"] -= last["size"]
         data = (tx.get_blob(last["key"]) or b"") + data
         tx.delete_blob(last["key"])
-    add_part(tx, doc, data)
-    doc["block_count"] += 1
-    touch(tx, doc)
+    add_part(tx, blob, data)
+    blob["block_count"] += 1
+    touch(tx, blob)
 
 
-def replace_block_blob(tx: Tx, key: str, old: Blob | None, data: bytes) -> Blob:
-    """Put a complete block blob in place of what was there and return its document."""
-    if old is not None:
-        drop_parts(tx, old)
+def replace_block_blob(tx: Tx, key: str, previous: Blob | None, data: bytes) -> Blob:
+    """Store `data` as a block blob, replacing the `previous` blob, and return its document."""
+    if previous is not None:
+        drop_parts(tx, previous)
     drop_staged(tx, key)
-    doc = new_blob(tx, "BlockBlob", old)
-    add_part(tx, doc, data)
-    save(tx, key, doc)
-    return doc
+    blob = new_blob(tx, "BlockBlob", previous)
+    add_part(tx, blob, data)
+    save(tx, key, blob)
+    return blob
 
 
-def drop_parts(tx: Tx, doc: Blob) -> None:
+def drop_parts(tx: Tx, blob: Blob) -> None:
     """Delete the bytes of a blob."""
-    for part in doc["parts"]:
+    for part in blob["parts"]:
         tx.delete_blob(part["key"])
 
 
-def remove(tx: Tx, key: str, doc: Blob) -> None:
+def remove(tx: Tx, key: str, blob: Blob) -> None:
     """Delete a blob, its bytes and its staged blocks."""
-    drop_parts(tx, doc)
+    drop_parts(tx, blob)
     drop_staged(tx, key)
     tx.delete(BLOBS, key)
 
 
-def read_range(tx: Tx, doc: Blob, start: int, end: int) -> bytes:
+def read_range(tx: Tx, blob: Blob, start: int, end: int) -> bytes:
     """Return the bytes from `start` up to but not including `end`."""
-    pieces, at = [], 0
-    for part in doc["parts"]:
+    pieces = []
+    offset = 0
+    for part in blob["parts"]:
         size = part["size"]
-        if at + size > start and at < end:
+        if offset + size > start and offset < end:
             data = tx.get_blob(part["key"]) or b""
-            pieces.append(data[max(0, start - at) : end - at])
-        at += size
+            pieces.append(data[max(0, start - offset) : end - offset])
+        offset += size
     return b"".join(pieces)
 
 
 def stage(tx: Tx, key: str, block_id: str, data: bytes) -> None:
-    """Keep an uncommitted block of a block blob."""
+    """Store an uncommitted block of a block blob."""
     staged = tx.get(STAGED, key) or {"blocks": {}}
-    old = staged["blocks"].get(block_id)
-    if old is not None:
-        tx.delete_blob(old["key"])
+    previous = staged["blocks"].get(block_id)
+    if previous is not None:
+        tx.delete_blob(previous["key"])
     part = f"blob/{secrets.token_hex(16)}"
     tx.put_blob(part, data)
     staged["blocks"][block_id] = {"key": part, "size": len(data)}
@@ -176,35 +180,45 @@ def drop_staged(tx: Tx, key: str) -> None:
     tx.delete(STAGED, key)
 
 
-def commit_blocks(tx: Tx, key: str, old: Blob | None, requested: list[tuple[str, str]]) -> Blob:
-    """Make a blob of staged and committed blocks, in the order asked for."""
+def commit_blocks(
+    tx: Tx, key: str, previous: Blob | None, requested: list[tuple[str, str]]
+) -> Blob:
+    """Build a blob from staged and committed blocks, in the requested order.
+
+    `requested` has source (`committed`, `uncommitted` or `latest`) and id of each block. Blocks
+    that aren't listed are deleted. Raise a 400 if a listed block doesn't exist.
+    """
     staged = staged_blocks(tx, key)
-    committed = {block["id"]: block for block in old["blocks"]} if old else {}
-    chosen = [_choose(where, name, staged, committed) for where, name in requested]
-    kept = {block["key"] for block in chosen}
-    doc = new_blob(tx, "BlockBlob", old)
-    doc["blocks"] = chosen
-    doc["parts"] = [{"key": block["key"], "size": block["size"]} for block in chosen]
-    doc["length"] = sum(block["size"] for block in chosen)
-    for block in [*staged.values(), *(old["parts"] if old else [])]:
-        if block["key"] not in kept:
+    committed = {block["id"]: block for block in previous["blocks"]} if previous else {}
+    blocks = [_find_block(source, block_id, staged, committed) for source, block_id in requested]
+    kept_keys = {block["key"] for block in blocks}
+    blob = new_blob(tx, "BlockBlob", previous)
+    blob["blocks"] = blocks
+    blob["parts"] = [{"key": block["key"], "size": block["size"]} for block in blocks]
+    blob["length"] = sum(block["size"] for block in blocks)
+    for block in [*staged.values(), *(previous["parts"] if previous else [])]:
+        if block["key"] not in kept_keys:
             tx.delete_blob(block["key"])
     tx.delete(STAGED, key)
-    save(tx, key, doc)
-    return doc
+    save(tx, key, blob)
+    return blob
 
 
-def _choose(
-    where: str, name: str, staged: dict[str, Any], committed: dict[str, Any]
+def _find_block(
+    source: str, block_id: str, staged: dict[str, Any], committed: dict[str, Any]
 ) -> dict[str, Any]:
     for kind, blocks in (("uncommitted", staged), ("committed", committed)):
-        if where in (kind, "latest") and name in blocks:
-            return {"id": name, "key": blocks[name]["key"], "size": blocks[name]["size"]}
+        if source in (kind, "latest") and block_id in blocks:
+            return {
+                "id": block_id,
+                "key": blocks[block_id]["key"],
+                "size": blocks[block_id]["size"],
+            }
     raise LabFault(400, "InvalidBlockList", "The specified block list is invalid.")
 
 
-def check_mutable(doc: Blob, now_ms: int) -> None:
+def check_mutable(blob: Blob, now_ms: int) -> None:
     """Refuse a change to a blob under a legal hold or an unexpired policy."""
-    policy = doc.get("immutability")
-    if doc.get("legal_hold") or (policy and policy["until_ms"] > now_ms):
+    policy = blob.get("immutability")
+    if blob.get("legal_hold") or (policy and policy["until_ms"] > now_ms):
         raise fault("BlobImmutableDueToPolicy")

@@ -1,13 +1,13 @@
-"""What other lab services may ask of blob storage, inside their own transaction.
+"""Blob storage as other lab services use it, inside their own transaction.
 
-The managed HSM writes and reads its backups through these functions, the estate
-creates the account through them. They do NOT speak HTTP; `routes` does.
+The Managed HSM writes and reads its backups through these functions, and the estate creates
+the account through them. HTTP requests are handled in `routes`.
 
 Rules:
 - account and container names are lower-case; blob names keep their case;
 - every function takes the caller's transaction, so that an effect of the HSM and the
-  blobs it wrote commit together;
-- an account key or a signature never enters a message.
+blobs it wrote commit together;
+- an account key or a signature never appears in a message.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def create_account(
 ) -> None:
     """Create a storage account with two fresh keys; a private one has public access disabled."""
     name = arm_id.rpartition("/")[2]
-    keys = [{"name": f"key{n}", "value": _fresh_key()} for n in (1, 2)]
+    keys = [{"name": f"key{number}", "value": _fresh_key()} for number in (1, 2)]
     settings = {"location": location, "sku": sku, "private": private}
     tx.put(ACCOUNTS, name.lower(), {"keys": keys, "delegation_secret": _fresh_key(), **settings})
     resource = {"id": arm_id, "name": name, "created_ms": tx.now_ms, **settings}
@@ -61,17 +61,17 @@ def create_container(tx: Tx, account: str, container: str) -> None:
 def grant_role(
     tx: Tx, account: str, principal_id: str, role: RoleName, *, from_ms: int = 0
 ) -> None:
-    """Give a principal a data role on an account or on `ACCOUNT/CONTAINER`, from a moment on."""
+    """Give a principal a data role on an account or on `ACCOUNT/CONTAINER`, from `from_ms` on."""
     key = f"{account.lower()}/{principal_id.lower()}"
-    assigned = tx.get(ROLES, key) or {"roles": []}
-    begins = assigned.get("from_ms", {})
-    if role not in assigned["roles"]:
-        begins = {**begins, role: from_ms}
-    tx.put(ROLES, key, {"roles": sorted({*assigned["roles"], role}), "from_ms": begins})
+    assignment = tx.get(ROLES, key) or {"roles": []}
+    start_ms_by_role = assignment.get("from_ms", {})
+    if role not in assignment["roles"]:
+        start_ms_by_role = {**start_ms_by_role, role: from_ms}
+    tx.put(ROLES, key, {"roles": sorted({*assignment["roles"], role}), "from_ms": start_ms_by_role})
 
 
 def revoke_roles(tx: Tx, account: str, principal_id: str) -> bool:
-    """Take all data roles from a principal; False when it had none."""
+    """Remove all data roles of a principal on an account; return False if it had none."""
     return tx.delete(ROLES, f"{account.lower()}/{principal_id.lower()}")
 
 
@@ -88,10 +88,11 @@ def make_sas(
 def authorize_hsm_storage(
     tx: Tx, account: str, container: str, sas: str | None, principal_id: str | None, need: str
 ) -> None:
-    """Check that an HSM may use a container, by a token or by its own identity.
+    """Check that an HSM may use a container, with a SAS or with its own identity.
 
     `sas` is the token from the request, `principal_id` the HSM's identity; either may be missing.
-    `need` has letters as in a SAS, such as `crdw`. The refusal has the storage service's code.
+    `need` has the required SAS letters, such as `crdw`. Raise a `LabFault` with the storage
+    service's error code if access is refused.
     """
     if not reach.responds(tx, account):
         raise fault("ServerBusy")
@@ -115,8 +116,8 @@ def authorize_hsm_storage(
 def is_immutable(tx: Tx, account: str, container: str) -> bool:
     """Return whether a container has an immutability policy."""
     account = account.removesuffix(access.SECONDARY)
-    found = tx.get(content.CONTAINERS, content.container_key(account, container)) or {}
-    return bool(found.get("immutable_days"))
+    container_doc = tx.get(content.CONTAINERS, content.container_key(account, container)) or {}
+    return bool(container_doc.get("immutable_days"))
 
 
 def write_blob(tx: Tx, account: str, container: str, name: str, data: bytes) -> None:
@@ -124,14 +125,14 @@ def write_blob(tx: Tx, account: str, container: str, name: str, data: bytes) -> 
     if tx.get(content.CONTAINERS, content.container_key(account, container)) is None:
         raise fault("ContainerNotFound")
     key = content.blob_key(account, container, name)
-    old = tx.get(content.BLOBS, key)
-    if old is not None:
-        content.check_mutable(old, tx.now_ms)
-    content.replace_block_blob(tx, key, old, data)
+    existing = tx.get(content.BLOBS, key)
+    if existing is not None:
+        content.check_mutable(existing, tx.now_ms)
+    content.replace_block_blob(tx, key, existing, data)
 
 
 def read_blob(tx: Tx, account: str, container: str, name: str) -> bytes | None:
     """Return a blob's content, None when there is no such blob."""
     account = account.removesuffix(access.SECONDARY)
-    doc = tx.get(content.BLOBS, content.blob_key(account, container, name))
-    return None if doc is None else content.read_range(tx, doc, 0, doc["length"])
+    blob = tx.get(content.BLOBS, content.blob_key(account, container, name))
+    return None if blob is None else content.read_range(tx, blob, 0, blob["length"])

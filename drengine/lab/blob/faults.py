@@ -1,4 +1,4 @@
-"""The refusals of blob storage that need no values: status, code and text in one table."""
+"""The errors of blob storage that have a fixed message, by status and error code."""
 
 from __future__ import annotations
 
@@ -63,6 +63,6 @@ _TEXTS: Final = {
 
 
 def fault(code: str) -> LabFault:
-    """Return the refusal with this error code."""
+    """Return the `LabFault` for an error code."""
     (status,) = (status for status, texts in _TEXTS.items() if code in texts)
     return LabFault(status, code, _TEXTS[status][code])

@@ -19,12 +19,12 @@ from drengine.lab.blob.target import Target
 from drengine.lab.http_messages import LabFault, Response, whole_number
 
 INFINITE: Final = -1
-_FIXED_SECONDS: Final = range(15, 61)
-_LONGEST_BREAK: Final = 60
+_LEASE_SECONDS: Final = range(15, 61)
+_MAX_BREAK_SECONDS: Final = 60
 
 
 def lease_state(doc: dict[str, Any], now_ms: int) -> str:
-    """Return the state of a resource's lease."""
+    """Return the state of the lease on a blob or container at a given time."""
     lease = doc.get("lease")
     if lease is None:
         return "available"
@@ -35,8 +35,8 @@ def lease_state(doc: dict[str, Any], now_ms: int) -> str:
     return "leased"
 
 
-def is_held(doc: dict[str, Any], now_ms: int) -> bool:
-    """Whether the lease keeps others from writing."""
+def is_lease_active(doc: dict[str, Any], now_ms: int) -> bool:
+    """Return whether a lease keeps others from writing."""
     return lease_state(doc, now_ms) in ("leased", "breaking")
 
 
@@ -54,58 +54,62 @@ def lease_headers(doc: dict[str, Any], now_ms: int) -> dict[str, str]:
 
 
 def check_lease(target: Target, doc: dict[str, Any] | None) -> None:
-    """Check that a write names the lease that protects a blob; forget one that does not."""
-    named = target.header("x-ms-lease-id")
+    """Check that a write names the active lease of a blob or container, or raise a 412.
+
+    Naming a lease that isn't active is refused too. A write without a lease id removes an
+    expired or broken lease from `doc`, so that it can't be renewed.
+    """
+    lease_id = target.header("x-ms-lease-id")
     if doc is None:
         return
-    if is_held(doc, target.tx.now_ms):
-        if not named:
+    if is_lease_active(doc, target.tx.now_ms):
+        if not lease_id:
             raise fault("LeaseIdMissing")
-        if named.lower() != doc["lease"]["id"]:
+        if lease_id.lower() != doc["lease"]["id"]:
             raise fault("LeaseIdMismatchWithBlobOperation")
-    elif named:
-        raise _lost(doc, named)
+    elif lease_id:
+        raise _inactive_lease_fault(doc, lease_id)
     else:
         doc["lease"] = None
 
 
-def _lost(doc: dict[str, Any], named: str) -> LabFault:
+def _inactive_lease_fault(doc: dict[str, Any], lease_id: str) -> LabFault:
     lease = doc.get("lease")
-    if lease is not None and lease["id"] == named.lower():
+    if lease is not None and lease["id"] == lease_id.lower():
         return fault("LeaseLost")
     return fault("LeaseNotPresentWithBlobOperation")
 
 
 def change_lease(target: Target, doc: dict[str, Any]) -> Response:
-    """Perform a lease action on a document; the caller saves it."""
+    """Apply the action in `x-ms-lease-action` to a blob or container; the caller saves `doc`."""
     action = target.header("x-ms-lease-action").lower()
-    handler = _ACTIONS.get(action)
+    handler = _LEASE_ACTIONS.get(action)
     if handler is None:
         raise fault("InvalidHeaderValue")
     return handler(target, doc)
 
 
-def _acquire(target: Target, doc: dict[str, Any]) -> Response:
-    seconds = _seconds(target.header("x-ms-lease-duration"))
+def _acquire_lease(target: Target, doc: dict[str, Any]) -> Response:
+    seconds = _parse_lease_duration(target.header("x-ms-lease-duration"))
     proposed = (target.header("x-ms-proposed-lease-id") or str(uuid.uuid4())).lower()
-    if is_held(doc, target.tx.now_ms) and doc["lease"]["id"] != proposed:
+    if is_lease_active(doc, target.tx.now_ms) and doc["lease"]["id"] != proposed:
         raise LabFault(409, "LeaseAlreadyPresent", "There is already a lease present.")
     if lease_state(doc, target.tx.now_ms) == "breaking":
         raise fault("LeaseIsBreakingAndCannotBeAcquired")
-    _set(doc, proposed, seconds, target.tx.now_ms)
+    _set_lease(doc, proposed, seconds, target.tx.now_ms)
     return Response(201, {"x-ms-lease-id": proposed})
 
 
-def _renew(target: Target, doc: dict[str, Any]) -> Response:
-    lease = _matching(target, doc)
+def _renew_lease(target: Target, doc: dict[str, Any]) -> Response:
+    lease = _require_matching_lease(target, doc)
     if lease["break_ms"] is not None:
         raise fault("LeaseIsBrokenAndCannotBeRenewed")
-    _set(doc, lease["id"], lease["seconds"], target.tx.now_ms)
+    _set_lease(doc, lease["id"], lease["seconds"], target.tx.now_ms)
     return Response(200, {"x-ms-lease-id": lease["id"]})
 
 
-def _change(target: Target, doc: dict[str, Any]) -> Response:
-    lease = _matching(target, doc)
+def _change_lease_id(target: Target, doc: dict[str, Any]) -> Response:
+    lease = _require_matching_lease(target, doc)
     proposed = target.header("x-ms-proposed-lease-id").lower()
     if not proposed:
         raise fault("InvalidHeaderValue")
@@ -113,29 +117,31 @@ def _change(target: Target, doc: dict[str, Any]) -> Response:
     return Response(200, {"x-ms-lease-id": proposed})
 
 
-def _release(target: Target, doc: dict[str, Any]) -> Response:
-    _matching(target, doc)
+def _release_lease(target: Target, doc: dict[str, Any]) -> Response:
+    _require_matching_lease(target, doc)
     doc["lease"] = None
     return Response(200)
 
 
-def _break(target: Target, doc: dict[str, Any]) -> Response:
+def _break_lease(target: Target, doc: dict[str, Any]) -> Response:
     lease = doc.get("lease")
     if lease is None:
         raise fault("LeaseNotPresentWithLeaseOperation")
     now = target.tx.now_ms
-    rest = 0 if lease["seconds"] == INFINITE else max(0, lease["expires_ms"] - now)
-    asked = target.number("x-ms-lease-break-period", most=_LONGEST_BREAK)
-    wait = rest
-    if asked is not None:
-        wait = asked * 1000 if lease["seconds"] == INFINITE else min(rest, asked * 1000)
-    if not is_held(doc, now):
-        wait = 0
-    lease["break_ms"] = now + wait
-    return Response(202, {"x-ms-lease-time": str(wait // 1000)})
+    break_seconds = target.number("x-ms-lease-break-period", most=_MAX_BREAK_SECONDS)
+    if not is_lease_active(doc, now):
+        wait_ms = 0
+    elif lease["seconds"] == INFINITE:
+        wait_ms = 0 if break_seconds is None else break_seconds * 1000
+    else:
+        wait_ms = max(0, lease["expires_ms"] - now)
+        if break_seconds is not None:
+            wait_ms = min(wait_ms, break_seconds * 1000)
+    lease["break_ms"] = now + wait_ms
+    return Response(202, {"x-ms-lease-time": str(wait_ms // 1000)})
 
 
-def _matching(target: Target, doc: dict[str, Any]) -> dict[str, Any]:
+def _require_matching_lease(target: Target, doc: dict[str, Any]) -> dict[str, Any]:
     lease: dict[str, Any] | None = doc.get("lease")
     if lease is None:
         raise fault("LeaseNotPresentWithLeaseOperation")
@@ -144,16 +150,16 @@ def _matching(target: Target, doc: dict[str, Any]) -> dict[str, Any]:
     return lease
 
 
-def _seconds(text: str) -> int:
+def _parse_lease_duration(text: str) -> int:
     if text == str(INFINITE):
         return INFINITE
-    found = whole_number(text)
-    if found is not None and found in _FIXED_SECONDS:
-        return found
+    seconds = whole_number(text)
+    if seconds is not None and seconds in _LEASE_SECONDS:
+        return seconds
     raise fault("InvalidHeaderValue")
 
 
-def _set(doc: dict[str, Any], lease_id: str, seconds: int, now_ms: int) -> None:
+def _set_lease(doc: dict[str, Any], lease_id: str, seconds: int, now_ms: int) -> None:
     doc["lease"] = {
         "id": lease_id,
         "seconds": seconds,
@@ -162,10 +168,10 @@ def _set(doc: dict[str, Any], lease_id: str, seconds: int, now_ms: int) -> None:
     }
 
 
-_ACTIONS: Final = {
-    "acquire": _acquire,
-    "renew": _renew,
-    "change": _change,
-    "release": _release,
-    "break": _break,
+_LEASE_ACTIONS: Final = {
+    "acquire": _acquire_lease,
+    "renew": _renew_lease,
+    "change": _change_lease_id,
+    "release": _release_lease,
+    "break": _break_lease,
 }

@@ -31,8 +31,8 @@ def has_secondary(account: dict[str, Any]) -> bool:
     return str(account.get("sku", READ_ACCESS)).startswith("Standard_RA")
 
 
-def _is_down(tx: Tx, region: str) -> bool:
-    # The HSM service, which keeps this record and the network's, depends on this package.
+def _is_region_down(tx: Tx, region: str) -> bool:
+    # `hsm.regions` owns this record, but the HSM service depends on this package.
     return tx.get("lab.outage", region_key(region)) is not None
 
 
@@ -41,12 +41,12 @@ def responds(tx: Tx, endpoint: str) -> bool:
     account = account_document(tx, endpoint)
     region = account.get("location", "")
     if not endpoint.endswith(SECONDARY):
-        return not _is_down(tx, region)
-    return has_secondary(account) and not _is_down(tx, paired_region(region))
+        return not _is_region_down(tx, region)
+    return has_secondary(account) and not _is_region_down(tx, paired_region(region))
 
 
 def require_allowed(tx: Tx, endpoint: str, *, writes: bool, passes_firewall: bool) -> None:
-    """Check that an endpoint accepts such a request from such a caller."""
+    """Raise a 403 if the account's firewall blocks the caller, or on a write to the secondary."""
     if account_document(tx, endpoint).get("private") and not passes_firewall:
         raise fault("AuthorizationFailure")
     if writes and endpoint.endswith(SECONDARY):
@@ -54,5 +54,5 @@ def require_allowed(tx: Tx, endpoint: str, *, writes: bool, passes_firewall: boo
 
 
 def is_operator_inside(tx: Tx) -> bool:
-    """Return whether the operator is in a network that has endpoints of the private accounts."""
+    """Return whether the operator's network has private endpoints for the private accounts."""
     return bool((tx.get("lab.meta", "private-network") or {}).get("network"))

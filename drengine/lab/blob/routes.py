@@ -17,14 +17,14 @@ from drengine.lab.service import Call, Route
 
 BLOB_HOST: Final = r"[a-z0-9-]+\.blob\.core\.windows\.net"
 
-_SERVICE: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
+_SERVICE_OPERATIONS: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
     ("GET", "", "list"): containers.list_containers,
     ("POST", "service", "userdelegationkey"): containers.user_delegation_key,
     ("GET", "service", "properties"): containers.service_properties,
     ("GET", "account", "properties"): containers.account_properties,
     ("HEAD", "account", "properties"): containers.account_properties,
 }
-_CONTAINER: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
+_CONTAINER_OPERATIONS: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
     ("PUT", "container", ""): containers.create,
     ("GET", "container", ""): containers.properties,
     ("HEAD", "container", ""): containers.properties,
@@ -35,7 +35,7 @@ _CONTAINER: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] =
     ("GET", "container", "acl"): containers.get_acl,
     ("GET", "account", "properties"): containers.account_properties,
 }
-_BLOB: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
+_BLOB_OPERATIONS: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
     ("PUT", "", ""): blobs.put_blob,
     ("PUT", "", "block"): blobs.put_block,
     ("PUT", "", "blocklist"): blobs.put_block_list,
@@ -58,7 +58,7 @@ _BLOB: Final[Mapping[tuple[str, str, str], Callable[[Target], Response]]] = {
 
 def blob_fault(fault: LabFault, request: Request) -> Response:
     """Render a fault the way blob storage does: a header and, with a body, XML."""
-    headers = {"x-ms-error-code": fault.code, **_echo(request), **fault.headers}
+    headers = {"x-ms-error-code": fault.code, **_version_header(request), **fault.headers}
     if fault.status == 401:  # noqa: PLR2004 - the one status that needs a challenge
         headers["www-authenticate"] = (
             "Bearer authorization_uri=https://login.microsoftonline.com/common/oauth2/authorize "
@@ -73,33 +73,43 @@ def blob_fault(fault: LabFault, request: Request) -> Response:
     return Response(fault.status, headers, ET.tostring(root, "utf-8", xml_declaration=True))
 
 
-def _echo(request: Request) -> dict[str, str]:
+def _version_header(request: Request) -> dict[str, str]:
     version = request.headers.get("x-ms-version", "")
     return {"x-ms-version": version} if version else {}
 
 
 def serve(call: Call) -> Response:
-    """Answer one request to a storage account."""
-    operation = _operation(call.request)
-    answer = operation(open_target(call))
-    return Response(answer.status, {**_echo(call.request), **answer.headers}, answer.body)
+    """Handle one request to a storage account."""
+    operation = _find_operation(call.request)
+    response = operation(open_target(call))
+    return Response(
+        response.status, {**_version_header(call.request), **response.headers}, response.body
+    )
 
 
-def _operation(request: Request) -> Callable[[Target], Response]:
+def _find_operation(request: Request) -> Callable[[Target], Response]:
+    """Return the handler for a request's path, method, `restype` and `comp`, or raise a fault."""
     container, _, name = request.path.lstrip("/").partition("/")
-    table = _BLOB if name else _CONTAINER if container else _SERVICE
+    if name:
+        operations = _BLOB_OPERATIONS
+    elif container:
+        operations = _CONTAINER_OPERATIONS
+    else:
+        operations = _SERVICE_OPERATIONS
     restype = request.query.get("restype", "").lower()
     comp = request.query.get("comp", "").lower()
     if name and request.method == "PUT" and "x-ms-copy-source" in request.headers and not comp:
         return blobs.copy_blob
-    found = table.get((request.method, restype, comp))
-    if found is None:
+    operation = operations.get((request.method, restype, comp))
+    if operation is None:
+        status = 400 if request.method in ("GET", "HEAD", "PUT", "DELETE", "POST") else 405
+        code = "InvalidQueryParameterValue" if restype or comp else "UnsupportedHttpVerb"
         raise LabFault(
-            405 if request.method not in ("GET", "HEAD", "PUT", "DELETE", "POST") else 400,
-            "UnsupportedHttpVerb" if not (restype or comp) else "InvalidQueryParameterValue",
+            status,
+            code,
             f"The lab does not know {request.method} with restype={restype!r} comp={comp!r} here.",
         )
-    return found
+    return operation
 
 
 ROUTES: Final[tuple[Route, ...]] = tuple(

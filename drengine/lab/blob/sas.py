@@ -1,9 +1,8 @@
-"""Shared access signatures: what is signed, how, and what a token allows.
+"""Shared access signatures: the strings to sign, their signatures and the validity period.
 
-Covers service SAS (container and blob), account SAS and user-delegation SAS. The
-text that is signed grew with the service version, so every layout here is a row of
-field names chosen by `sv`. This module does NOT decide whether the signing key is
-known or whether a principal still has its role: `access` does.
+Covers service SAS (container and blob), account SAS and user-delegation SAS. The string to
+sign grew with the service version, so its list of fields depends on `sv`. `access` decides
+whether the signing key is known and whether a principal still has its role.
 
 Rules:
 - a token is read from the query as it was sent; unknown fields stay unsigned, as in Azure;
@@ -25,7 +24,7 @@ from urllib.parse import parse_qsl, quote
 from drengine.lab.http_messages import LabFault
 
 VERSION: Final = "2021-12-02"
-"""The `sv` of tokens that the lab itself makes."""
+"""The `sv` of tokens that the lab itself creates."""
 
 _OVERRIDES: Final = ("rscc", "rscd", "rsce", "rscl", "rsct")
 _TIME_FORMATS: Final = (
@@ -69,9 +68,9 @@ def failed_authentication(detail: str) -> LabFault:
 
 def parse_time(text: str) -> int:
     """Return a SAS time as epoch milliseconds."""
-    for form in _TIME_FORMATS:
+    for time_format in _TIME_FORMATS:
         try:
-            moment = datetime.strptime(text, form).replace(tzinfo=UTC)
+            moment = datetime.strptime(text, time_format).replace(tzinfo=UTC)
         except ValueError:
             continue
         return int(moment.timestamp() * 1000)
@@ -98,9 +97,13 @@ def check_window(token: SasToken, now_ms: int) -> None:
     """Check start, expiry, key times and protocol against the lab's clock."""
     if not token.get("se") and not token.get("si"):
         raise failed_authentication("se is mandatory. Cannot be empty")
-    late = any(token.get(f) and parse_time(token.get(f)) <= now_ms for f in ("se", "ske"))
-    early = any(token.get(f) and parse_time(token.get(f)) > now_ms for f in ("st", "skt"))
-    if late or early:
+    has_expired = any(
+        token.get(field) and parse_time(token.get(field)) <= now_ms for field in ("se", "ske")
+    )
+    is_not_yet_valid = any(
+        token.get(field) and parse_time(token.get(field)) > now_ms for field in ("st", "skt")
+    )
+    if has_expired or is_not_yet_valid:
         raise failed_authentication(
             "Signature not valid in the specified time frame: "
             f"Start [{token.get('st')}] - Expiry [{token.get('se')}] - "
@@ -111,7 +114,7 @@ def check_window(token: SasToken, now_ms: int) -> None:
 
 
 def service_text(token: SasToken, account: str, resource: str) -> str:
-    """Return what a service SAS signs for a canonical resource (`container[/blob]`)."""
+    """Return the string to sign of a service SAS for a resource (`container[/blob]`)."""
     version = token.get("sv")
     names = ["si", "sip", "spr", "sv"]
     if version >= "2018-11-09":
@@ -122,7 +125,7 @@ def service_text(token: SasToken, account: str, resource: str) -> str:
 
 
 def delegation_texts(token: SasToken, account: str, resource: str) -> tuple[str, ...]:
-    """Return what a user-delegation SAS may sign for a canonical resource.
+    """Return the possible strings to sign of a user-delegation SAS for a canonical resource.
 
     Two layouts are in use for recent versions: with and without the two fields for
     required request headers and query parameters.
@@ -148,7 +151,7 @@ def _resource_text(token: SasToken, account: str, resource: str, names: list[str
 
 
 def account_text(token: SasToken, account: str) -> str:
-    """Return what an account SAS signs; unlike the others it ends in a line feed."""
+    """Return the string to sign of an account SAS; unlike the others it ends in a line feed."""
     names = ["sp", "ss", "srt", "st", "se", "sip", "spr", "sv"]
     if token.get("sv") >= "2020-12-06":
         names.append("ses")
@@ -158,8 +161,8 @@ def account_text(token: SasToken, account: str) -> str:
 def delegation_key(secret: str, fields: Mapping[str, str]) -> str:
     """Return the user-delegation key for its public fields.
 
-    It is derived from a secret of the account instead of being stored: a key that was
-    given to a caller is known again whenever a token names the same fields.
+    The key isn't stored. It is derived from a secret of the account, so that it can be computed
+    again for every token that names the same fields.
     """
     names = ("skoid", "sktid", "skt", "ske", "sks", "skv")
     return sign(secret, "\n".join(fields.get(name, "") for name in names))

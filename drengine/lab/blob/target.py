@@ -21,7 +21,7 @@ from drengine.lab.store import Tx
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An authenticated storage request, taken apart."""
+    """An authenticated storage request: the resource it addresses and its sender's SAS letters."""
 
     call: Call
     account: str
@@ -56,35 +56,38 @@ class Target:
         return self.request.headers.get(name, "")
 
     def number(self, name: str, most: int | None = None) -> int | None:
-        """Return the number in a request header, None when it is absent."""
+        """Return the number in a request header, None if the header is absent.
+
+        Raise a 400 if the header isn't a whole number, or is greater than `most`.
+        """
         text = self.header(name)
-        found = whole_number(text)
-        if text and (found is None or (most is not None and found > most)):
+        number = whole_number(text)
+        if text and (number is None or (most is not None and number > most)):
             raise fault("InvalidHeaderValue")
-        return found
+        return number
 
     def require(self, any_of: str) -> None:
-        """Check that the sender has at least one of some letters."""
+        """Raise a 403 unless the sender has at least one of the SAS letters in `any_of`."""
         if not self.rights & set(any_of):
             raise fault("AuthorizationPermissionMismatch")
 
     def changed(self, effect: str) -> None:
-        """Name the effect of this call for the call log."""
+        """Record the effect of this request, and the resource it changed, for the call log."""
         self.call.effect = effect
         self.call.target = "/".join(filter(None, (self.account, self.container, self.name)))
 
     def find_container(self, any_of: str) -> dict[str, Any]:
-        """Return the container's document, if the sender has one of the rights."""
+        """Check permissions as `require` does; return the container's document or raise a 404."""
         self.require(any_of)
         return self.tx.require(content.CONTAINERS, self.container_key, fault("ContainerNotFound"))
 
     def find_blob(self, any_of: str) -> content.Blob | None:
-        """Return the blob's document, None when it does not exist; the container must."""
+        """Check as `find_container` does; return the blob's document, None if there is none."""
         self.find_container(any_of)
         return self.tx.get(content.BLOBS, self.key)
 
     def existing_blob(self, any_of: str) -> content.Blob:
-        """Return the blob's document."""
+        """Check as `find_container` does; return the blob's document or raise a 404."""
         doc = self.find_blob(any_of)
         if doc is None:
             raise fault("BlobNotFound")
@@ -92,13 +95,18 @@ class Target:
 
 
 def open_target(call: Call) -> Target:
-    """Take a request apart and authenticate it; `access.request_rights` says what is refused."""
+    """Parse and authenticate a request.
+
+    Raise `Unreachable` if the endpoint is down, and a `LabFault` if the account's policy, its
+    firewall or `access.request_rights` refuses the request.
+    """
     if "skoid" in call.request.query and call.lab.settings.user_delegation_sas == "refuse":
         raise LabFault(403, "AuthorizationFailure", "The account's policy forbids this SAS.")
     endpoint = call.request.host.split(".", 1)[0]
     if not reach.responds(call.tx, endpoint):
         raise Unreachable
-    writes, is_inside = call.request.method in ("PUT", "DELETE"), reach.is_operator_inside(call.tx)
+    writes = call.request.method in ("PUT", "DELETE")
+    is_inside = reach.is_operator_inside(call.tx)
     reach.require_allowed(call.tx, endpoint, writes=writes, passes_firewall=is_inside)
     account = endpoint.removesuffix(access.SECONDARY)
     container, _, name = call.request.path.lstrip("/").partition("/")
@@ -135,38 +143,42 @@ def metadata_of(request: Request) -> dict[str, str]:
 
 
 def check_write_conditions(target: Target, doc: dict[str, Any] | None) -> None:
-    """Check the conditional headers of a change."""
+    """Raise a 409 or 412 if the conditional headers of a write aren't met."""
     none_match = target.header("if-none-match")
     if none_match == "*" and doc is not None:
         raise LabFault(409, "BlobAlreadyExists", "The specified blob already exists.")
-    if not _conditions_met(target, doc):
+    if not _are_conditions_met(target, doc):
         raise fault("ConditionNotMet")
 
 
 def check_read_conditions(target: Target, doc: dict[str, Any]) -> None:
-    """Check the conditional headers of a read."""
-    if _conditions_met(target, doc):
+    """Raise a 304 or 412 if the conditional headers of a read aren't met."""
+    if _are_conditions_met(target, doc):
         return
-    unchanged = bool(target.header("if-none-match") or target.header("if-modified-since"))
+    is_not_modified = bool(target.header("if-none-match") or target.header("if-modified-since"))
     raise LabFault(
-        304 if unchanged else 412,
+        304 if is_not_modified else 412,
         "ConditionNotMet",
         "The condition specified using HTTP conditional header(s) is not met.",
     )
 
 
-def _conditions_met(target: Target, doc: dict[str, Any] | None) -> bool:
-    etag = doc["etag"] if doc else ""
-    match, none_match = target.header("if-match"), target.header("if-none-match")
-    if match and (doc is None or match not in ("*", etag)):
+def _are_conditions_met(target: Target, doc: dict[str, Any] | None) -> bool:
+    if_match = target.header("if-match")
+    if doc is None:
+        return not if_match  # only If-Match needs the resource to exist
+    matching_tags = ("*", doc["etag"])
+    if if_match and if_match not in matching_tags:
         return False
-    if none_match and doc is not None and none_match in ("*", etag):
+    if_none_match = target.header("if-none-match")
+    if if_none_match and if_none_match in matching_tags:
         return False
-    modified = doc["modified_ms"] // 1000 * 1000 if doc else 0
-    since, until = target.header("if-modified-since"), target.header("if-unmodified-since")
-    if since and doc is not None and modified <= parse_http_date(since):
+    modified_ms = doc["modified_ms"] // 1000 * 1000  # HTTP dates have whole seconds
+    modified_since = target.header("if-modified-since")
+    if modified_since and modified_ms <= parse_http_date(modified_since):
         return False
-    return not (until and doc is not None and modified > parse_http_date(until))
+    unmodified_since = target.header("if-unmodified-since")
+    return not unmodified_since or modified_ms <= parse_http_date(unmodified_since)
 
 
 def read_xml(body: bytes) -> ET.Element:
@@ -180,6 +192,6 @@ def read_xml(body: bytes) -> ET.Element:
 
 
 def xml_response(root: ET.Element, headers: dict[str, str] | None = None) -> Response:
-    """Return XML as the answer of a read."""
+    """Return a 200 response with an XML body."""
     body = ET.tostring(root, "utf-8", xml_declaration=True)
     return Response(200, {"content-type": "application/xml", **(headers or {})}, body)

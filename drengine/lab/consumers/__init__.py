@@ -1,1 +1,1 @@
-"""Azure services beside SQL that protect their data with keys of an HSM, and how to find them."""
+"""Consumers of HSM keys other than SQL, and the Resource Graph queries that find consumers."""

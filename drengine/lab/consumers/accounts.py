@@ -25,62 +25,67 @@ from drengine.lab.store import Tx
 PROVIDER: Final = "Microsoft.Storage/storageAccounts"
 OWN_KEY: Final = "Microsoft.Keyvault"
 _MICROSOFTS_KEY: Final = "Microsoft.Storage"
-_PRIVATE: Final = {
+_PRIVATE_NETWORK_PROPERTIES: Final = {
     "publicNetworkAccess": "Disabled",
     "networkAcls": {"bypass": "AzureServices", "defaultAction": "Deny"},
 }
-_GONE: Final = (404, "HttpResourceNotFound", "The request url {uri} is not found.")
-_LOCKED: Final = (
+_KEY_NOT_FOUND: Final = (404, "HttpResourceNotFound", "The request url {uri} is not found.")
+_AUTHENTICATION_FAILED_TEXT: Final = (
     "The operation failed because of authentication issue on the keyvault. For more information, "
     "see - https://aka.ms/storagekeyvaultaccesspolicy"
 )
-_POLICY: Final = "Keyvault policy recoverable is not set"
+_NOT_RECOVERABLE_TEXT: Final = "Keyvault policy recoverable is not set"
 _REFUSALS: Final = {
     **key_use.REFUSALS,
-    **dict.fromkeys(("AkvKeyDeleted", "AkvKeyDNS", "AkvKeyTimeout"), _GONE),
-    "SecurityInvalidAzureKeyVaultRecoveryLevel": (400, "KeyVaultPolicyError", _POLICY),
-    "": (400, "KeyVaultAuthenticationFailure", _LOCKED),
+    **dict.fromkeys(("AkvKeyDeleted", "AkvKeyDNS", "AkvKeyTimeout"), _KEY_NOT_FOUND),
+    "SecurityInvalidAzureKeyVaultRecoveryLevel": (
+        400,
+        "KeyVaultPolicyError",
+        _NOT_RECOVERABLE_TEXT,
+    ),
+    "": (400, "KeyVaultAuthenticationFailure", _AUTHENTICATION_FAILED_TEXT),
 }
 
 
 def iso(at_ms: int) -> str:
-    """Return a time as the service writes it."""
+    """Format epoch milliseconds as the storage resource provider does."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f0Z")
 
 
-def shown(tx: Tx, document: key_use.Doc) -> key_use.Doc:
-    """Return an account as its GET shows it."""
-    created, name = iso(document["created_ms"]), document["name"]
+def shown(tx: Tx, account: key_use.Doc) -> key_use.Doc:
+    """Return the Resource Manager body of a storage account."""
+    created, name = iso(account["created_ms"]), account["name"]
     service = {"keyType": "Account", "enabled": True, "lastEnabledTime": created}
-    found = {"identity": document["identity"]} if document.get("identity") else {}
+    identity = {"identity": account["identity"]} if account.get("identity") else {}
+    network_properties = _PRIVATE_NETWORK_PROPERTIES if account.get("private") else {}
     return resource(
-        document["id"],
-        sku={"name": document.get("sku", reach.READ_ACCESS), "tier": "Standard"},
+        account["id"],
+        sku={"name": account.get("sku", reach.READ_ACCESS), "tier": "Standard"},
         kind="StorageV2",
-        location=document["location"],
-        tags=document.get("tags", {}),
-        **found,
+        location=account["location"],
+        tags=account.get("tags", {}),
+        **identity,
         properties={
             "creationTime": created,
-            **_primary(document),
-            "primaryLocation": document["location"],
+            **_primary_endpoint_properties(account),
+            "primaryLocation": account["location"],
             "statusOfPrimary": "available" if reach.responds(tx, name) else "unavailable",
-            **_secondary(document),
-            **(_PRIVATE if document.get("private") else {}),
+            **_secondary_endpoint_properties(account),
+            **network_properties,
             "provisioningState": "Succeeded",
             "supportsHttpsTrafficOnly": True,
             "minimumTlsVersion": "TLS1_2",
             "allowSharedKeyAccess": True,
             "encryption": {
                 "services": {"file": service, "blob": service},
-                **document.get("encryption", {"keySource": _MICROSOFTS_KEY}),
+                **account.get("encryption", {"keySource": _MICROSOFTS_KEY}),
             },
         },
     )
 
 
-def _primary(document: key_use.Doc) -> key_use.Doc:
-    name, zone = document["name"], document.get("dns_zone")
+def _primary_endpoint_properties(account: key_use.Doc) -> key_use.Doc:
+    name, zone = account["name"], account.get("dns_zone")
     if zone is None:
         return {"primaryEndpoints": {"blob": f"https://{name}.blob.core.windows.net/"}}
     # The lab has no such host: a client that connects to it is refused by the proxy.
@@ -88,48 +93,52 @@ def _primary(document: key_use.Doc) -> key_use.Doc:
     return {"dnsEndpointType": "AzureDnsZone", "primaryEndpoints": {"blob": address}}
 
 
-def _secondary(document: key_use.Doc) -> key_use.Doc:
-    if not reach.has_secondary(document):
+def _secondary_endpoint_properties(account: key_use.Doc) -> key_use.Doc:
+    if not reach.has_secondary(account):
         return {}
-    address = f"https://{document['name']}-secondary.blob.core.windows.net/"
-    region = reach.paired_region(document["location"])
+    address = f"https://{account['name']}-secondary.blob.core.windows.net/"
+    region = reach.paired_region(account["location"])
     return {"secondaryEndpoints": {"blob": address}, "secondaryLocation": region}
 
 
 def all_accounts(tx: Tx, prefix: str = "") -> list[key_use.Doc]:
-    """Return the accounts whose ids begin with `prefix`, as their GETs show them."""
-    return [shown(tx, one) for _, one in tx.find(blob.ARM_ACCOUNTS, prefix)]
+    """Return the Resource Manager bodies of the accounts whose ids begin with `prefix`."""
+    return [shown(tx, account) for _, account in tx.find(blob.ARM_ACCOUNTS, prefix)]
 
 
 def encryption(vault: str, name: str, version: str, held: key_use.Doc, now_ms: int) -> key_use.Doc:
-    """Return what an account says about its own key; without a version it follows the newest one.
+    """Return the `encryption` property of an account with a customer-managed key.
 
-    `held` is the account's data key, wrapped by the version that is used.
+    An empty `version` means that the account follows the newest version. `held` is the account's
+    data key, wrapped by the version in use.
     """
     key = {"keyvaulturi": vault, "keyname": name, "keyversion": version}
-    used = {"currentVersionedKeyIdentifier": held["uri"], "lastKeyRotationTimestamp": iso(now_ms)}
-    return {"keySource": OWN_KEY, "keyvaultproperties": {**key, **used}}
+    version_in_use = {
+        "currentVersionedKeyIdentifier": held["uri"],
+        "lastKeyRotationTimestamp": iso(now_ms),
+    }
+    return {"keySource": OWN_KEY, "keyvaultproperties": {**key, **version_in_use}}
 
 
-def _write(call: Call) -> Response:
-    """Answer PUT and PATCH."""
+def _write_account(call: Call) -> Response:
+    """Handle PUT and PATCH: create the account, or change its tags, identity or key."""
     key, body = call.request.path.lower(), call.request.json_object()
     if call.request.method == "PUT" and call.tx.get(blob.ARM_ACCOUNTS, key) is None:
-        _create(call, region_key(str(body.get("location") or "")))
-    document = called(call)
-    regions.require_up(call.tx, document["location"])
-    key_use.set_tags_and_identity(call, document, body)
+        _create_account(call, region_key(str(body.get("location") or "")))
+    account = called(call)
+    regions.require_up(call.tx, account["location"])
+    key_use.set_tags_and_identity(call, account, body)
     requested = (body.get("properties") or {}).get("encryption") or {}
     if str(requested.get("keySource")).lower() == OWN_KEY.lower():
-        _use_key(call, document, requested)
+        _switch_key(call, account, requested)
     elif requested.get("keySource"):
-        document |= {"encryption": {"keySource": _MICROSOFTS_KEY}, "held": None}
-    call.tx.put(blob.ARM_ACCOUNTS, key, document)
-    call.effect, call.target = "storage.account.write", document["name"]
-    return json_response(200, shown(call.tx, document))
+        account |= {"encryption": {"keySource": _MICROSOFTS_KEY}, "held": None}
+    call.tx.put(blob.ARM_ACCOUNTS, key, account)
+    call.effect, call.target = "storage.account.write", account["name"]
+    return json_response(200, shown(call.tx, account))
 
 
-def _create(call: Call, location: str) -> None:
+def _create_account(call: Call, location: str) -> None:
     if not location:
         raise LabFault(400, "LocationRequired", "The location property is required.")
     name = call.match["name"]
@@ -140,62 +149,67 @@ def _create(call: Call, location: str) -> None:
     blob.create_account(call.tx, call.resource_id(PROVIDER), location)
 
 
-def _use_key(call: Call, document: key_use.Doc, requested: key_use.Doc) -> None:
-    """Wrap the data key of an account by the requested key, unless it has that key."""
+def _switch_key(call: Call, account: key_use.Doc, requested: key_use.Doc) -> None:
+    """Wrap an account's data key with the requested key, unless it already uses that key."""
     parts = ("keyvaulturi", "keyname", "keyversion")
-    asked = requested.get("keyvaultproperties") or {}
-    vault, name, version = (str(asked.get(part) or "").rstrip("/") for part in parts)
-    before = document.get("encryption", {}).get("keyvaultproperties")
-    if before and (vault, name, version) == tuple(before[part].rstrip("/") for part in parts):
+    key_properties = requested.get("keyvaultproperties") or {}
+    vault, name, version = (str(key_properties.get(part) or "").rstrip("/") for part in parts)
+    current_properties = account.get("encryption", {}).get("keyvaultproperties")
+    if current_properties and (vault, name, version) == tuple(
+        current_properties[part].rstrip("/") for part in parts
+    ):
         return
-    chosen = str((requested.get("identity") or {}).get("userAssignedIdentity") or "")
-    uri = f"{vault}/keys/{name}" + (f"/{version}" if version else "")
-    document["held"] = rewrap(call, document, document.get("held"), uri, chosen)
-    document["encryption"] = encryption(vault, name, version, document["held"], call.tx.now_ms)
-    if chosen:
-        document["encryption"]["identity"] = {"userAssignedIdentity": chosen}
+    identity_id = str((requested.get("identity") or {}).get("userAssignedIdentity") or "")
+    uri = f"{vault}/keys/{name}"
+    if version:
+        uri += f"/{version}"
+    account["held"] = rewrap(call, account, account.get("held"), uri, identity_id)
+    account["encryption"] = encryption(vault, name, version, account["held"], call.tx.now_ms)
+    if identity_id:
+        account["encryption"]["identity"] = {"userAssignedIdentity": identity_id}
 
 
 def rewrap(
-    call: Call, account: key_use.Doc, held: key_use.Doc | None, uri: str, chosen: str = ""
+    call: Call, account: key_use.Doc, held: key_use.Doc | None, uri: str, identity_id: str = ""
 ) -> key_use.Doc:
-    """Return a data key of an account, wrapped by another key than now.
+    """Return the data key `held` of an account or a scope, wrapped by the key `uri`.
 
-    The user-assigned identity `chosen` uses the key, by default the account's own.
+    The key is used with the user-assigned identity `identity_id`, by default with the account's
+    own. Raise the storage service's error if the old or the new key can't be used.
     """
-    caller = key_use.caller_of(account, chosen)
+    caller = key_use.caller_of(account, identity_id)
     without_old = call.lab.settings.storage_without_old_key == "accept"
 
     def work() -> key_use.Doc:
         try:
             return key_use.rewrap(call.lab, caller, held, uri, without_old=without_old)
-        except key_use.KeyUnusable as found:
-            raise found.to_fault(_REFUSALS, account["name"]) from None
+        except key_use.KeyUnusable as unusable:
+            raise unusable.to_fault(_REFUSALS, account["name"]) from None
 
     return call.outside(work)
 
 
 def called(call: Call) -> key_use.Doc:
-    """Return the document of the account that a request's path names."""
+    """Return the document of the account that a request's path names, or raise a 404."""
     text = f"The Resource '{PROVIDER}/{call.match['name']}' was not found."
     missing = LabFault(404, "ResourceNotFound", text)
     return call.tx.require(blob.ARM_ACCOUNTS, call.resource_id(PROVIDER).lower(), missing)
 
 
-def _list(call: Call) -> Response:
+def _list_accounts(call: Call) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
     return json_response(200, {"value": all_accounts(call.tx, prefix)})
 
 
 def _list_keys(call: Call) -> Response:
-    document = called(call)
-    keys = (call.tx.get(blob.ACCOUNTS, document["name"].lower()) or {"keys": []})["keys"]
-    same = {"creationTime": iso(document["created_ms"]), "permissions": "FULL"}
-    listed = [{**same, "keyName": key["name"], "value": key["value"]} for key in keys]
-    return json_response(200, {"keys": listed})
+    account = called(call)
+    keys = (call.tx.get(blob.ACCOUNTS, account["name"].lower()) or {"keys": []})["keys"]
+    common_members = {"creationTime": iso(account["created_ms"]), "permissions": "FULL"}
+    key_bodies = [{**common_members, "keyName": key["name"], "value": key["value"]} for key in keys]
+    return json_response(200, {"keys": key_bodies})
 
 
-def _check_name(call: Call) -> Response:
+def _check_name_availability(call: Call) -> Response:
     name = str(call.request.json_object().get("name") or "")
     if call.tx.get(blob.ACCOUNTS, name.lower()) is None:
         return json_response(200, {"nameAvailable": True})
@@ -207,11 +221,11 @@ def _check_name(call: Call) -> Response:
 _STORAGE: Final = r"/providers/Microsoft\.Storage"
 ONE: Final = GROUP + _STORAGE + "/storageAccounts/(?P<name>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", SUBSCRIPTION + _STORAGE + "/storageAccounts", _list),
-    ("GET", GROUP + _STORAGE + "/storageAccounts", _list),
+    ("GET", SUBSCRIPTION + _STORAGE + "/storageAccounts", _list_accounts),
+    ("GET", GROUP + _STORAGE + "/storageAccounts", _list_accounts),
     ("GET", ONE, lambda call: json_response(200, shown(call.tx, called(call)))),
-    ("PUT", ONE, _write),
-    ("PATCH", ONE, _write),
+    ("PUT", ONE, _write_account),
+    ("PATCH", ONE, _write_account),
     ("POST", ONE + "/listKeys", _list_keys),
-    ("POST", SUBSCRIPTION + _STORAGE + "/checkNameAvailability", _check_name),
+    ("POST", SUBSCRIPTION + _STORAGE + "/checkNameAvailability", _check_name_availability),
 )

@@ -1,11 +1,11 @@
-"""Disk encryption sets: read, create, change the active key, and list what is encrypted with it.
+"""Disk encryption sets: read, create, change the active key, and list the encrypted disks.
 
-Shapes are those of recorded answers: a 202 with the resource, and an operation to poll whose
-`output` is the resource again. Keys are checked before the 202, as the service does.
+The bodies follow recorded responses: a 202 with the resource, and an operation to poll whose
+`output` is the resource again. Keys are checked before the 202, as in Azure.
 
 Rules:
-- a new set with an identity of its own doesn't use its key yet: nothing can have given that
-  identity a role;
+- a new set with a system-assigned identity doesn't use its key yet, because that identity
+can't have a role yet;
 - the key's HSM has to be in the region of the set;
 - while a change runs, the old key is listed in `previousKeys`.
 """
@@ -29,16 +29,18 @@ from drengine.lab.store import Tx
 KIND: Final = "arm.disk-set"
 PROVIDER: Final = "Microsoft.Compute/diskEncryptionSets"
 _OPERATION: Final = "arm.disk-set.operation"
-_SEE: Final = "Please visit https://aka.ms/keyvaultaccessssecmk for more information."
-_FORBIDDEN: Final = (
+_HELP_LINK_TEXT: Final = "Please visit https://aka.ms/keyvaultaccessssecmk for more information."
+_FORBIDDEN_TEXT: Final = (
     "Unable to access key vault resource '{uri}' to enable encryption at rest. Please grant get, "
-    "wrap and unwrap key permissions to disk encryption set '{name}'. " + _SEE
+    "wrap and unwrap key permissions to disk encryption set '{name}'. " + _HELP_LINK_TEXT
 )
-_DISABLED: Final = "The key '{uri}' of disk encryption set '{name}' is not enabled. " + _SEE
+_DISABLED_TEXT: Final = (
+    "The key '{uri}' of disk encryption set '{name}' is not enabled. " + _HELP_LINK_TEXT
+)
 _REFUSALS: Final = {
     **key_use.REFUSALS,
-    "AzureKeyVaultKeyDisabled": (400, "KeyVaultKeyNotEnabled", _DISABLED),
-    "": (400, "KeyVaultAccessForbidden", _FORBIDDEN),
+    "AzureKeyVaultKeyDisabled": (400, "KeyVaultKeyNotEnabled", _DISABLED_TEXT),
+    "": (400, "KeyVaultAccessForbidden", _FORBIDDEN_TEXT),
 }
 
 
@@ -58,49 +60,50 @@ def new(resource_id: str, location: str) -> key_use.Doc:
     }
 
 
-def shown(document: key_use.Doc, now_ms: int) -> key_use.Doc:
-    """Return a set as its GET shows it."""
-    is_ready = document["ready_ms"] <= now_ms
+def disk_set_body(disk_set: key_use.Doc, now_ms: int) -> key_use.Doc:
+    """Return the Resource Manager body of a disk encryption set."""
+    is_ready = disk_set["ready_ms"] <= now_ms
     properties = {
-        **document["properties"],
+        **disk_set["properties"],
         "provisioningState": "Succeeded" if is_ready else "Updating",
     }
-    if document["previous"] and not is_ready:
-        properties["previousKeys"] = document["previous"]
-    found = {part: document[part] for part in ("location", "tags")}
-    if document["identity"]:
-        found["identity"] = document["identity"]
-    return resource(document["id"], **found, properties=properties)
+    if disk_set["previous"] and not is_ready:
+        properties["previousKeys"] = disk_set["previous"]
+    members = {part: disk_set[part] for part in ("location", "tags")}
+    if disk_set["identity"]:
+        members["identity"] = disk_set["identity"]
+    return resource(disk_set["id"], **members, properties=properties)
 
 
-def _write(call: Call) -> Response:
-    """Answer PUT and PATCH."""
+def _write_set(call: Call) -> Response:
+    """Handle PUT and PATCH: create the set, or change its tags, identity or active key."""
     key, body = call.request.path.lower(), call.request.json_object()
-    old = call.tx.get(KIND, key)
-    if old is None and call.request.method == "PATCH":
-        raise _missing(call)
-    if old is None and not body.get("location"):
+    existing = call.tx.get(KIND, key)
+    if existing is None and call.request.method == "PATCH":
+        raise _set_not_found(call)
+    if existing is None and not body.get("location"):
         raise LabFault(400, "LocationRequired", "The location property is required.")
-    document = old or new(call.request.path, str(body["location"]))
-    regions.require_up(call.tx, document["location"])
-    key_use.set_tags_and_identity(call, document, body)
+    disk_set = existing or new(call.request.path, str(body["location"]))
+    regions.require_up(call.tx, disk_set["location"])
+    key_use.set_tags_and_identity(call, disk_set, body)
     requested = {
         name: part for name, part in (body.get("properties") or {}).items() if part is not None
     }
-    before = document["properties"].get("activeKey")
+    previous_key = disk_set["properties"].get("activeKey")
     for name in ("encryptionType", "rotationToLatestKeyVersionEnabled", "activeKey"):
         if name in requested:
-            document["properties"][name] = requested[name]
-    active = _active_key(document)
-    if active != before:
-        document["properties"]["activeKey"] = active
-        document["previous"] = [before] if before else []
-        _use_key(call, document, active["keyUrl"], is_new=old is None)
-    return _accept(call, key, document)
+            disk_set["properties"][name] = requested[name]
+    active_key = _validate_active_key(disk_set)
+    if active_key != previous_key:
+        disk_set["properties"]["activeKey"] = active_key
+        disk_set["previous"] = [previous_key] if previous_key else []
+        _switch_key(call, disk_set, active_key["keyUrl"], is_new=existing is None)
+    return _save_and_accept(call, key, disk_set)
 
 
-def _active_key(document: key_use.Doc) -> key_use.Doc:
-    active = document["properties"].get("activeKey") or {}
+def _validate_active_key(disk_set: key_use.Doc) -> key_use.Doc:
+    """Return a set's `activeKey` without null members; raise a 400 if it has no key version."""
+    active = disk_set["properties"].get("activeKey") or {}
     parsed = parse_key_uri(str(active.get("keyUrl") or ""))
     if parsed is None or not parsed.version:
         raise LabFault(
@@ -112,73 +115,74 @@ def _active_key(document: key_use.Doc) -> key_use.Doc:
     return {name: part for name, part in active.items() if part is not None}
 
 
-def _use_key(call: Call, document: key_use.Doc, uri: str, *, is_new: bool) -> None:
-    """Wrap the data key of a set by its new key."""
-    name, _ = regions.split_host(uri.partition("://")[2].partition("/")[0].lower())
-    hsm = call.tx.get("hsm", name)
-    if hsm is not None and document["location"] not in regions.regions_of(hsm):
+def _switch_key(call: Call, disk_set: key_use.Doc, uri: str, *, is_new: bool) -> None:
+    """Wrap a set's data key with the key `uri`; raise a 400 if a key can't be used."""
+    hsm_name, _ = regions.split_host(uri.partition("://")[2].partition("/")[0].lower())
+    hsm = call.tx.get("hsm", hsm_name)
+    if hsm is not None and disk_set["location"] not in regions.regions_of(hsm):
         raise LabFault(
             400,
             "BadRequest",
-            f"The host of the key '{uri}' and the disk encryption set '{document['name']}' must be "
+            f"The host of the key '{uri}' and the disk encryption set '{disk_set['name']}' must be "
             "in the same region.",
         )
-    if is_new and (document["identity"] or {}).get("principalId"):
-        return
-    caller = key_use.caller_of(document)
+    if is_new and (disk_set["identity"] or {}).get("principalId"):
+        return  # the identity was created just now, so it can't have a role on the key
+    caller = key_use.caller_of(disk_set)
     without_old = call.lab.settings.disk_set_without_old_key == "accept"
 
     def rewrap() -> key_use.Doc:
         try:
-            return key_use.rewrap(call.lab, caller, document["held"], uri, without_old=without_old)
-        except key_use.KeyUnusable as found:
-            raise found.to_fault(_REFUSALS, document["name"]) from None
+            return key_use.rewrap(call.lab, caller, disk_set["held"], uri, without_old=without_old)
+        except key_use.KeyUnusable as unusable:
+            raise unusable.to_fault(_REFUSALS, disk_set["name"]) from None
 
-    document["held"] = call.outside(rewrap)
+    disk_set["held"] = call.outside(rewrap)
 
 
-def _accept(call: Call, key: str, document: key_use.Doc) -> Response:
+def _save_and_accept(call: Call, key: str, disk_set: key_use.Doc) -> Response:
     """Write a set, and return the 202 with the operation that its client polls."""
-    tx, guid = call.tx, str(uuid.uuid4())
-    document["ready_ms"] = tx.now_ms + int(call.lab.settings.disk_set * 1000)
-    tx.put(KIND, key, document)
-    tx.put(_OPERATION, guid, {"set": key, "start_ms": tx.now_ms, "end_ms": document["ready_ms"]})
-    call.effect, call.target = "disk-set.write", document["name"]
+    tx = call.tx
+    guid = str(uuid.uuid4())
+    disk_set["ready_ms"] = tx.now_ms + int(call.lab.settings.disk_set * 1000)
+    tx.put(KIND, key, disk_set)
+    tx.put(_OPERATION, guid, {"set": key, "start_ms": tx.now_ms, "end_ms": disk_set["ready_ms"]})
+    call.effect, call.target = "disk-set.write", disk_set["name"]
     version = call.request.query.get("api-version", "2023-04-02")
     address = (
         f"https://{call.request.host}/subscriptions/{call.match['subscription']}/providers"
-        f"/Microsoft.Compute/locations/{document['location']}/DiskOperations/{guid}?p={uuid.uuid4()}"
+        f"/Microsoft.Compute/locations/{disk_set['location']}/DiskOperations/{guid}?p={uuid.uuid4()}"
     )
     headers = addresses.poll_headers(
         call,
         azure_asyncoperation=f"{address}&api-version={version}",
         location=f"{address}&monitor=true&api-version={version}",
     )
-    return json_response(202, shown(document, tx.now_ms), headers)
+    return json_response(202, disk_set_body(disk_set, tx.now_ms), headers)
 
 
-def _poll(call: Call) -> Response:
+def _poll_operation(call: Call) -> Response:
     guid = call.match["guid"].lower()
-    found = call.tx.get(_OPERATION, guid)
-    document = call.tx.get(KIND, found["set"]) if found else None
-    if found is None or not scope.is_same(call.request.path, found["set"]):
+    operation = call.tx.get(_OPERATION, guid)
+    disk_set = call.tx.get(KIND, operation["set"]) if operation else None
+    if operation is None or not scope.is_same(call.request.path, operation["set"]):
         raise LabFault(404, "NotFound", f"The operation '{guid}' was not found.")
-    is_done = found["end_ms"] <= call.tx.now_ms
-    found_set = shown(document, call.tx.now_ms) if document else None
+    is_done = operation["end_ms"] <= call.tx.now_ms
+    set_body = disk_set_body(disk_set, call.tx.now_ms) if disk_set else None
     if call.request.query.get("monitor"):
-        return json_response(200 if is_done else 202, found_set if is_done else None)
+        return json_response(200, set_body) if is_done else json_response(202, None)
     body: dict[str, Any] = {
-        "startTime": timestamp(found["start_ms"], fraction=True),
+        "startTime": timestamp(operation["start_ms"], fraction=True),
         "status": "Succeeded" if is_done else "InProgress",
         "name": guid,
     }
     if is_done:
-        body["endTime"] = timestamp(found["end_ms"], fraction=True)
-        body["properties"] = {"output": found_set}
+        body["endTime"] = timestamp(operation["end_ms"], fraction=True)
+        body["properties"] = {"output": set_body}
     return json_response(200, body, call.retry_headers())
 
 
-def _missing(call: Call) -> LabFault:
+def _set_not_found(call: Call) -> LabFault:
     group, name = call.match["group"], call.match["name"]
     return LabFault(
         404,
@@ -188,38 +192,42 @@ def _missing(call: Call) -> LabFault:
     )
 
 
-def _found(call: Call) -> key_use.Doc:
+def _requested_set(call: Call) -> key_use.Doc:
     path = re.sub("/associatedresources$", "", call.request.path.lower())
-    return call.tx.require(KIND, path, _missing(call))
+    return call.tx.require(KIND, path, _set_not_found(call))
 
 
 def _list_disks(call: Call) -> Response:
-    return json_response(200, {"value": _found(call)["disks"]})
+    return json_response(200, {"value": _requested_set(call)["disks"]})
 
 
-def _list(call: Call) -> Response:
+def _list_sets(call: Call) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
     return json_response(200, {"value": all_sets(call.tx, prefix)})
 
 
 def all_sets(tx: Tx, prefix: str = "") -> list[key_use.Doc]:
-    """Return the sets whose ids begin with `prefix`, as their GETs show them."""
-    return [shown(one, tx.now_ms) for _, one in tx.find(KIND, prefix)]
+    """Return the Resource Manager bodies of the sets whose ids begin with `prefix`."""
+    return [disk_set_body(disk_set, tx.now_ms) for _, disk_set in tx.find(KIND, prefix)]
 
 
 _SETS: Final = r"/providers/Microsoft\.Compute/diskEncryptionSets"
-_ONE: Final = GROUP + _SETS + "/(?P<name>[^/]+)"
+_SET: Final = GROUP + _SETS + "/(?P<name>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", SUBSCRIPTION + _SETS, _list),
-    ("GET", GROUP + _SETS, _list),
-    ("GET", _ONE, lambda call: json_response(200, shown(_found(call), call.tx.now_ms))),
-    ("PUT", _ONE, _write),
-    ("PATCH", _ONE, _write),
-    ("GET", _ONE + "/associatedResources", _list_disks),
+    ("GET", SUBSCRIPTION + _SETS, _list_sets),
+    ("GET", GROUP + _SETS, _list_sets),
+    (
+        "GET",
+        _SET,
+        lambda call: json_response(200, disk_set_body(_requested_set(call), call.tx.now_ms)),
+    ),
+    ("PUT", _SET, _write_set),
+    ("PATCH", _SET, _write_set),
+    ("GET", _SET + "/associatedResources", _list_disks),
     (
         "GET",
         SUBSCRIPTION
         + r"/providers/Microsoft\.Compute/locations/[^/]+/DiskOperations/(?P<guid>[0-9a-f-]{36})",
-        _poll,
+        _poll_operation,
     ),
 )

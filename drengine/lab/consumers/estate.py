@@ -13,56 +13,62 @@ from drengine.lab.sql import estate as sql_estate
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
-DISKS: Final = 2
-"""How many disks each set encrypts."""
+DISKS_PER_SET: Final = 2
 
 
-def _ids(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
+def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
     """Return type, resource id and specification of each consumer."""
-    found = [(disk_sets.PROVIDER, one) for one in spec.disk_encryption_sets]
-    found += [(accounts.PROVIDER, one) for one in spec.storage_accounts]
-    placed = [(kind, sql_estate.scope_for(subscription, spec, one), one) for kind, one in found]
-    return [(kind, f"{at.path}/providers/{kind}/{one.name}", one) for kind, at, one in placed]
+    specs_by_type = (
+        (disk_sets.PROVIDER, spec.disk_encryption_sets),
+        (accounts.PROVIDER, spec.storage_accounts),
+    )
+    consumers = []
+    for kind, consumer_specs in specs_by_type:
+        for consumer in consumer_specs:
+            scope = sql_estate.scope_for(subscription, spec, consumer)
+            consumers.append((kind, f"{scope.path}/providers/{kind}/{consumer.name}", consumer))
+    return consumers
 
 
 def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
     """Return the object ids of the consumers' identities, which need a role on the HSM."""
-    return [key_use.principal_of(arm_id) for _, arm_id, _ in _ids(subscription, spec)]
+    return [key_use.principal_of(arm_id) for _, arm_id, _ in _list_consumers(subscription, spec)]
 
 
 def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
     """Create the consumers; each uses the newest version of its key."""
-    for kind, arm_id, one in _ids(subscription, spec):
-        held = key_use.first_held(tx, spec.source_hsm, one.key)
+    for kind, arm_id, consumer in _list_consumers(subscription, spec):
+        held = key_use.first_held(tx, spec.source_hsm, consumer.key)
         identity = {
             "type": "SystemAssigned",
             "principalId": key_use.principal_of(arm_id),
             "tenantId": tenant,
         }
         if kind == disk_sets.PROVIDER:
-            document = disk_sets.new(arm_id, one.location)
+            document = disk_sets.new(arm_id, consumer.location)
             document["properties"]["activeKey"] = {"keyUrl": held["uri"]}
             group = arm_id.partition("/providers/")[0]
             document["disks"] = [
-                f"{group}/providers/Microsoft.Compute/disks/{one.name}-disk-{number}"
-                for number in range(1, DISKS + 1)
+                f"{group}/providers/Microsoft.Compute/disks/{consumer.name}-disk-{number}"
+                for number in range(1, DISKS_PER_SET + 1)
             ]
             document |= {"identity": identity, "held": held}
             tx.put(disk_sets.KIND, arm_id.lower(), document)
             continue
-        blob.create_account(tx, arm_id, one.location)
+        blob.create_account(tx, arm_id, consumer.location)
         stored = tx.get(blob.ARM_ACCOUNTS, arm_id.lower()) or {}
         vault = f"https://{host_of(spec.source_hsm)}"
-        own = accounts.encryption(vault, one.key, "", held, tx.now_ms)
-        document = {**stored, "identity": identity, "held": held, "encryption": own}
+        encryption = accounts.encryption(vault, consumer.key, "", held, tx.now_ms)
+        document = {**stored, "identity": identity, "held": held, "encryption": encryption}
         tx.put(blob.ARM_ACCOUNTS, arm_id.lower(), document)
 
 
 def describe(tx: Tx) -> list[dict[str, Any]]:
     """Return the SQL servers, and the sets and accounts with a key, for the lab's status."""
-    found = [doc for kind in (disk_sets.KIND, blob.ARM_ACCOUNTS) for _, doc in tx.find(kind)]
-    found = [doc for doc in found if doc.get("held")] + [doc for _, doc in tx.find(sql.SERVERS)]
-    return [{**sql_estate.place_of(doc), "type": type_of(doc["id"])} for doc in found]
+    documents = [doc for kind in (disk_sets.KIND, blob.ARM_ACCOUNTS) for _, doc in tx.find(kind)]
+    consumers = [doc for doc in documents if doc.get("held")]
+    consumers += [server for _, server in tx.find(sql.SERVERS)]
+    return [{**sql_estate.place_of(doc), "type": type_of(doc["id"])} for doc in consumers]
 
 
 def keys_of(tx: Tx) -> set[str]:

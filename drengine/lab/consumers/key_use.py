@@ -1,8 +1,9 @@
 """How disk encryption sets and storage accounts use a key: with an identity, over HTTPS.
 
-Each has a data key, which is stored only wrapped by a key of an HSM or vault. With a new key it
-is unwrapped by the old one and wrapped again. Where the old one can't be used, the new one opens
-it if it has the same material, and if the service permits that.
+Each consumer has a data key, which is stored (as `held`) only wrapped by a key of an HSM or
+vault. On a switch, the data key is unwrapped by the old key and wrapped by the new key. If the
+old key can't be used, the new key unwraps it, provided that it has the same material and the
+service permits that.
 """
 
 from __future__ import annotations
@@ -22,19 +23,21 @@ from drengine.lab.sql.keycalls import Caller, KeyRefused
 from drengine.lab.store import Tx
 
 SIZES: Final = (2048, 3072, 4096)
-_SIZE: Final = "The key '{uri}' must be an RSA key of 2048, 3072 or 4096 bits."
-_POLICY: Final = "Purge protection must be enabled for the host of the key '{uri}'."
+_WRONG_SIZE_TEXT: Final = "The key '{uri}' must be an RSA key of 2048, 3072 or 4096 bits."
+_NO_PURGE_PROTECTION_TEXT: Final = (
+    "Purge protection must be enabled for the host of the key '{uri}'."
+)
 REFUSALS: Final = {
-    "AzureKeyVaultRsaKeyNotSupported": (400, "BadRequest", _SIZE),
-    "SecurityInvalidAzureKeyVaultRecoveryLevel": (400, "BadRequest", _POLICY),
+    "AzureKeyVaultRsaKeyNotSupported": (400, "BadRequest", _WRONG_SIZE_TEXT),
+    "SecurityInvalidAzureKeyVaultRecoveryLevel": (400, "BadRequest", _NO_PURGE_PROTECTION_TEXT),
 }
-"""Answers whose real text is not known: status, code and text by SQL's code for the reason."""
+"""Status, code and text by SQL's error code, for errors whose text in Azure is not known."""
 
 Doc = dict[str, Any]
 
 
 class KeyUnusable(Exception):
-    """The key `uri` can't be used; `code` says why in SQL's words, each service in its own."""
+    """The key `uri` can't be used. `code` is SQL's error code, which each service translates."""
 
     def __init__(self, uri: str, code: str) -> None:
         super().__init__(f"{uri}: {code}")
@@ -42,37 +45,42 @@ class KeyUnusable(Exception):
         self.code = code
 
     def to_fault(self, refusals: Mapping[str, tuple[int, str, str]], name: str) -> LabFault:
-        """Return a service's answer: status, code and text for the reason, or those for `""`."""
+        """Return the error of the consumer `name` from its service's table of `refusals`.
+
+        The table has status, code and text by SQL's error code; the entry for `""` is the default.
+        """
         status, code, text = refusals.get(self.code, refusals[""])
         return LabFault(status, code, text.format(uri=self.uri, name=name))
 
 
 def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old: bool) -> Doc:
-    """Check a key and return the data key, a new one where there is none, wrapped by it.
+    """Check the key `uri` and return the data key `held`, or a new data key, wrapped by it.
 
-    `without_old` says whether the new key may open it where the old one can't; else that is
-    `KeyUnusable`, too.
+    `without_old` lets the new key unwrap the data key if the old key can't. Raise `KeyUnusable`
+    if the new key is refused, or if the data key can't be unwrapped.
     """
-    at = uri
+    uri_in_use = uri
     try:
-        new = keycalls.check_key(lab, caller, uri, is_new=True, sizes=SIZES).resolved_uri
+        new_uri = keycalls.check_key(lab, caller, uri, is_new=True, sizes=SIZES).resolved_uri
         data_key = secrets.token_bytes(encrypted_rows.DEK_BYTES)
         if held is not None:
-            at = held["uri"]
+            uri_in_use = held["uri"]
             wrapped = base64.b64decode(held["wrapped"])
             try:
-                data_key = keycalls.use_key(lab, caller, at, "unwrapkey", wrapped)
+                data_key = keycalls.use_key(lab, caller, uri_in_use, "unwrapkey", wrapped)
             except KeyRefused:
                 if not without_old:
                     raise
-                data_key = keycalls.use_key(lab, caller, new, "unwrapkey", wrapped)
-        at = new
-        return _held(new, keycalls.use_key(lab, caller, new, "wrapkey", data_key))
+                data_key = keycalls.use_key(lab, caller, new_uri, "unwrapkey", wrapped)
+        uri_in_use = new_uri
+        return _wrapped_key_document(
+            new_uri, keycalls.use_key(lab, caller, new_uri, "wrapkey", data_key)
+        )
     except KeyRefused as refused:
-        raise KeyUnusable(at, refused.refusal.code) from None
+        raise KeyUnusable(uri_in_use, refused.refusal.code) from None
 
 
-def _held(uri: str, wrapped: bytes) -> Doc:
+def _wrapped_key_document(uri: str, wrapped: bytes) -> Doc:
     return {"uri": uri, "wrapped": base64.b64encode(wrapped).decode()}
 
 
@@ -84,11 +92,11 @@ def first_held(tx: Tx, hsm: str, name: str) -> Doc:
     public = encrypted_rows.public_key(newest["public"])
     data_key = secrets.token_bytes(encrypted_rows.DEK_BYTES)
     uri = f"https://{host_of(hsm)}/keys/{name}/{newest['version']}"
-    return _held(uri, encrypted_rows.wrap_locally(public, data_key))
+    return _wrapped_key_document(uri, encrypted_rows.wrap_locally(public, data_key))
 
 
 def principal_of(resource_id: str) -> str:
-    """Return the object id of a resource's own identity; it follows from the resource's id."""
+    """Return the object id of a resource's system-assigned identity, derived from its id."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, resource_id.lower()))
 
 
@@ -106,26 +114,34 @@ def set_tags_and_identity(call: Call, document: Doc, body: Doc) -> None:
     if "UserAssigned" in kinds:
         attached = requested.get("userAssignedIdentities") or {}
         rights.require_assignable(call, attached)
-        identity["userAssignedIdentities"] = {one: _assigned(call.tx, one) for one in attached}
+        identity["userAssignedIdentities"] = {
+            identity_id: _user_assigned_identity_body(call.tx, identity_id)
+            for identity_id in attached
+        }
     document["identity"] = None if kinds == ["None"] else identity
 
 
-def _assigned(tx: Tx, name: str) -> Doc:
+def _user_assigned_identity_body(tx: Tx, identity_id: str) -> Doc:
     missing = LabFault(
-        400, "FailedIdentityOperation", f"The user-assigned identity '{name}' was not found."
+        400, "FailedIdentityOperation", f"The user-assigned identity '{identity_id}' was not found."
     )
-    found = tx.require("arm.identity", name.lower(), missing)
-    return {part: found[part] for part in ("principalId", "clientId")}
+    identity = tx.require("arm.identity", identity_id.lower(), missing)
+    return {part: identity[part] for part in ("principalId", "clientId")}
 
 
-def caller_of(document: Doc, chosen: str = "") -> Caller:
-    """Return the identity with which a resource uses keys.
+def caller_of(document: Doc, identity_id: str = "") -> Caller:
+    """Return the identity with which a resource uses keys; its principal is empty if it has none.
 
-    That is the user-assigned one that is `chosen`, else its own, else the first that it has.
+    That is the user-assigned identity `identity_id` if one is given, else the system-assigned
+    identity, else the first user-assigned identity.
     """
     identity = document.get("identity") or {}
     assigned = identity.get("userAssignedIdentities") or {}
-    by_id = {one.lower(): found["principalId"] for one, found in assigned.items()}
-    own = identity.get("principalId") or next(iter(by_id.values()), "")
-    principal = by_id.get(chosen.lower(), "") if chosen else own
+    principal_by_id = {arm_id.lower(): ids["principalId"] for arm_id, ids in assigned.items()}
+    if identity_id:
+        principal = principal_by_id.get(identity_id.lower(), "")
+    elif identity.get("principalId"):
+        principal = identity["principalId"]
+    else:
+        principal = next(iter(principal_by_id.values()), "")
     return Caller(document["name"], principal, region=document["location"])

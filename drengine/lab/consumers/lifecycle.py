@@ -11,19 +11,23 @@ from drengine.lab.consumers import accounts
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import Call, arm_routes
 
-_POLICIES: Final = "storage.management-policy"
+_LIFECYCLE_POLICIES: Final = "storage.management-policy"
 
 
-def show_policy(call: Call) -> Response:
-    """Return the account's policy. Without one, Azure responds with 404."""
+def _get_lifecycle_policy(call: Call) -> Response:
+    """Return the account's lifecycle management policy, or a 404 without one, as Azure does."""
     name = accounts.called(call)["name"]
     text = f"No ManagementPolicy found for account {name}"
     missing = LabFault(404, "ManagementPolicyNotFound", text)
-    return json_response(200, call.tx.require(_POLICIES, name.lower(), missing))
+    return json_response(200, call.tx.require(_LIFECYCLE_POLICIES, name.lower(), missing))
 
 
-def put_policy(call: Call) -> Response:
-    """Replace all rules of the account."""
+def _put_lifecycle_policy(call: Call) -> Response:
+    """Replace all rules of the account's lifecycle management policy.
+
+    The lab stores the policy but doesn't run it. Delete Blob and Set Blob Tier have the same
+    effects.
+    """
     account = accounts.called(call)
     policy = (call.request.json_object().get("properties") or {}).get("policy")
     if not (isinstance(policy, dict) and policy.get("rules")):
@@ -34,13 +38,13 @@ def put_policy(call: Call) -> Response:
         "type": f"{accounts.PROVIDER}/managementPolicies",
         "properties": {"policy": policy, "lastModifiedTime": accounts.iso(call.tx.now_ms)},
     }
-    call.tx.put(_POLICIES, account["name"].lower(), document)
+    call.tx.put(_LIFECYCLE_POLICIES, account["name"].lower(), document)
     call.effect, call.target = "storage.management-policy", account["name"]
     return json_response(200, document)
 
 
-_POLICY: Final = accounts.ONE + "/managementPolicies/default"
+_LIFECYCLE_POLICY_PATH: Final = accounts.ONE + "/managementPolicies/default"
 ROUTES: Final = arm_routes(
-    ("GET", _POLICY, show_policy),
-    ("PUT", _POLICY, put_policy),
+    ("GET", _LIFECYCLE_POLICY_PATH, _get_lifecycle_policy),
+    ("PUT", _LIFECYCLE_POLICY_PATH, _put_lifecycle_policy),
 )

@@ -19,9 +19,9 @@ Second: which HSMs are there, or have a tag?
 The third finds storage accounts, private DNS zones or private endpoints, by `where type == 'TYPE'`
 and, optionally, `where name == 'NAME'`.
 
-The host, the tag and the columns after `project` are the client's choice; other queries are
-refused. Only what the lab has as resources that use keys is searched. What the caller can't read is
-left out without a message, and everything is shown as it was `graph_lag` ago.
+The client chooses the host, the tag and the columns after `project`; other queries are refused.
+The text search covers only the lab's resources that use keys. Resources that the caller can't read
+are left out silently, and everything is shown as it was `graph_lag` ago.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ from drengine.lab.sql import arm_documents
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
-MOST_ROWS: Final = 1000
-_QUERY: Final = re.compile(
+MAX_ROWS: Final = 1000
+_TEXT_SEARCH_QUERY: Final = re.compile(
     r"resources\s*\|\s*where type !startswith 'microsoft\.keyvault/'"
     r"\s*\|\s*extend p ?= ?tostring\(properties\)\s*\|\s*where p contains '(?P<host>[^']+)'"
     r"""\s*\|\s*extend keyUri ?= ?extract\(@'[^']*', ?0, ?p\)"""
@@ -53,7 +53,7 @@ _QUERY: Final = re.compile(
 )
 
 
-_HSMS: Final = re.compile(
+_HSM_QUERY: Final = re.compile(
     r"resources\s*\|\s*where type == 'microsoft\.keyvault/managedhsms'\s*"
     r"(?:\|\s*where isnotempty\(tags\['(?P<tag>[^']+)'\]\)\s*)?"
     r"\|\s*project (?P<columns>[\w, \n]+?)\s*\|\s*order by id asc\s*",
@@ -61,7 +61,7 @@ _HSMS: Final = re.compile(
 )
 
 
-_BY_TYPE: Final = re.compile(
+_TYPE_QUERY: Final = re.compile(
     r"resources\s*\|\s*where type =[=~] '(?P<type>microsoft\.storage/storageaccounts"
     r"|microsoft\.network/private(?:dnszones|endpoints))'\s*"
     r"(?:\|\s*where name (?P<operator>=[=~]) '(?P<name>[^']+)'\s*)?"
@@ -70,7 +70,7 @@ _BY_TYPE: Final = re.compile(
 )
 
 
-def _resources(tx: Tx) -> Iterator[dict[str, Any]]:
+def _consumer_resources(tx: Tx) -> Iterator[dict[str, Any]]:
     yield from disk_sets.all_sets(tx)
     yield from accounts.all_accounts(tx)
     for kind in (sql.INSTANCES, sql.SERVERS):
@@ -78,66 +78,80 @@ def _resources(tx: Tx) -> Iterator[dict[str, Any]]:
             yield arm_documents.instance_body(tx, key, doc)
 
 
-def _of_type(tx: Tx, kind: str) -> list[dict[str, Any]]:
+def _resources_of_type(tx: Tx, kind: str) -> list[dict[str, Any]]:
     if kind.startswith("microsoft.storage/"):
         return list(accounts.all_accounts(tx))
-    found = [one for _, one in tx.find(RESOURCE) if one["type"].lower() == kind]
-    return [network_api.shown(tx, one) for one in found]
+    resources = [stored for _, stored in tx.find(RESOURCE) if stored["type"].lower() == kind]
+    return [network_api.shown(tx, resource) for resource in resources]
 
 
-def _select(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
-    """Return the rows of the whole tenant that a query matches, and the names of its columns."""
-    if asked := _HSMS.fullmatch(query):
-        rows = [_row(one["resource"]) for _, one in tx.find(hsms.HSM)]
-        rows = [row for row in rows if not asked["tag"] or (row["tags"] or {}).get(asked["tag"])]
-    elif asked := _BY_TYPE.fullmatch(query):
-        name, case = asked["name"], str.lower if asked["operator"] == "=~" else str
-        rows = [_row(one) for one in _of_type(tx, asked["type"].lower())]
-        rows = [row for row in rows if not name or case(row["name"]) == case(name)]
-    elif asked := _QUERY.fullmatch(query):
-        rows = [_searched(_row(one), asked["host"]) for one in _resources(tx)]
+def _select_rows(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return the rows of the whole tenant that a query matches, and the names of its columns.
+
+    Raise a 400 if the query is none of the three that the lab supports.
+    """
+    if match := _HSM_QUERY.fullmatch(query):
+        rows = [_graph_row(hsm["resource"]) for _, hsm in tx.find(hsms.HSM)]
+        if match["tag"]:
+            rows = [row for row in rows if (row["tags"] or {}).get(match["tag"])]
+    elif match := _TYPE_QUERY.fullmatch(query):
+        rows = [_graph_row(resource) for resource in _resources_of_type(tx, match["type"].lower())]
+        if match["name"]:
+            normalize = str.lower if match["operator"] == "=~" else str
+            rows = [row for row in rows if normalize(row["name"]) == normalize(match["name"])]
+    elif match := _TEXT_SEARCH_QUERY.fullmatch(query):
+        rows = [
+            _add_search_columns(_graph_row(resource), match["host"])
+            for resource in _consumer_resources(tx)
+        ]
         rows = [row for row in rows if row["keyUri"] is not None]
     else:
-        raise _invalid("The lab answers three queries only; see 'drengine explain lab'.")
-    return rows, [name.strip() for name in asked["columns"].split(",")]
+        raise _bad_request("The lab answers three queries only; see 'drengine explain lab'.")
+    return rows, [name.strip() for name in match["columns"].split(",")]
 
 
-def _query(call: Call) -> Response:
+def _run_query(call: Call) -> Response:
     body = call.request.json_object()
     query = str(body.get("query") or "").strip()
     with call.tx.in_the_past():
-        rows, columns = _select(call.tx, query)
-    readable = {one["id"].lower() for one in scope.visible_subscriptions(call)}
+        rows, columns = _select_rows(call.tx, query)
+    readable_subscriptions = {
+        subscription["id"].lower() for subscription in scope.visible_subscriptions(call)
+    }
     if body.get("subscriptions"):
-        readable &= {str(one).lower() for one in body["subscriptions"]}
-        if not readable:
+        readable_subscriptions &= {
+            str(subscription_id).lower() for subscription_id in body["subscriptions"]
+        }
+        if not readable_subscriptions:
             raise LabFault(403, "AccessDenied", "Access is denied to the requested resource.")
     permissions = rights.permissions_of(call)
-    found = [
+    visible_rows = [
         row
         for row in rows
         if permissions.allow(f"{row['type']}/read", row["id"])
-        and row["subscriptionId"].lower() in readable
+        and row["subscriptionId"].lower() in readable_subscriptions
     ]
-    found.sort(key=lambda row: row["id"].lower())
-    unknown = [name for name in columns if found and name not in found[0]]
-    if unknown:
-        raise _invalid(f"Failed to resolve scalar expression named '{unknown[0]}'.")
-    first, most = _page(body.get("options") or {})
-    page = [{name: row[name] for name in columns} for row in found[first : first + most]]
-    answer: dict[str, Any] = {
-        "totalRecords": len(found),
+    visible_rows.sort(key=lambda row: row["id"].lower())
+    unknown_columns = [name for name in columns if visible_rows and name not in visible_rows[0]]
+    if unknown_columns:
+        raise _bad_request(f"Failed to resolve scalar expression named '{unknown_columns[0]}'.")
+    start, page_size = _parse_paging(body.get("options") or {})
+    page = [
+        {name: row[name] for name in columns} for row in visible_rows[start : start + page_size]
+    ]
+    response_body: dict[str, Any] = {
+        "totalRecords": len(visible_rows),
         "count": len(page),
         "data": page,
         "facets": [],
         "resultTruncated": "false",
     }
-    if first + most < len(found):
-        answer["$skipToken"] = base64.b64encode(f"row {first + most}".encode()).decode()
-    return json_response(200, answer)
+    if start + page_size < len(visible_rows):
+        response_body["$skipToken"] = base64.b64encode(f"row {start + page_size}".encode()).decode()
+    return json_response(200, response_body)
 
 
-def _row(resource: dict[str, Any]) -> dict[str, Any]:
+def _graph_row(resource: dict[str, Any]) -> dict[str, Any]:
     """Return a resource with the columns of the graph."""
     _, _, subscription, _, group, *_ = resource["id"].split("/")
     return {
@@ -149,29 +163,35 @@ def _row(resource: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _searched(row: dict[str, Any], host: str) -> dict[str, Any]:
-    """Add the columns of the text search; `keyUri` is None where the text is not."""
+def _add_search_columns(row: dict[str, Any], host: str) -> dict[str, Any]:
+    """Return a row with the columns of the text search; `keyUri` is None if `host` is absent."""
     text = json.dumps(row["properties"], separators=(",", ":"))
-    address = re.search(rf'https://{re.escape(host)}[^"\s]*', text, re.IGNORECASE)
-    uri = None if host.lower() not in text.lower() else address[0] if address else ""
+    match = re.search(rf'https://{re.escape(host)}[^"\s]*', text, re.IGNORECASE)
+    if host.lower() not in text.lower():
+        uri = None
+    elif match:
+        uri = match[0]
+    else:
+        uri = ""
     return {**row, "p": text, "keyUri": uri}
 
 
-def _page(options: dict[str, Any]) -> tuple[int, int]:
-    """Return the first row of the page that is asked for, and how many it takes at most."""
-    most, token = options.get("$top") or MOST_ROWS, options.get("$skipToken")
-    if not isinstance(most, int) or not 1 <= most <= MOST_ROWS:
-        raise _invalid(f"$top must be a number from 1 to {MOST_ROWS}.")
+def _parse_paging(options: dict[str, Any]) -> tuple[int, int]:
+    """Return the index of the requested page's first row, and the page size."""
+    page_size = options.get("$top") or MAX_ROWS
+    token = options.get("$skipToken")
+    if not isinstance(page_size, int) or not 1 <= page_size <= MAX_ROWS:
+        raise _bad_request(f"$top must be a number from 1 to {MAX_ROWS}.")
     if not token:
-        return 0, most
+        return 0, page_size
     try:
-        return int(base64.b64decode(str(token), validate=True).removeprefix(b"row ")), most
+        return int(base64.b64decode(str(token), validate=True).removeprefix(b"row ")), page_size
     except (binascii.Error, ValueError):
-        raise _invalid("The $skipToken is not valid.") from None
+        raise _bad_request("The $skipToken is not valid.") from None
 
 
-def _invalid(text: str) -> LabFault:
+def _bad_request(text: str) -> LabFault:
     return LabFault(400, "BadRequest", text)
 
 
-ROUTES: Final = arm_routes(("POST", r"/providers/Microsoft\.ResourceGraph/resources", _query))
+ROUTES: Final = arm_routes(("POST", r"/providers/Microsoft\.ResourceGraph/resources", _run_query))

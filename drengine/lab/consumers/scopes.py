@@ -12,65 +12,74 @@ from drengine.lab.consumers import accounts, key_use
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import Call, arm_routes, resource
 
-_OWN_KEY: Final = "Microsoft.KeyVault"
+_SCOPE_KEY_SOURCE: Final = "Microsoft.KeyVault"
 
 
-def _shown(account: key_use.Doc, scope: key_use.Doc) -> key_use.Doc:
+def _scope_body(account: key_use.Doc, scope: key_use.Doc) -> key_use.Doc:
     arm_id = f"{account['id']}/encryptionScopes/{scope['name']}"
     return resource(arm_id, properties=scope["properties"])
 
 
-def _write(call: Call) -> Response:
-    """Answer PUT and PATCH."""
-    account, name = accounts.called(call), call.match["scope"]
+def _write_scope(call: Call) -> Response:
+    """Handle PUT and PATCH of an encryption scope, a part of an account with its own key.
+
+    Scopes are stored in the document of their account, and use keys with its identity.
+    """
+    account = accounts.called(call)
+    name = call.match["scope"]
     scopes = account.setdefault("scopes", {})
     scope = scopes.get(name.lower())
     if scope is None and call.request.method == "PATCH":
-        raise _missing(name)
+        raise _scope_not_found(name)
     now = accounts.iso(call.tx.now_ms)
-    first = {"source": "Microsoft.Storage", "creationTime": now, "state": "Enabled"}
-    scope = scope or {"name": name, "properties": first, "held": None}
-    asked = call.request.json_object().get("properties") or {}
-    changes = {part: asked[part] for part in ("source", "state") if asked.get(part)}
-    own = scope["properties"] | changes | {"lastModifiedTime": now}
-    before = (own.get("keyVaultProperties") or {}).get("keyUri", "")
-    uri = str((asked.get("keyVaultProperties") or {}).get("keyUri") or before)
-    if str(own["source"]).lower() != _OWN_KEY.lower():
-        own.pop("keyVaultProperties", None)
+    initial_properties = {"source": "Microsoft.Storage", "creationTime": now, "state": "Enabled"}
+    scope = scope or {"name": name, "properties": initial_properties, "held": None}
+    requested = call.request.json_object().get("properties") or {}
+    changes = {part: requested[part] for part in ("source", "state") if requested.get(part)}
+    properties = scope["properties"] | changes | {"lastModifiedTime": now}
+    current_uri = (properties.get("keyVaultProperties") or {}).get("keyUri", "")
+    uri = str((requested.get("keyVaultProperties") or {}).get("keyUri") or current_uri)
+    if str(properties["source"]).lower() != _SCOPE_KEY_SOURCE.lower():
+        properties.pop("keyVaultProperties", None)
         scope["held"] = None
-    elif uri != before or not uri:
+    elif uri != current_uri or not uri:
         scope["held"] = accounts.rewrap(call, account, scope["held"], uri)
-        used = {"currentVersionedKeyIdentifier": scope["held"]["uri"]}
-        own["keyVaultProperties"] = {"keyUri": uri, **used, "lastKeyRotationTimestamp": now}
-    scopes[name.lower()] = {**scope, "properties": own}
+        version_in_use = {"currentVersionedKeyIdentifier": scope["held"]["uri"]}
+        properties["keyVaultProperties"] = {
+            "keyUri": uri,
+            **version_in_use,
+            "lastKeyRotationTimestamp": now,
+        }
+    scopes[name.lower()] = {**scope, "properties": properties}
     call.tx.put(blob.ARM_ACCOUNTS, account["id"].lower(), account)
     call.effect, call.target = "storage.scope.write", f"{account['name']}/{name}"
-    return json_response(200, _shown(account, scopes[name.lower()]))
+    return json_response(200, _scope_body(account, scopes[name.lower()]))
 
 
-def _missing(name: str) -> LabFault:
+def _scope_not_found(name: str) -> LabFault:
     return LabFault(404, "EncryptionScopeNotFound", f"The encryption scope '{name}' was not found.")
 
 
-def _show(call: Call) -> Response:
-    account, name = accounts.called(call), call.match["scope"]
+def _get_scope(call: Call) -> Response:
+    account = accounts.called(call)
+    name = call.match["scope"]
     scope = account.get("scopes", {}).get(name.lower())
     if scope is None:
-        raise _missing(name)
-    return json_response(200, _shown(account, scope))
+        raise _scope_not_found(name)
+    return json_response(200, _scope_body(account, scope))
 
 
-def _list(call: Call) -> Response:
+def _list_scopes(call: Call) -> Response:
     account = accounts.called(call)
-    found = [_shown(account, one) for _, one in sorted(account.get("scopes", {}).items())]
-    return json_response(200, {"value": found})
+    bodies = [_scope_body(account, scope) for _, scope in sorted(account.get("scopes", {}).items())]
+    return json_response(200, {"value": bodies})
 
 
-_SCOPES: Final = accounts.ONE + "/encryptionScopes"
-_ONE: Final = _SCOPES + "/(?P<scope>[^/]+)"
+_SCOPES_PATH: Final = accounts.ONE + "/encryptionScopes"
+_SCOPE_PATH: Final = _SCOPES_PATH + "/(?P<scope>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", _SCOPES, _list),
-    ("GET", _ONE, _show),
-    ("PUT", _ONE, _write),
-    ("PATCH", _ONE, _write),
+    ("GET", _SCOPES_PATH, _list_scopes),
+    ("GET", _SCOPE_PATH, _get_scope),
+    ("PUT", _SCOPE_PATH, _write_scope),
+    ("PATCH", _SCOPE_PATH, _write_scope),
 )

@@ -38,7 +38,7 @@ _BSON_BINARY: Final = 5
 
 
 class UploadError(ValueError):
-    """A restore blob is not acceptable; `malformed` where it is not even one for this HSM."""
+    """A restore blob is refused; `malformed` if it isn't a restore blob for this HSM at all."""
 
     def __init__(self, message: str, *, malformed: bool = False) -> None:
         super().__init__(message)
@@ -53,8 +53,8 @@ def new_domain() -> dict[str, bytes]:
     }
     return {
         "hsm_backup": b"\x01\xe8\x01\x00" + secrets.token_bytes(_HSM_BLOB_BYTES),
-        "base_enclave_backup": _bson({"hsm_context": secrets.token_bytes(_CONTEXT_BYTES)}),
-        "partition_enclave_backup": _bson(protection),
+        "base_enclave_backup": _write_bson({"hsm_context": secrets.token_bytes(_CONTEXT_BYTES)}),
+        "partition_enclave_backup": _write_bson(protection),
     }
 
 
@@ -79,11 +79,13 @@ def wrap_domain(
         {"compact_jwe": jose.seal_direct(jose.derive(master, tag), domain[tag], tag), "tag": tag}
         for tag in TAGS
     ]
+    master_shares = split_secret(master, required, len(certificates))
     shares = [
-        {"enc_key": jose.seal_to(_rsa_key(one), share, str(uuid.uuid4())), "x5t_256": x5t_256(one)}
-        for one, share in zip(
-            certificates, split_secret(master, required, len(certificates)), strict=True
-        )
+        {
+            "enc_key": jose.seal_to(_rsa_public_key(certificate), share, str(uuid.uuid4())),
+            "x5t_256": x5t_256(certificate),
+        }
+        for certificate, share in zip(certificates, master_shares, strict=True)
     ]
     file = {
         "EncData": {"data": encrypted, "kdf": "sp108_kdf"},
@@ -94,27 +96,32 @@ def wrap_domain(
 
 
 def split_secret(secret: bytes, required: int, total: int) -> list[bytes]:
-    """Share a secret byte by byte; any `required` of the `total` shares give it back."""
+    """Split a secret byte by byte; any `required` of the `total` shares reconstruct it."""
     words: list[list[int]] = [[] for _ in range(total)]
     for byte in secret:
         coefficients = [byte, *(secrets.randbelow(PRIME) for _ in range(required - 1))]
         for index in range(total):
-            words[index].append((index + 1) << INDEX_SHIFT | _evaluate(coefficients, index + 1))
+            words[index].append(
+                (index + 1) << INDEX_SHIFT | _evaluate_polynomial(coefficients, index + 1)
+            )
     return [struct.pack(f"<{len(secret)}H", *row) for row in words]
 
 
-def _evaluate(coefficients: Sequence[int], x: int) -> int:
-    value = 0
+def _evaluate_polynomial(coefficients: Sequence[int], point: int) -> int:
+    total = 0
     for coefficient in reversed(coefficients):
-        value = (value * x + coefficient) % PRIME
-    return value
+        total = (total * point + coefficient) % PRIME
+    return total
 
 
 def open_upload(
     text: str, key: rsa.RSAPrivateKey, certificate: x509.Certificate
 ) -> dict[str, bytes]:
-    """Open a restore blob made for the exchange key of this HSM, or raise `UploadError`."""
-    blob = _read_blob(text)
+    """Decrypt a restore blob with this HSM's exchange key and return the domain's plaintexts.
+
+    Raise `UploadError` if the blob is malformed, is for another exchange key or doesn't decrypt.
+    """
+    blob = _parse_restore_blob(text)
     wrapped = blob["WrappedKey"]
     if not hmac.compare_digest(str(wrapped.get("x5t_256")), x5t_256(certificate)):
         raise UploadError(
@@ -125,29 +132,32 @@ def open_upload(
         master = jose.open_with(key, str(wrapped.get("enc_key")))
         if len(master) != MASTER_BYTES:
             raise UploadError("The wrapped key has a wrong length.")
-        opened = {
-            item["tag"]: jose.open_direct(item["compact_jwe"], jose.derive(master, item["tag"]))
-            for item in blob["EncData"]["data"]
+        plaintexts = {
+            section["tag"]: jose.open_direct(
+                section["compact_jwe"], jose.derive(master, section["tag"])
+            )
+            for section in blob["EncData"]["data"]
         }
-        _read_bson(opened["partition_enclave_backup"])["backup_protection_key"]
+        # Raises unless the domain has a backup protection key.
+        _read_bson(plaintexts["partition_enclave_backup"])["backup_protection_key"]
     except jose.JoseError as error:
         raise UploadError(f"The restore blob does not open: {error}.") from error
     except (KeyError, ValueError) as error:
         raise UploadError("The restore blob does not hold a domain.") from error
-    return opened
+    return plaintexts
 
 
-def _read_blob(text: str) -> dict[str, Any]:
+def _parse_restore_blob(text: str) -> dict[str, Any]:
     try:
         blob = json.loads(text)
         wrapped, encrypted = blob["WrappedKey"], blob["EncData"]
-        tags = [item["tag"] for item in encrypted["data"]]
-        shaped = isinstance(wrapped, dict) and all(
-            isinstance(item["compact_jwe"], str) for item in encrypted["data"]
+        tags = [section["tag"] for section in encrypted["data"]]
+        is_well_formed = isinstance(wrapped, dict) and all(
+            isinstance(section["compact_jwe"], str) for section in encrypted["data"]
         )
     except (ValueError, KeyError, TypeError) as error:
         raise UploadError("The value is not a restore blob.", malformed=True) from error
-    if not shaped or sorted(tags) != sorted(TAGS) or encrypted.get("kdf") != "sp108_kdf":
+    if not is_well_formed or sorted(tags) != sorted(TAGS) or encrypted.get("kdf") != "sp108_kdf":
         raise UploadError("The restore blob lacks one of its three data.", malformed=True)
     return dict(blob)
 
@@ -157,7 +167,7 @@ def x5t_256(certificate: x509.Certificate) -> str:
     return jose.b64(certificate.fingerprint(hashes.SHA256()))
 
 
-def _rsa_key(certificate: x509.Certificate) -> rsa.RSAPublicKey:
+def _rsa_public_key(certificate: x509.Certificate) -> rsa.RSAPublicKey:
     key = certificate.public_key()
     if not isinstance(key, rsa.RSAPublicKey):
         raise TypeError("only RSA certificates can wrap shares")
@@ -169,7 +179,7 @@ def certificate_der(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.DER)
 
 
-def _bson(fields: Mapping[str, bytes]) -> bytes:
+def _write_bson(fields: Mapping[str, bytes]) -> bytes:
     body = b"".join(
         bytes([_BSON_BINARY])
         + name.encode()

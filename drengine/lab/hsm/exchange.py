@@ -24,8 +24,8 @@ EXCHANGE_BITS: Final = 4096
 
 
 def new_exchange(host: str, private_der: bytes, now_ms: int) -> dict[str, str]:
-    """Return the stored form of an exchange key and its certificate."""
-    key = _load(private_der)
+    """Return the stored form of an exchange key, with a self-signed certificate for `host`."""
+    key = _load_exchange_key(private_der)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
     now = dt.datetime.fromtimestamp(now_ms // 1000, dt.UTC)
     certificate = (
@@ -49,11 +49,11 @@ def new_exchange(host: str, private_der: bytes, now_ms: int) -> dict[str, str]:
 def open_exchange(stored: dict[str, str]) -> tuple[rsa.RSAPrivateKey, x509.Certificate]:
     """Return key and certificate from their stored form."""
     certificate = x509.load_der_x509_certificate(base64.b64decode(stored["certificate"]))
-    return _load(base64.b64decode(stored["key"])), certificate
+    return _load_exchange_key(base64.b64decode(stored["key"])), certificate
 
 
 def transfer_jwk(stored: dict[str, str]) -> dict[str, Any]:
-    """Return the public half as the JWK that `GET /securitydomain/upload` carries."""
+    """Return the public exchange key as the JWK that `GET /securitydomain/upload` returns."""
     key, certificate = open_exchange(stored)
     numbers = key.public_key().public_numbers()
     return {
@@ -69,7 +69,7 @@ def transfer_jwk(stored: dict[str, str]) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=8)
-def _load(private_der: bytes) -> rsa.RSAPrivateKey:
+def _load_exchange_key(private_der: bytes) -> rsa.RSAPrivateKey:
     key = serialization.load_der_private_key(private_der, None, unsafe_skip_rsa_key_validation=True)
     if not isinstance(key, rsa.RSAPrivateKey):
         raise TypeError("an exchange key is an RSA key")

@@ -27,7 +27,7 @@ MAX_RANDOM_BYTES: Final = 128
 _TAG_BYTES: Final = 16
 _IV_BYTES: Final = 12
 
-_ENCRYPTIONS: Final[dict[str, Callable[[], padding.AsymmetricPadding]]] = {
+_RSA_PADDINGS: Final[dict[str, Callable[[], padding.AsymmetricPadding]]] = {
     "RSA-OAEP": lambda: padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None),  # noqa: S303 - RFC 7518 defines RSA-OAEP with SHA-1
     "RSA-OAEP-256": lambda: padding.OAEP(padding.MGF1(hashes.SHA256()), hashes.SHA256(), None),
     "RSA1_5": padding.PKCS1v15,
@@ -45,11 +45,12 @@ _OPERATIONS: Final = {
     "sign": ("/keys/sign/action", "sign"),
     "verify": ("/keys/verify/action", "verify"),
 }
-_STOPPED_BY_DATES: Final = frozenset({"encrypt", "wrapKey", "sign"})
+_NEEDS_VALID_DATES: Final = frozenset({"encrypt", "wrapKey", "sign"})
 """A key that is not yet or no longer valid still decrypts, unwraps and verifies."""
 
 
-def _use(call: Call) -> Response:
+def _use_key(call: Call) -> Response:
+    """Handle a cryptographic operation with a key; the path names the operation."""
     action, operation = _OPERATIONS[call.match["operation"].lower()]
     name = call.match["name"]
     hsm = state.load_active(call, action, scope=f"/keys/{name}")
@@ -59,20 +60,21 @@ def _use(call: Call) -> Response:
     kid = f"https://{call.request.host}/keys/{document['name']}/{version['version']}"
     if operation == "verify":
         return state.answer(call, 200, {"value": _verify(version, body)})
-    result = _PERFORM[operation](version, body)
-    members = {"alg": body.get("alg"), "kid": kid, **result}
+    output = _OPERATION_FUNCTIONS[operation](version, body)
+    members = {"alg": body.get("alg"), "kid": kid, **output}
     if state.is_vault(hsm):
         del members["alg"]
     return state.answer(call, 200, dict(sorted(members.items())))
 
 
 def _require_usable(version: keystore.Version, operation: str, now: int) -> None:
+    """Raise a 403 if a key is disabled, doesn't permit the operation or is outside its dates."""
     attributes = version["attributes"]
     if not attributes["enabled"]:
         raise LabFault(403, "Forbidden", f"Operation {operation} is not allowed on a disabled key.")
     if operation not in version["ops"]:
         raise LabFault(403, "Forbidden", f"Operation {operation} is not permitted on this key.")
-    if operation not in _STOPPED_BY_DATES:
+    if operation not in _NEEDS_VALID_DATES:
         return
     if attributes.get("nbf", now) > now or attributes.get("exp", now + 1) <= now:
         raise LabFault(
@@ -80,17 +82,18 @@ def _require_usable(version: keystore.Version, operation: str, now: int) -> None
         )
 
 
-def _bytes(body: Fields, member: str) -> bytes:
-    found = body.get(member)
-    if not isinstance(found, str) or not found:
+def _decode_member(body: Fields, member: str) -> bytes:
+    """Return the bytes of a base64url member of a request; raise a 400 if it is invalid."""
+    encoded = body.get(member)
+    if not isinstance(encoded, str) or not encoded:
         raise LabFault(400, "BadParameter", f"Property '{member}' has an invalid value.")
     try:
-        return unb64(found)
+        return unb64(encoded)
     except JoseError:
         raise LabFault(400, "BadParameter", f"Property '{member}' is not base64url.") from None
 
 
-def _unsupported(body: Fields) -> LabFault:
+def _algorithm_fault(body: Fields) -> LabFault:
     return LabFault(
         400, "BadParameter", f"The algorithm '{body.get('alg')}' does not fit this key."
     )
@@ -99,9 +102,9 @@ def _unsupported(body: Fields) -> LabFault:
 def _encrypt(version: keystore.Version, body: Fields) -> Fields:
     if version["kty"] == "oct-HSM":
         return _oct_encrypt(version, body)
-    key, scheme = _rsa(version, body)
+    key, scheme = _rsa_key_and_padding(version, body)
     try:
-        return {"value": b64(key.public_key().encrypt(_bytes(body, "value"), scheme))}
+        return {"value": b64(key.public_key().encrypt(_decode_member(body, "value"), scheme))}
     except ValueError:
         raise LabFault(400, "BadParameter", "The value is too long for this key.") from None
 
@@ -109,48 +112,49 @@ def _encrypt(version: keystore.Version, body: Fields) -> Fields:
 def _decrypt(version: keystore.Version, body: Fields) -> Fields:
     if version["kty"] == "oct-HSM":
         return _oct_decrypt(version, body)
-    key, scheme = _rsa(version, body)
+    key, scheme = _rsa_key_and_padding(version, body)
     try:
-        return {"value": b64(key.decrypt(_bytes(body, "value"), scheme))}
+        return {"value": b64(key.decrypt(_decode_member(body, "value"), scheme))}
     except ValueError:
         raise LabFault(400, "BadParameter", "Decryption failed.") from None
 
 
-def _rsa(
+def _rsa_key_and_padding(
     version: keystore.Version, body: Fields
 ) -> tuple[rsa.RSAPrivateKey, padding.AsymmetricPadding]:
-    scheme = _ENCRYPTIONS.get(str(body.get("alg")))
+    scheme = _RSA_PADDINGS.get(str(body.get("alg")))
     if version["kty"] != "RSA-HSM" or scheme is None:
-        raise _unsupported(body)
+        raise _algorithm_fault(body)
     key = keystore.load_private(version["material"])
     if not isinstance(key, rsa.RSAPrivateKey):
-        raise _unsupported(body)
+        raise _algorithm_fault(body)
     return key, scheme()
 
 
 def _oct_key(version: keystore.Version, body: Fields, suffix: str) -> bytes:
+    """Return a symmetric key; raise a 400 unless `alg` is `A`, the key's bits, and `suffix`."""
     raw = base64.b64decode(version["material"])
     if body.get("alg") != f"A{len(raw) * 8}{suffix}":
-        raise _unsupported(body)
+        raise _algorithm_fault(body)
     return raw
 
 
 def _oct_encrypt(version: keystore.Version, body: Fields) -> Fields:
-    plaintext = _bytes(body, "value")
+    plaintext = _decode_member(body, "value")
     if str(body.get("alg")).endswith("GCM"):
         key = _oct_key(version, body, "GCM")
         iv = secrets.token_bytes(_IV_BYTES)
-        aad = _bytes(body, "aad") if body.get("aad") else None
+        aad = _decode_member(body, "aad") if body.get("aad") else None
         sealed = AESGCM(key).encrypt(iv, plaintext, aad)
-        extra = {"aad": body["aad"]} if aad else {}
+        aad_member = {"aad": body["aad"]} if aad else {}
         tag = b64(sealed[-_TAG_BYTES:])
-        return {"value": b64(sealed[:-_TAG_BYTES]), "iv": b64(iv), "tag": tag, **extra}
-    padded = str(body.get("alg")).endswith("PAD")
-    key = _oct_key(version, body, "CBCPAD" if padded else "CBC")
-    if padded:
+        return {"value": b64(sealed[:-_TAG_BYTES]), "iv": b64(iv), "tag": tag, **aad_member}
+    is_padded = str(body.get("alg")).endswith("PAD")
+    key = _oct_key(version, body, "CBCPAD" if is_padded else "CBC")
+    if is_padded:
         padder = block_padding.PKCS7(128).padder()
         plaintext = padder.update(plaintext) + padder.finalize()
-    iv = _bytes(body, "iv") if body.get("iv") else secrets.token_bytes(16)
+    iv = _decode_member(body, "iv") if body.get("iv") else secrets.token_bytes(16)
     try:
         encryptor = Cipher(algorithms.AES(key), modes.CBC(iv)).encryptor()
         sealed = encryptor.update(plaintext) + encryptor.finalize()
@@ -160,17 +164,19 @@ def _oct_encrypt(version: keystore.Version, body: Fields) -> Fields:
 
 
 def _oct_decrypt(version: keystore.Version, body: Fields) -> Fields:
-    sealed, iv = _bytes(body, "value"), _bytes(body, "iv")
+    sealed, iv = _decode_member(body, "value"), _decode_member(body, "iv")
     try:
         if str(body.get("alg")).endswith("GCM"):
             key = _oct_key(version, body, "GCM")
-            aad = _bytes(body, "aad") if body.get("aad") else None
-            return {"value": b64(AESGCM(key).decrypt(iv, sealed + _bytes(body, "tag"), aad))}
-        padded = str(body.get("alg")).endswith("PAD")
-        key = _oct_key(version, body, "CBCPAD" if padded else "CBC")
+            aad = _decode_member(body, "aad") if body.get("aad") else None
+            return {
+                "value": b64(AESGCM(key).decrypt(iv, sealed + _decode_member(body, "tag"), aad))
+            }
+        is_padded = str(body.get("alg")).endswith("PAD")
+        key = _oct_key(version, body, "CBCPAD" if is_padded else "CBC")
         decryptor = Cipher(algorithms.AES(key), modes.CBC(iv)).decryptor()
         plaintext = decryptor.update(sealed) + decryptor.finalize()
-        if padded:
+        if is_padded:
             unpadder = block_padding.PKCS7(128).unpadder()
             plaintext = unpadder.update(plaintext) + unpadder.finalize()
     except (ValueError, InvalidTag):
@@ -182,7 +188,9 @@ def _wrap(version: keystore.Version, body: Fields) -> Fields:
     if version["kty"] != "oct-HSM":
         return _encrypt(version, body)
     try:
-        return {"value": b64(aes_key_wrap(_oct_key(version, body, "KW"), _bytes(body, "value")))}
+        return {
+            "value": b64(aes_key_wrap(_oct_key(version, body, "KW"), _decode_member(body, "value")))
+        }
     except ValueError:
         raise LabFault(400, "BadParameter", "The value is no key that can be wrapped.") from None
 
@@ -191,20 +199,24 @@ def _unwrap(version: keystore.Version, body: Fields) -> Fields:
     if version["kty"] != "oct-HSM":
         return _decrypt(version, body)
     try:
-        key = aes_key_unwrap(_oct_key(version, body, "KW"), _bytes(body, "value"))
+        key = aes_key_unwrap(_oct_key(version, body, "KW"), _decode_member(body, "value"))
     except (ValueError, InvalidUnwrap):
         raise LabFault(400, "BadParameter", "Decryption failed.") from None
     return {"value": b64(key)}
 
 
-def _signing(
+def _signing_parameters(
     version: keystore.Version, body: Fields, digest: bytes
 ) -> tuple[Any, tuple[Any, ...], int]:
-    """Return the key, the arguments after the digest, and the size of an EC coordinate."""
+    """Return the private key, the arguments for its `sign` and `verify`, and a coordinate size.
+
+    The size is that of an elliptic-curve coordinate in bytes, and 0 for an RSA key. Raise a 400
+    if the algorithm doesn't match the key or the digest.
+    """
     alg = str(body.get("alg"))
     algorithm = _HASHES.get(alg[2:5])
     if algorithm is None or len(digest) != algorithm.digest_size:
-        raise _unsupported(body)
+        raise _algorithm_fault(body)
     key = keystore.load_private(version["material"])
     prehashed = utils.Prehashed(algorithm)
     if isinstance(key, rsa.RSAPrivateKey) and alg[:2] in {"RS", "PS"}:
@@ -214,35 +226,38 @@ def _signing(
         return key, (scheme, prehashed), 0
     if isinstance(key, ec.EllipticCurvePrivateKey) and alg.startswith("ES"):
         return key, (ec.ECDSA(prehashed),), (key.curve.key_size + 7) // 8
-    raise _unsupported(body)
+    raise _algorithm_fault(body)
 
 
-def _mac(version: keystore.Version, body: Fields, value: bytes) -> bytes:
+def _compute_mac(version: keystore.Version, body: Fields, value: bytes) -> bytes:
     algorithm = _HASHES.get(str(body.get("alg")).removeprefix("HS"))
     if algorithm is None or not str(body["alg"]).startswith("HS"):
-        raise _unsupported(body)
+        raise _algorithm_fault(body)
     return hmac.digest(base64.b64decode(version["material"]), value, algorithm.name)
 
 
 def _sign(version: keystore.Version, body: Fields) -> Fields:
-    digest = _bytes(body, "value")
+    digest = _decode_member(body, "value")
     if version["kty"] == "oct-HSM":
-        return {"value": b64(_mac(version, body, digest))}
-    key, arguments, size = _signing(version, body, digest)
+        return {"value": b64(_compute_mac(version, body, digest))}
+    key, arguments, coordinate_size = _signing_parameters(version, body, digest)
     signature = key.sign(digest, *arguments)
-    if size:
+    if coordinate_size:
         r, s = utils.decode_dss_signature(signature)
-        signature = r.to_bytes(size, "big") + s.to_bytes(size, "big")
+        signature = r.to_bytes(coordinate_size, "big") + s.to_bytes(coordinate_size, "big")
     return {"value": b64(signature)}
 
 
 def _verify(version: keystore.Version, body: Fields) -> bool:
-    digest, signature = _bytes(body, "digest"), _bytes(body, "value")
+    digest, signature = _decode_member(body, "digest"), _decode_member(body, "value")
     if version["kty"] == "oct-HSM":
-        return hmac.compare_digest(_mac(version, body, digest), signature)
-    key, arguments, size = _signing(version, body, digest)
-    if size:
-        r, s = (int.from_bytes(half, "big") for half in (signature[:size], signature[size:]))
+        return hmac.compare_digest(_compute_mac(version, body, digest), signature)
+    key, arguments, coordinate_size = _signing_parameters(version, body, digest)
+    if coordinate_size:
+        r, s = (
+            int.from_bytes(half, "big")
+            for half in (signature[:coordinate_size], signature[coordinate_size:])
+        )
         signature = utils.encode_dss_signature(r, s)
     try:
         key.public_key().verify(signature, digest, *arguments)
@@ -251,7 +266,7 @@ def _verify(version: keystore.Version, body: Fields) -> bool:
     return True
 
 
-_PERFORM: Final[dict[str, Callable[[keystore.Version, Fields], Fields]]] = {
+_OPERATION_FUNCTIONS: Final[dict[str, Callable[[keystore.Version, Fields], Fields]]] = {
     "encrypt": _encrypt,
     "decrypt": _decrypt,
     "wrapKey": _wrap,
@@ -260,7 +275,7 @@ _PERFORM: Final[dict[str, Callable[[keystore.Version, Fields], Fields]]] = {
 }
 
 
-def _random(call: Call) -> Response:
+def _get_random_bytes(call: Call) -> Response:
     state.load_active(call, "/rng/action", scope="/keys")
     count = call.request.json_object().get("count")
     if not isinstance(count, int) or not 1 <= count <= MAX_RANDOM_BYTES:
@@ -270,6 +285,6 @@ def _random(call: Call) -> Response:
 
 _PATH: Final = f"/keys/{KEY_NAME}(/{VERSION})?/(?P<operation>{'|'.join(_OPERATIONS)})"
 ROUTES: Final[tuple[Route, ...]] = (
-    *(Route(host, "POST", _PATH, _use, auth, hsm_fault) for host, auth in state.KEY_HOSTS),
-    *hsm_routes(("POST", "/rng", _random)),
+    *(Route(host, "POST", _PATH, _use_key, auth, hsm_fault) for host, auth in state.KEY_HOSTS),
+    *hsm_routes(("POST", "/rng", _get_random_bytes)),
 )

@@ -29,97 +29,117 @@ DEFAULT_POLICY: Final = {
     "lifetimeActions": [{"trigger": {"timeBeforeExpiry": "P30D"}, "action": {"type": "Notify"}}],
     "attributes": {"expiryTime": None},
 }
-_SHOWS_EXTERNAL: Final = re.compile(r"20(2[6-9]|[3-9]\d)-")
+_API_VERSIONS_WITH_EXTERNAL_KEY: Final = re.compile(r"20(2[6-9]|[3-9]\d)-")
 """API versions in which a key shows whether its material is outside Azure."""
 
-_KEY_SIZES: Final = {"RSA-HSM": 2048, "oct-HSM": 256, "EC-HSM": 0}
+_DEFAULT_KEY_SIZES: Final = {"RSA-HSM": 2048, "oct-HSM": 256, "EC-HSM": 0}
 
 
-def _name(call: Call) -> str:
+def _key_name(call: Call) -> str:
     return str(call.match["name"])
 
 
-def _load(call: Call, action: str) -> dict[str, Any]:
-    """Check the right at the scope of the named key, or of all keys."""
-    named = "name" in call.match.re.groupindex
-    return state.load_active(call, action, scope=f"/keys/{_name(call)}" if named else "/keys")
+def _load_hsm(call: Call, action: str) -> dict[str, Any]:
+    """Return the active HSM after checking the permission on the named key, or on all keys."""
+    has_key_name = "name" in call.match.re.groupindex
+    return state.load_active(
+        call, action, scope=f"/keys/{_key_name(call)}" if has_key_name else "/keys"
+    )
 
 
-def _find(call: Call, action: str) -> tuple[dict[str, Any], keystore.KeyDocument, keystore.Version]:
+def _find_key(
+    call: Call, action: str
+) -> tuple[dict[str, Any], keystore.KeyDocument, keystore.Version]:
     """Return the HSM, and the key and version that a request names; the newest by default."""
-    hsm = _load(call, action)
+    hsm = _load_hsm(call, action)
     version = call.match.groupdict().get("version") or ""
-    return hsm, *keystore.find(call.tx, hsm["name"], _name(call), version)
+    return hsm, *keystore.find(call.tx, hsm["name"], _key_name(call), version)
 
 
-def _shown(
+def _respond_with_key(
     call: Call, hsm: dict[str, Any], document: keystore.KeyDocument, version: keystore.Version
 ) -> Response:
     return state.answer(call, 200, keystore.bundle(call.tx, hsm, document["name"], version))
 
 
-def _changed(call: Call, effect: str, hsm: dict[str, Any], what: str) -> None:
-    """Name what a call changed; answer 503 where the HSM's other region takes no writes."""
-    refuse = call.lab.settings.writes_when_primary_lost == "refuse"
-    if refuse and regions.is_down(call.tx, hsm["location"]):
+def _record_write(call: Call, effect: str, hsm: dict[str, Any], changed_path: str) -> None:
+    """Record a write for the call log.
+
+    Raise a 503 instead if the HSM's primary region is down and the settings say that only the
+    primary accepts writes.
+    """
+    needs_primary = call.lab.settings.writes_when_primary_lost == "refuse"
+    if needs_primary and regions.is_down(call.tx, hsm["location"]):
         raise LabFault(503, "ServiceUnavailable", "The primary region takes all writes.")
-    call.effect, call.target = effect, f"{hsm['name']}/{what}"
+    call.effect, call.target = effect, f"{hsm['name']}/{changed_path}"
 
 
 def _create(call: Call) -> Response:
-    hsm = _load(call, "/keys/create")
+    hsm = _load_hsm(call, "/keys/create")
     body = call.request.json_object()
     kty = keystore.KINDS.get(str(body.get("kty")))
     if kty is None:
         raise LabFault(400, "BadParameter", f"The key type '{body.get('kty')}' is not supported.")
-    size = int(body.get("key_size") or _KEY_SIZES[kty])
+    size = int(body.get("key_size") or _DEFAULT_KEY_SIZES[kty])
     material = keystore.generate_material(call.lab, kty, size, str(body.get("crv") or "P-256"))
     version = keystore.new_version(kty, material, call.tx.now_ms, body=body)
-    return _add(call, hsm, _kind_kept(call, hsm, version))
+    return _add_version(call, hsm, _apply_protection_type(call, hsm, version))
 
 
-def _kind_kept(call: Call, hsm: dict[str, Any], version: dict[str, Any]) -> dict[str, Any]:
-    """Return the version marked as a software key, where a vault was asked for one."""
+def _apply_protection_type(
+    call: Call, hsm: dict[str, Any], version: dict[str, Any]
+) -> dict[str, Any]:
+    """Return the version, marked as a software key if a vault got a key type without `-HSM`.
+
+    Raise a 400 for an HSM-protected key in a Standard vault.
+    """
     body = call.request.json_object()
     requested = str(body.get("kty") or (body.get("key") or {}).get("kty"))
     if state.is_vault(hsm) and not requested.endswith("-HSM"):
         return {**version, "software": True}
-    _refuse_in_standard(call, hsm, version)
+    _refuse_hsm_key_in_standard_vault(call, hsm, version)
     return version
 
 
-def _refuse_in_standard(call: Call, hsm: dict[str, Any], version: dict[str, Any]) -> None:
-    """Refuse a key of an HSM in a vault of the Standard tier."""
-    found = call.tx.get(VAULT, hsm["arm_id"].lower()) if state.is_vault(hsm) else None
-    if found is None or version.get("software"):
+def _refuse_hsm_key_in_standard_vault(
+    call: Call, hsm: dict[str, Any], version: dict[str, Any]
+) -> None:
+    """Raise a 400 for an HSM-protected key in a vault of the Standard tier."""
+    vault = call.tx.get(VAULT, hsm["arm_id"].lower()) if state.is_vault(hsm) else None
+    if vault is None or version.get("software"):
         return
-    if found["resource"]["properties"]["sku"]["name"].lower() == "standard":
+    if vault["resource"]["properties"]["sku"]["name"].lower() == "standard":
         text = "Hardware key operation not allowed on standard vault."
         raise LabFault(400, "BadParameter", text)
 
 
-def _add(call: Call, hsm: dict[str, Any], version: dict[str, Any]) -> Response:
-    document = keystore.add_version(call.tx, hsm["name"], _name(call), version)
+def _add_version(call: Call, hsm: dict[str, Any], version: dict[str, Any]) -> Response:
+    document = keystore.add_version(call.tx, hsm["name"], _key_name(call), version)
     rotation.plan(call.tx, hsm, document)
-    _changed(call, "hsm.key.create", hsm, f"{document['name']}/{version['version']}")
-    return _shown(call, hsm, document, version)
+    _record_write(call, "hsm.key.create", hsm, f"{document['name']}/{version['version']}")
+    return _respond_with_key(call, hsm, document, version)
 
 
 def _import(call: Call) -> Response:
-    hsm = _load(call, "/keys/import/action")
+    hsm = _load_hsm(call, "/keys/import/action")
     body = call.request.json_object()
     jwk = body.get("key") or {}
     kty = keystore.KINDS.get(str(jwk.get("kty")).removesuffix("-HSM"))
     try:
-        material = _imported(jwk, kty)
+        material = _material_from_jwk(jwk, kty)
     except (KeyError, TypeError, ValueError):
         raise LabFault(400, "BadParameter", "key must be a JWK with its private parts.") from None
     requested = {**body, "key_ops": jwk.get("key_ops")}
     version = keystore.new_version(kty or "", material, call.tx.now_ms, body=requested)
-    return _add(call, hsm, _kind_kept(call, hsm, version))
+    return _add_version(call, hsm, _apply_protection_type(call, hsm, version))
 
 
-def _imported(jwk: dict[str, Any], kty: str | None) -> bytes:
+def _material_from_jwk(jwk: dict[str, Any], kty: str | None) -> bytes:
+    """Return the private key of a JWK as DER, or a symmetric key as raw bytes.
+
+    Raise `KeyError`, `TypeError` or `ValueError` if the JWK is incomplete or invalid.
+    """
+
     def number(member: str) -> int:
         return int.from_bytes(unb64(jwk[member]), "big")
 
@@ -143,25 +163,28 @@ def _imported(jwk: dict[str, Any], kty: str | None) -> bytes:
 
 
 def _get(call: Call) -> Response:
-    hsm, document, found = _find(call, "/keys/read/action")
-    shown = keystore.bundle(call.tx, hsm, document["name"], found)
-    if not _SHOWS_EXTERNAL.match(call.request.query.get("api-version", "")):
-        shown["attributes"].pop("external_key", None)
-    return state.answer(call, 200, shown)
+    hsm, document, version = _find_key(call, "/keys/read/action")
+    bundle = keystore.bundle(call.tx, hsm, document["name"], version)
+    if not _API_VERSIONS_WITH_EXTERNAL_KEY.match(call.request.query.get("api-version", "")):
+        bundle["attributes"].pop("external_key", None)
+    return state.answer(call, 200, bundle)
 
 
 def _page_size(call: Call) -> int:
     text = call.request.query.get("maxresults") or str(PAGE)
-    found = whole_number(text)
-    if not found:
+    size = whole_number(text)
+    if not size:
         raise LabFault(400, "BadParameter", "maxresults must be a number from 1 to 25.")
-    return min(found, PAGE)
+    return min(size, PAGE)
 
 
-def _page(call: Call, items: list[tuple[str, dict[str, Any]]]) -> Response:
-    """Answer one page; `items` has one more than fits where another page follows."""
+def _respond_with_page(call: Call, items: list[tuple[str, dict[str, Any]]]) -> Response:
+    """Respond with one page of `items`, which are pairs of skip token and list item.
+
+    If there are more items than the page size, the response links to the next page.
+    """
     limit = _page_size(call)
-    body: dict[str, Any] = {"value": [item for _, item in items[:limit]]}
+    body: dict[str, Any] = {"value": [listed_key for _, listed_key in items[:limit]]}
     if len(items) > limit:
         version = quote(call.request.query.get("api-version", ""))
         token = quote(items[limit - 1][0], safe="")
@@ -172,73 +195,78 @@ def _page(call: Call, items: list[tuple[str, dict[str, Any]]]) -> Response:
     return state.answer(call, 200, body)
 
 
-def _documents(call: Call, hsm: dict[str, Any], kind: str) -> Iterator[tuple[str, dict[str, Any]]]:
+def _read_page(call: Call, hsm: dict[str, Any], kind: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Return the documents of the requested page, and one more if another page follows."""
     after = call.request.query.get("$skiptoken", "")
     return call.tx.find(kind, f"{hsm['name']}/", after=after, limit=_page_size(call) + 1)
 
 
-def _newest(call: Call, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
+def _newest_list_item(call: Call, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
     newest = document["versions"][-1]
     return keystore.list_item(call.tx, hsm, document["name"], newest, with_version=False)
 
 
 def _list(call: Call) -> Response:
-    hsm = _load(call, "/keys/read/action")
-    found = _documents(call, hsm, keystore.KEY)
-    return _page(call, [(key, _newest(call, hsm, one)) for key, one in found])
+    hsm = _load_hsm(call, "/keys/read/action")
+    documents = _read_page(call, hsm, keystore.KEY)
+    return _respond_with_page(
+        call, [(key, _newest_list_item(call, hsm, document)) for key, document in documents]
+    )
 
 
-def _versions(call: Call) -> Response:
-    hsm, document, _ = _find(call, "/keys/read/action")
+def _list_versions(call: Call) -> Response:
+    hsm, document, _ = _find_key(call, "/keys/read/action")
     after = call.request.query.get("$skiptoken", "")
-    found = [
-        (mark, keystore.list_item(call.tx, hsm, document["name"], one, with_version=True))
-        for number, one in enumerate(document["versions"])
-        if (mark := f"{number:04}") > after
-    ]
-    return _page(call, found)
+    items = []
+    for number, version in enumerate(document["versions"]):
+        skip_token = f"{number:04}"
+        if skip_token > after:
+            listed = keystore.list_item(call.tx, hsm, document["name"], version, with_version=True)
+            items.append((skip_token, listed))
+    return _respond_with_page(call, items)
 
 
 def _update(call: Call) -> Response:
-    hsm, document, found = _find(call, "/keys/write/action")
+    hsm, document, version = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
     requested = body.get("attributes") or {}
     for attribute in ("enabled", "nbf", "exp"):
         if requested.get(attribute) is not None:
-            found["attributes"][attribute] = requested[attribute]
-    found["attributes"]["updated"] = call.tx.now_ms // 1000
-    if (found.get("release_policy") or {}).get("immutable") and body.get("release_policy"):
+            version["attributes"][attribute] = requested[attribute]
+    version["attributes"]["updated"] = call.tx.now_ms // 1000
+    if (version.get("release_policy") or {}).get("immutable") and body.get("release_policy"):
         raise LabFault(400, "BadParameter", "The release policy of this key is immutable.")
-    found |= keystore.release_members(body)
+    version |= keystore.release_members(body)
     if body.get("key_ops") is not None:
-        found["ops"] = list(body["key_ops"])
+        version["ops"] = list(body["key_ops"])
     if body.get("tags") is not None:
-        found["tags"] = body["tags"]
-    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _name(call)), document)
-    _changed(call, "hsm.key.update", hsm, f"{document['name']}/{found['version']}")
-    return _shown(call, hsm, document, found)
+        version["tags"] = body["tags"]
+    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _key_name(call)), document)
+    _record_write(call, "hsm.key.update", hsm, f"{document['name']}/{version['version']}")
+    return _respond_with_key(call, hsm, document, version)
 
 
 def _rotate(call: Call) -> Response:
-    hsm, document, _ = _find(call, "/keys/rotate/action")
+    hsm, document, _ = _find_key(call, "/keys/rotate/action")
     if not state.is_vault(hsm) and "rotation_policy" not in document:
         text = f"The key {document['name']} has no rotation policy: set one before it is rotated."
         raise LabFault(400, "BadParameter", text)
-    return _add(call, hsm, rotation.next_version(call.lab, call.tx.now_ms, document))
+    return _add_version(call, hsm, rotation.next_version(call.lab, call.tx.now_ms, document))
 
 
-def _policy(call: Call) -> Response:
-    return _shown_policy(call, _find(call, "/keys/read/action")[1])
+def _get_rotation_policy(call: Call) -> Response:
+    _, document, _ = _find_key(call, "/keys/read/action")
+    return _respond_with_policy(call, document)
 
 
-def _shown_policy(call: Call, document: keystore.KeyDocument) -> Response:
+def _respond_with_policy(call: Call, document: keystore.KeyDocument) -> Response:
     policy = document.get("rotation_policy", DEFAULT_POLICY)
-    identity = f"https://{call.request.host}/keys/{document['name']}/rotationpolicy"
-    return state.answer(call, 200, {"id": identity, **policy})
+    policy_id = f"https://{call.request.host}/keys/{document['name']}/rotationpolicy"
+    return state.answer(call, 200, {"id": policy_id, **policy})
 
 
-def _set_policy(call: Call) -> Response:
-    hsm, document, _ = _find(call, "/keys/write/action")
+def _set_rotation_policy(call: Call) -> Response:
+    hsm, document, _ = _find_key(call, "/keys/write/action")
     body = call.request.json_object()
     rotation.check(body)
     seconds = call.tx.now_ms // 1000
@@ -247,81 +275,89 @@ def _set_policy(call: Call) -> Response:
         "lifetimeActions": body.get("lifetimeActions") or [],
         "attributes": attributes,
     }
-    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _name(call)), document)
+    call.tx.put(keystore.KEY, keystore.key_id(hsm["name"], _key_name(call)), document)
     rotation.plan(call.tx, hsm, document)
-    _changed(call, "hsm.key.rotation-policy", hsm, document["name"])
-    return _shown_policy(call, document)
+    _record_write(call, "hsm.key.rotation-policy", hsm, document["name"])
+    return _respond_with_policy(call, document)
 
 
 def _deleted_bundle(call: Call, hsm: dict[str, Any], document: dict[str, Any]) -> dict[str, Any]:
     newest = document["versions"][-1]
-    found = keystore.bundle(call.tx, hsm, document["name"], newest)
-    return {**found, **keystore.deleted_members(call.tx, hsm, document)}
+    bundle = keystore.bundle(call.tx, hsm, document["name"], newest)
+    return {**bundle, **keystore.deleted_members(call.tx, hsm, document)}
 
 
 def _delete(call: Call) -> Response:
-    hsm, document, _ = _find(call, "/keys/delete")
+    hsm, document, _ = _find_key(call, "/keys/delete")
     document["deleted"] = call.tx.now_ms // 1000
-    key = keystore.key_id(hsm["name"], _name(call))
+    key = keystore.key_id(hsm["name"], _key_name(call))
     call.tx.delete(keystore.KEY, key)
     call.tx.put(keystore.DELETED_KEY, key, document)
-    _changed(call, "hsm.key.delete", hsm, document["name"])
+    _record_write(call, "hsm.key.delete", hsm, document["name"])
     return state.answer(call, 200, _deleted_bundle(call, hsm, document))
 
 
 def _find_deleted(call: Call, hsm: dict[str, Any]) -> dict[str, Any]:
-    name = _name(call)
+    name = _key_name(call)
     missing = LabFault(404, "KeyNotFound", f"Deleted Key not found: {name}")
     return call.tx.require(keystore.DELETED_KEY, keystore.key_id(hsm["name"], name), missing)
 
 
 def _get_deleted(call: Call) -> Response:
-    hsm = _load(call, "/keys/deletedKeys/read/action")
+    hsm = _load_hsm(call, "/keys/deletedKeys/read/action")
     return state.answer(call, 200, _deleted_bundle(call, hsm, _find_deleted(call, hsm)))
 
 
 def _list_deleted(call: Call) -> Response:
-    hsm = _load(call, "/keys/deletedKeys/read/action")
+    hsm = _load_hsm(call, "/keys/deletedKeys/read/action")
     items = [
-        (key, {**_newest(call, hsm, one), **keystore.deleted_members(call.tx, hsm, one)})
-        for key, one in _documents(call, hsm, keystore.DELETED_KEY)
+        (
+            key,
+            {
+                **_newest_list_item(call, hsm, document),
+                **keystore.deleted_members(call.tx, hsm, document),
+            },
+        )
+        for key, document in _read_page(call, hsm, keystore.DELETED_KEY)
     ]
-    return _page(call, items)
+    return _respond_with_page(call, items)
 
 
 def _recover(call: Call) -> Response:
-    hsm = _load(call, "/keys/deletedKeys/recover/action")
+    hsm = _load_hsm(call, "/keys/deletedKeys/recover/action")
     document = _find_deleted(call, hsm)
     del document["deleted"]
-    key = keystore.key_id(hsm["name"], _name(call))
+    key = keystore.key_id(hsm["name"], _key_name(call))
     call.tx.delete(keystore.DELETED_KEY, key)
     call.tx.put(keystore.KEY, key, document)
-    _changed(call, "hsm.key.recover", hsm, document["name"])
-    return _shown(call, hsm, document, document["versions"][-1])
+    _record_write(call, "hsm.key.recover", hsm, document["name"])
+    return _respond_with_key(call, hsm, document, document["versions"][-1])
 
 
 def _purge(call: Call) -> Response:
-    hsm = _load(call, "/keys/deletedKeys/delete")
+    hsm = _load_hsm(call, "/keys/deletedKeys/delete")
     document = _find_deleted(call, hsm)
     _, protected = state.deletion_policy(call.tx, hsm)
     if protected:
         raise LabFault(403, "Forbidden", "Purge protection is on; the key cannot be purged.")
-    call.tx.delete(keystore.DELETED_KEY, keystore.key_id(hsm["name"], _name(call)))
-    _changed(call, "hsm.key.purge", hsm, document["name"])
+    call.tx.delete(keystore.DELETED_KEY, keystore.key_id(hsm["name"], _key_name(call)))
+    _record_write(call, "hsm.key.purge", hsm, document["name"])
     return replace(state.answer(call, 204, None), body=b"")
 
 
 def _backup(call: Call) -> Response:
-    hsm, document, _ = _find(call, "/keys/backup/action")
-    compact = seal_direct(_backup_key(call, hsm), json.dumps(document).encode(), BACKUP_KID)
+    hsm, document, _ = _find_key(call, "/keys/backup/action")
+    compact = seal_direct(
+        _backup_protection_key(call, hsm), json.dumps(document).encode(), BACKUP_KID
+    )
     return state.answer(call, 200, {"value": b64(compact.encode())})
 
 
-def _backup_key(call: Call, hsm: dict[str, Any]) -> bytes:
-    """Return what a single key's backup is bound to.
+def _backup_protection_key(call: Call, hsm: dict[str, Any]) -> bytes:
+    """Return the key that encrypts the backup of a single key.
 
-    For an HSM that is its security domain, so any HSM of the same domain restores it; for a
-    vault its geography and subscription.
+    For an HSM it is derived from the security domain, so that any HSM of the same domain can
+    restore the backup. For a vault it is bound to the geography and the subscription.
     """
     if not state.is_vault(hsm):
         return protection_key(state.domain_of(call.tx, hsm), BACKUP_KID)
@@ -332,16 +368,16 @@ def _backup_key(call: Call, hsm: dict[str, Any]) -> bytes:
 
 
 def _restore(call: Call) -> Response:
-    hsm = _load(call, "/keys/restore/action")
+    hsm = _load_hsm(call, "/keys/restore/action")
     try:
         compact = unb64(str(call.request.json_object().get("value"))).decode()
-        document = json.loads(open_direct(compact, _backup_key(call, hsm)))
+        document = json.loads(open_direct(compact, _backup_protection_key(call, hsm)))
     except (JoseError, ValueError):
-        bound = "geography and subscription" if state.is_vault(hsm) else "security domain"
+        binding = "geography and subscription" if state.is_vault(hsm) else "security domain"
         raise LabFault(
-            400, "BadParameter", f"The backup does not open with this one's {bound}."
+            400, "BadParameter", f"The backup does not open with this one's {binding}."
         ) from None
-    _refuse_in_standard(call, hsm, document["versions"][-1])
+    _refuse_hsm_key_in_standard_vault(call, hsm, document["versions"][-1])
     name = document["name"]
     key = keystore.key_id(hsm["name"], name)
     if call.tx.get(keystore.DELETED_KEY, key) is not None:
@@ -349,8 +385,8 @@ def _restore(call: Call) -> Response:
     if call.tx.get(keystore.KEY, key) is not None:
         raise LabFault(409, "Conflict", f"A key named {name} exists already.")
     call.tx.put(keystore.KEY, key, document)
-    _changed(call, "hsm.key.restore", hsm, name)
-    return _shown(call, hsm, document, document["versions"][-1])
+    _record_write(call, "hsm.key.restore", hsm, name)
+    return _respond_with_key(call, hsm, document, document["versions"][-1])
 
 
 KEY_NAME: Final = "(?P<name>[0-9a-zA-Z-]{1,127})"
@@ -366,9 +402,9 @@ ROUTES: Final[tuple[Route, ...]] = tuple(
         ("POST", _KEY + "/create", _create),
         ("POST", _KEY + "/backup", _backup),
         ("POST", _KEY + "/rotate", _rotate),
-        ("GET", _KEY + "/rotationpolicy", _policy),
-        ("PUT", _KEY + "/rotationpolicy", _set_policy),
-        ("GET", _KEY + "/versions", _versions),
+        ("GET", _KEY + "/rotationpolicy", _get_rotation_policy),
+        ("PUT", _KEY + "/rotationpolicy", _set_rotation_policy),
+        ("GET", _KEY + "/versions", _list_versions),
         ("GET", f"{_KEY}(/{VERSION}|/)?", _get),
         ("PATCH", f"{_KEY}(/{VERSION}|/)?", _update),
         ("PUT", _KEY + "/?", _import),

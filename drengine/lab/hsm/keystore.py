@@ -1,9 +1,9 @@
-"""Keys at rest: one document per key with all its versions, and their wire form.
+"""Stored keys: one document for each key with all its versions, and their JSON in responses.
 
-A version keeps its private key as PKCS#8 (or raw bytes for `oct-HSM`) and, apart from
-it, the public part as it goes over the wire, so that listing thousands of keys loads no
-key. Version ids, times and tags survive backup and restore; host names do not belong
-to a key and are put in when it is shown.
+A version stores its private key as PKCS#8 (or raw bytes for `oct-HSM`) and, separately, the
+public part as it is sent, so that listing thousands of keys loads no private key. Version ids,
+times and tags survive backup and restore. Host names aren't stored with a key; they are added
+to each response.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ DEFAULT_OPS: Final = {
     "oct-HSM": ["encrypt", "decrypt", "wrapKey", "unwrapKey"],
 }
 KINDS: Final = {name: f"{kty}-HSM" for kty in ("RSA", "EC", "oct") for name in (kty, f"{kty}-HSM")}
-"""The service makes every key an HSM key."""
+"""The stored key type by requested type: the service turns every key into an HSM key."""
 
 Version: TypeAlias = dict[str, Any]
 KeyDocument: TypeAlias = dict[str, Any]
@@ -82,45 +82,52 @@ def load_private(material: str) -> PrivateKeyTypes:
 def new_version(
     kty: str, material: bytes, now_ms: int, *, body: dict[str, Any] | None = None
 ) -> Version:
-    """Return a version document around private key material.
+    """Return the document of a new key version with the given private key material.
 
-    `body` is the request that makes it: key_ops, attributes, tags.
+    `body` is the request that creates it, with `key_ops`, `attributes` and `tags`.
     """
     requested = body or {}
     stored = base64.b64encode(material).decode()
     seconds = now_ms // 1000
-    attributes = requested.get("attributes") or {}
+    requested_attributes = requested.get("attributes") or {}
+    version_id = secrets.token_hex(16)
+    public = {} if kty == "oct-HSM" else public_part(stored)
+    key_ops = list(requested.get("key_ops") or DEFAULT_OPS[kty])
+    attributes = {
+        "created": seconds,
+        "updated": seconds,
+        "enabled": requested_attributes.get("enabled", True) is not False,
+    }
+    for name in ("nbf", "exp"):
+        if requested_attributes.get(name):
+            attributes[name] = int(requested_attributes[name])
+    if requested_attributes.get("external_key"):
+        attributes["external_key"] = requested_attributes["external_key"]
     return {
-        "version": secrets.token_hex(16),
+        "version": version_id,
         "kty": kty,
         "material": stored,
-        "public": {} if kty == "oct-HSM" else public_part(stored),
-        "ops": list(requested.get("key_ops") or DEFAULT_OPS[kty]),
-        "attributes": {
-            "created": seconds,
-            "updated": seconds,
-            "enabled": attributes.get("enabled", True) is not False,
-            **{name: int(attributes[name]) for name in ("nbf", "exp") if attributes.get(name)},
-            **{name: attributes[name] for name in ("external_key",) if attributes.get(name)},
-        },
+        "public": public,
+        "ops": key_ops,
+        "attributes": attributes,
         "tags": requested.get("tags") or {},
         **release_members(requested),
     }
 
 
 def release_members(body: dict[str, Any]) -> dict[str, Any]:
-    """Return what a request says about releasing the key, as it is stored."""
-    found: dict[str, Any] = {}
+    """Return `exportable` and `release_policy` in their stored form, if a request has them."""
+    members: dict[str, Any] = {}
     if (body.get("attributes") or {}).get("exportable"):
-        found["exportable"] = True
+        members["exportable"] = True
     policy = body.get("release_policy")
     if policy:
-        found["release_policy"] = {
+        members["release_policy"] = {
             "contentType": policy.get("contentType") or "application/json; charset=utf-8",
             "data": policy.get("data"),
             "immutable": bool(policy.get("immutable")),
         }
-    return found
+    return members
 
 
 def public_part(material: str) -> dict[str, Any]:
@@ -144,7 +151,10 @@ def public_part(material: str) -> dict[str, Any]:
 
 
 def add_version(tx: Tx, hsm: str, name: str, version: Version) -> KeyDocument:
-    """Write a version as the newest of a key, making the key if there is none."""
+    """Store a version as the newest of a key, creating the key if necessary.
+
+    Raise a 409 if a deleted key has the name, or at the limit of versions or keys.
+    """
     key = key_id(hsm, name)
     if tx.get(DELETED_KEY, key) is not None:
         raise deleted_conflict(name)
@@ -159,7 +169,7 @@ def add_version(tx: Tx, hsm: str, name: str, version: Version) -> KeyDocument:
 
 
 def deleted_conflict(name: str) -> LabFault:
-    """Return the refusal to use the name of a deleted key."""
+    """Return the error for reusing the name of a deleted key."""
     return LabFault(
         409,
         "Conflict",
@@ -169,11 +179,11 @@ def deleted_conflict(name: str) -> LabFault:
 
 
 def find(tx: Tx, hsm: str, name: str, version: str = "") -> tuple[KeyDocument, Version]:
-    """Return a key and one of its versions, the newest if none is named."""
+    """Return a key and one of its versions, the newest by default; raise a 404 if missing."""
     document = tx.get(KEY, key_id(hsm, name))
     versions = document["versions"] if document else []
     if version:
-        versions = [one for one in versions if one["version"] == version.lower()]
+        versions = [candidate for candidate in versions if candidate["version"] == version.lower()]
     if document is None or not versions:
         raise LabFault(
             404,
@@ -200,38 +210,42 @@ def bundle(tx: Tx, hsm: dict[str, Any], name: str, version: Version) -> dict[str
     retention, protected = state.deletion_policy(tx, hsm)
     attributes = wire_attributes(version, retention, protected=protected)
     if state.is_vault(hsm) and not attributes["exportable"]:
-        del attributes["exportable"]  # only HSMs always say it
+        del attributes["exportable"]  # only HSMs report it when it is false
     kid = f"https://{state.host_of(hsm['name'])}/keys/{name}/{version['version']}"
-    found = {
+    kty = version["kty"].removesuffix("-HSM") if version.get("software") else version["kty"]
+    key_bundle = {
         "attributes": attributes,
         "key": {
             **version["public"],
             "key_ops": version["ops"],
             "kid": kid,
-            "kty": version["kty"].removesuffix("-HSM" if version.get("software") else " "),
+            "kty": kty,
         },
     }
     if version.get("release_policy"):
-        found["release_policy"] = version["release_policy"]
+        key_bundle["release_policy"] = version["release_policy"]
     if version["tags"]:
-        found["tags"] = version["tags"]
-    return found
+        key_bundle["tags"] = version["tags"]
+    return key_bundle
 
 
 def list_item(
     tx: Tx, hsm: dict[str, Any], name: str, version: Version, *, with_version: bool
 ) -> dict[str, Any]:
     """Return a key or one of its versions as an item of a list."""
-    full = bundle(tx, hsm, name, version)
-    kid = full["key"]["kid"]
-    item = {"attributes": full["attributes"], "kid": kid if with_version else kid.rsplit("/", 1)[0]}
-    if "tags" in full:
-        item["tags"] = full["tags"]
-    return item
+    key_bundle = bundle(tx, hsm, name, version)
+    kid = key_bundle["key"]["kid"]
+    summary = {
+        "attributes": key_bundle["attributes"],
+        "kid": kid if with_version else kid.rsplit("/", 1)[0],
+    }
+    if "tags" in key_bundle:
+        summary["tags"] = key_bundle["tags"]
+    return summary
 
 
 def deleted_members(tx: Tx, hsm: dict[str, Any], document: KeyDocument) -> dict[str, Any]:
-    """Return what the wire form of a deleted key has in addition."""
+    """Return the additional members in the JSON of a deleted key."""
     retention, _ = state.deletion_policy(tx, hsm)
     return {
         "deletedDate": document["deleted"],

@@ -1,16 +1,16 @@
-"""Who reaches an HSM over which way: firewall, trusted services, private endpoints, DNS.
+"""Network access to an HSM or vault: firewall, trusted services, private endpoints, DNS.
 
-The operator comes from one public address (a setting), and in a landing zone from a hub
-network. A managed instance comes from its virtual network. A caller in a network resolves the
-HSM's name the way that network does, and reaches a private address only through an endpoint that
+The operator connects from one public address (a setting), and in a landing zone from a hub
+network. A managed instance connects from its virtual network. A caller in a network resolves the
+HSM's name as that network does, and reaches a private address only through an endpoint that
 is approved, in the same or a peered network, and in a region that is up.
 Managed instances count as trusted services unless the settings say otherwise.
 
 Rules:
-- what comes over a private endpoint passes the firewall;
-- `publicNetworkAccess: Disabled` closes the public way to all but trusted services with
-  the bypass, as Key Vault documents it;
-- rules for virtual networks count for vaults only: HSMs have no service endpoints;
+- requests through a private endpoint pass the firewall;
+- `publicNetworkAccess: Disabled` blocks public access except for trusted services with
+the bypass, as Key Vault documents it;
+- rules for virtual networks apply to vaults only: HSMs have no service endpoints;
 - the authentication challenge comes before the firewall.
 """
 
@@ -30,7 +30,7 @@ from drengine.lab.store import Tx
 RESOURCE: Final = "arm.network"
 CONNECTION: Final = "arm.hsm.connection"
 CUT: Final = "lab.network-cut"
-"""By lower-cased id of a virtual network: it reaches nothing."""
+"""The virtual networks that reach nothing, by lower-cased id; `*` stands for all networks."""
 LAYOUT: Final = ("lab.meta", "private-network")
 """Exists in a private estate. With hubs it has their `subscription`, and the operator's `network`
 and `region`."""
@@ -57,7 +57,7 @@ class Origin:
 
 
 class NoRoute(Exception):
-    """A host cannot be reached from a virtual network; `code` is SQL's for it."""
+    """A host cannot be reached from a virtual network; `code` is SQL's error code for that."""
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -75,8 +75,8 @@ def operator_origin(tx: Tx, host: str, settings: Settings) -> Origin:
 
 def origin_of(tx: Tx, request: Request, settings: Settings) -> Origin:
     """Return where a request comes from."""
-    who = request.principal
-    if who is None or who.kind != "identity":
+    principal = request.principal
+    if principal is None or principal.kind != "identity":
         try:
             return operator_origin(tx, request.host, settings)
         except NoRoute:  # on a connection that was opened before the path broke
@@ -93,19 +93,23 @@ def origin_of(tx: Tx, request: Request, settings: Settings) -> Origin:
 
 
 def require_access(tx: Tx, hsm: dict[str, Any], origin: Origin) -> None:
-    """Check that the firewall of an HSM or vault lets a request in."""
-    found = tx.get(hsm.get("arm_kind", "arm.hsm"), hsm["arm_id"].lower())
-    if found is None or origin.private:
+    """Raise a 403 if the firewall of an HSM or vault blocks requests from `origin`."""
+    stored = tx.get(hsm.get("arm_kind", "arm.hsm"), hsm["arm_id"].lower())
+    if stored is None or origin.private:
         return
-    properties = found["resource"]["properties"]
+    properties = stored["resource"]["properties"]
     rules = properties.get("networkAcls") or {}
-    closed = str(properties.get("publicNetworkAccess")).lower() == "disabled"
-    if not closed and str(rules.get("defaultAction") or "Allow").lower() != "deny":
+    is_public_access_disabled = str(properties.get("publicNetworkAccess")).lower() == "disabled"
+    if (
+        not is_public_access_disabled
+        and str(rules.get("defaultAction") or "Allow").lower() != "deny"
+    ):
         return
     if origin.trusted and str(rules.get("bypass")).lower() == "azureservices":
         return
-    subnets = (rules.get("virtualNetworkRules") or ()) if "arm_kind" in hsm else ()
-    if not closed and _is_listed(rules, subnets, origin):
+    is_vault = "arm_kind" in hsm
+    subnets = (rules.get("virtualNetworkRules") or ()) if is_vault else ()
+    if not is_public_access_disabled and _matches_firewall_rule(rules, subnets, origin):
         return
     raise LabFault(
         403,
@@ -114,40 +118,46 @@ def require_access(tx: Tx, hsm: dict[str, Any], origin: Origin) -> None:
     )
 
 
-def _is_listed(rules: dict[str, Any], subnets: Sequence[dict[str, Any]], origin: Origin) -> bool:
+def _matches_firewall_rule(
+    rules: dict[str, Any], subnets: Sequence[dict[str, Any]], origin: Origin
+) -> bool:
     address = ipaddress.ip_address(origin.address)
     for rule in rules.get("ipRules") or ():
         if address in ipaddress.ip_network(rule["value"], strict=False):
             return True
-    names = [str(rule.get("id", "")).lower() for rule in subnets]
-    return bool(origin.network) and any(one.startswith(f"{origin.network}/") for one in names)
+    subnet_ids = [str(rule.get("id", "")).lower() for rule in subnets]
+    return bool(origin.network) and any(
+        subnet_id.startswith(f"{origin.network}/") for subnet_id in subnet_ids
+    )
 
 
 def log_if_open(tx: Tx, name: str) -> None:
     """Record in the call log that an activated HSM of a private estate accepts every address."""
     hsm = tx.get("hsm", name.lower()) or {}
-    found = tx.get("arm.hsm", hsm["arm_id"].lower()) if hsm.get("phase") == "active" else None
-    if found is None or tx.get(*LAYOUT) is None:
+    stored = tx.get("arm.hsm", hsm["arm_id"].lower()) if hsm.get("phase") == "active" else None
+    if stored is None or tx.get(*LAYOUT) is None:
         return
-    properties = found["resource"]["properties"]
+    properties = stored["resource"]["properties"]
     if str(properties["publicNetworkAccess"]).lower() == "disabled":
         return
     rules = properties["networkAcls"]
-    ranges = (ipaddress.IPv4Network(one["value"], strict=False) for one in rules["ipRules"])
-    lists_all = any(one.prefixlen == 0 for one in ipaddress.collapse_addresses(ranges))
-    if lists_all or str(rules["defaultAction"]).lower() != "deny":
+    ranges = (ipaddress.IPv4Network(rule["value"], strict=False) for rule in rules["ipRules"])
+    allows_every_address = any(
+        address_range.prefixlen == 0 for address_range in ipaddress.collapse_addresses(ranges)
+    )
+    if allows_every_address or str(rules["defaultAction"]).lower() != "deny":
         tx.log_effect(OPEN_WITH_KEYS, hsm["name"], {"networkAcls": rules})
 
 
 def route(tx: Tx, vnet: str, host: str, *, can_be_cut: bool = True) -> bool:
-    """Return whether a virtual network reaches a host privately; False is the public way.
+    """Return True if a virtual network reaches a host privately, False if publicly.
 
-    It raises `NoRoute` where the name does not resolve, or the address is not reachable.
+    Raise `NoRoute` if the name does not resolve, or the address is not reachable.
     """
     if can_be_cut and (tx.get(CUT, vnet) is not None or tx.get(CUT, "*") is not None):
         raise NoRoute(NO_ROUTE)
     name, _, domain = host.partition(".")
-    endpoints = _endpoints(tx, f"{name}!vault" if domain.startswith("vault.") else name)
+    endpoints = _ready_endpoints(tx, f"{name}!vault" if domain.startswith("vault.") else name)
     if not endpoints:
         return False
     zone = linked_zone(tx, vnet, ZONES.get(domain, ""))
@@ -155,47 +165,52 @@ def route(tx: Tx, vnet: str, host: str, *, can_be_cut: bool = True) -> bool:
         return False
     record = tx.get(RESOURCE, f"{zone}/a/{name}")
     if record is None:
-        # the public name is an alias of the private zone's: no record there, no address
+        # The public name is an alias into the private zone, so it needs a record there.
         raise NoRoute(NO_NAME)
-    addresses = {one["ipv4Address"] for one in record["properties"].get("aRecords") or ()}
+    addresses = {a_record["ipv4Address"] for a_record in record["properties"].get("aRecords") or ()}
     for endpoint in endpoints:
         is_up = not regions.is_down(tx, endpoint["region"])
-        if is_up and endpoint["address"] in addresses and _touches(tx, vnet, endpoint["network"]):
+        if (
+            is_up
+            and endpoint["address"] in addresses
+            and _is_same_or_peered(tx, vnet, endpoint["network"])
+        ):
             return True
     raise NoRoute(NO_ROUTE)
 
 
-def _endpoints(tx: Tx, name: str) -> list[dict[str, Any]]:
+def _ready_endpoints(tx: Tx, name: str) -> list[dict[str, Any]]:
     """Return the approved connections of an HSM or vault whose endpoint is ready."""
     hsm = tx.get("hsm", name)
     if hsm is None:
         return []
-    found = [one for _, one in tx.find(CONNECTION, f"{hsm['arm_id'].lower()}/")]
-    return [
-        {**one, "region": endpoint["location"] or ""}
-        for one in found
-        if one["status"] == "Approved"
-        and (endpoint := tx.get(RESOURCE, one["endpoint"].lower())) is not None
-        and tx.now_ms >= endpoint["ready_ms"]
-    ]
+    endpoints = []
+    for _, connection in tx.find(CONNECTION, f"{hsm['arm_id'].lower()}/"):
+        if connection["status"] != "Approved":
+            continue
+        endpoint = tx.get(RESOURCE, connection["endpoint"].lower())
+        if endpoint is not None and tx.now_ms >= endpoint["ready_ms"]:
+            endpoints.append({**connection, "region": endpoint["location"] or ""})
+    return endpoints
 
 
 def linked_zone(tx: Tx, vnet: str, name: str) -> str | None:
-    """Return the id of the private DNS zone of this name that is linked to a network."""
-    for key, doc in tx.find(RESOURCE):
+    """Return the id of the private DNS zone `name` that is linked to a network, or None."""
+    for key, link in tx.find(RESOURCE):
         if f"/privatednszones/{name}/virtualnetworklinks/" not in key:
             continue
-        linked = (doc["properties"].get("virtualNetwork") or {}).get("id", "")
-        if linked.lower() == vnet:
+        network_id = (link["properties"].get("virtualNetwork") or {}).get("id", "")
+        if network_id.lower() == vnet:
             return key.partition("/virtualnetworklinks/")[0]
     return None
 
 
-def _touches(tx: Tx, vnet: str, other: str) -> bool:
-    if vnet == other:
+def _is_same_or_peered(tx: Tx, vnet: str, other_vnet: str) -> bool:
+    if vnet == other_vnet:
         return True
     peerings = tx.find(RESOURCE, f"{vnet}/virtualnetworkpeerings/")
     return any(
-        (doc["properties"].get("remoteVirtualNetwork") or {}).get("id", "").lower() == other
-        for _, doc in peerings
+        (peering["properties"].get("remoteVirtualNetwork") or {}).get("id", "").lower()
+        == other_vnet
+        for _, peering in peerings
     )

@@ -1,12 +1,12 @@
 """Full backups, full restores and restores of one key: requests and jobs.
 
 Rules:
-- One at a time per HSM.
-- What goes wrong after the 202 (storage, rights there, a foreign or damaged backup) ends
-  the job as Failed; it is not an HTTP error.
-- During a restore the data plane answers nothing but the state of that restore.
+- An HSM runs one of these operations at a time.
+- An error after the 202 (storage, permissions on it, a foreign or damaged backup) ends the job
+as Failed; it is not an HTTP error.
+- During a restore the data plane refuses every request except for the status of that restore.
 - A full restore replaces all keys and all role assignments: the person who ran it may have no
-  rights afterwards.
+permissions afterwards.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from drengine.lab.store import Tx
 
 JOB_DOC: Final = "hsm.job"
 INJECTED: Final = "lab.fault.job"
-"""By job id: a fault has decided that this job fails."""
+"""The jobs that an injected fault makes fail, by job id."""
 RUN: Final = "hsm.operation"
 IDENTITY: Final = "arm.identity"
 _CONTAINER_URI: Final = re.compile(
@@ -39,16 +39,19 @@ _CONTENTS: Final = {
     "roles": roles.ASSIGNMENT,
     "definitions": roles.DEFINITION,
 }
-"""Part of a backup's contents -> kind of its documents."""
-_BACKUP_NEEDS: Final = "crdw"
-_RESTORE_NEEDS: Final = "rl"
+"""The kind of the documents in each field of a backup's contents."""
+_BACKUP_PERMISSIONS: Final = "crdw"
+_RESTORE_PERMISSIONS: Final = "rl"
 
 
 def storage_of(parameters: dict[str, Any]) -> dict[str, Any]:
-    """Return where a request wants its backup, checked for form only."""
+    """Return container and SAS from a request's storage parameters, or raise a 400.
+
+    Only the syntax is checked. The token is None if the HSM is to use its managed identity.
+    """
     uri = str(parameters.get("storageResourceUri") or "")
-    found = _CONTAINER_URI.fullmatch(uri)
-    if found is None:
+    match = _CONTAINER_URI.fullmatch(uri)
+    if match is None:
         raise LabFault(400, "BadParameter", "storageResourceUri must be the URI of a container.")
     token = str(parameters.get("token") or "").removeprefix("?")
     by_identity = parameters.get("useManagedIdentity") is True
@@ -56,8 +59,8 @@ def storage_of(parameters: dict[str, Any]) -> dict[str, Any]:
         raise LabFault(400, "BadParameter", "Either token or useManagedIdentity is needed.")
     return {
         "uri": uri.rstrip("/"),
-        "account": found["account"].lower(),
-        "container": found["container"],
+        "account": match["account"].lower(),
+        "container": match["container"],
         "token": token or None,
     }
 
@@ -65,9 +68,10 @@ def storage_of(parameters: dict[str, Any]) -> dict[str, Any]:
 def begin(
     tx: Tx, settings: Settings, hsm: dict[str, Any], kind: str, **payload: Any
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Write the job of a `backup` or `restore`, schedule it, and return document and payload.
+    """Store and schedule a job of the kind `backup` or `restore`; return document and payload.
 
-    The payload has `verb`, `storage` and what the verb needs.
+    `payload` has `verb`, `storage` and the verb's own parameters. Raise a `LabFault` if the HSM
+    is running another operation.
     """
     verb = payload["verb"]
     if hsm.get("busy") is not None:
@@ -86,18 +90,18 @@ def begin(
         "restore": settings.restore,
         "selective": settings.selective_restore,
     }.get(verb, settings.backup / 2)
-    full = {"hsm": hsm["name"], "kind": kind, "job": job["jobId"], **payload}
-    tx.schedule(RUN, full, tx.now_ms + int(seconds * 1000))
-    return job, full
+    job_payload = {"hsm": hsm["name"], "kind": kind, "job": job["jobId"], **payload}
+    tx.schedule(RUN, job_payload, tx.now_ms + int(seconds * 1000))
+    return job, job_payload
 
 
 def _new_job(kind: str, verb: str, now_ms: int) -> dict[str, Any]:
-    checking = verb.startswith("pre")
+    is_precheck = verb.startswith("pre")
     return {
         "jobId": uuid.uuid4().hex,
         "kind": kind,
         "status": "InProgress",
-        "statusDetails": f"Pre Full {kind} operation is in progress" if checking else None,
+        "statusDetails": f"Pre Full {kind} operation is in progress" if is_precheck else None,
         "error": None,
         "startTime": now_ms // 1000,
         "endTime": None,
@@ -105,7 +109,10 @@ def _new_job(kind: str, verb: str, now_ms: int) -> dict[str, Any]:
     }
 
 
-def _begin(call: Call, hsm: dict[str, Any], kind: str, **payload: Any) -> dict[str, Any]:
+def _begin_requested_job(
+    call: Call, hsm: dict[str, Any], kind: str, **payload: Any
+) -> dict[str, Any]:
+    """Begin a request's job, apply an injected fault to it, and record it for the call log."""
     job, _ = begin(call.tx, call.lab.settings, hsm, kind, **payload)
     rule = call.lab.faults.job_rule(payload["verb"])
     if rule is not None:
@@ -115,53 +122,56 @@ def _begin(call: Call, hsm: dict[str, Any], kind: str, **payload: Any) -> dict[s
     return job
 
 
-def _accepted(call: Call, job: dict[str, Any]) -> Response:
+def _respond_accepted(call: Call, job: dict[str, Any]) -> Response:
     url = f"https://{call.request.host}/{job['kind']}/{job['jobId']}/pending"
     headers = {"azure-asyncoperation": url, **call.retry_headers(own=True)}
-    return state.answer(call, 202, _wire(job), headers)
+    return state.answer(call, 202, _job_body(job), headers)
 
 
-def _wire(job: dict[str, Any]) -> dict[str, Any]:
+def _job_body(job: dict[str, Any]) -> dict[str, Any]:
     names = ["endTime", "error", "jobId", "startTime", "status", "statusDetails"]
     if job["kind"] == "backup":
         names.insert(0, "azureStorageBlobContainerUri")
     return {name: job[name] for name in names}
 
 
-def _backup(call: Call) -> Response:
+def _start_backup(call: Call) -> Response:
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
     folder = folder_name(hsm["display_name"], call.tx.now_ms, call.lab.settings)
-    return _accepted(
-        call, _begin(call, hsm, "backup", verb="backup", storage=storage, folder=folder)
+    return _respond_accepted(
+        call,
+        _begin_requested_job(call, hsm, "backup", verb="backup", storage=storage, folder=folder),
     )
 
 
-def _require_checks(call: Call) -> None:
-    """Refuse a check beforehand where the request's version of the API has none."""
+def _require_precheck_support(call: Call) -> None:
+    """Raise a 404 if the request's API version has no pre-backup and pre-restore checks."""
     version = call.request.query.get("api-version", "")
-    if version in _WITHOUT_CHECKS:
+    if version in _API_VERSIONS_WITHOUT_PRECHECKS:
         raise LabFault(404, "NotFound", f"The version {version} has no such operation.")
 
 
-_WITHOUT_CHECKS: Final = ("7.2", "7.3", "7.4", "7.5")
+_API_VERSIONS_WITHOUT_PRECHECKS: Final = ("7.2", "7.3", "7.4", "7.5")
 
 
-def _prebackup(call: Call) -> Response:
-    _require_checks(call)
+def _start_prebackup(call: Call) -> Response:
+    _require_precheck_support(call)
     hsm = state.load_active(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
-    return _accepted(call, _begin(call, hsm, "backup", verb="prebackup", storage=storage))
+    return _respond_accepted(
+        call, _begin_requested_job(call, hsm, "backup", verb="prebackup", storage=storage)
+    )
 
 
 def folder_name(hsm: str, now_ms: int, settings: Settings) -> str:
-    """Return the folder of a backup begun now: UTC to hundredths of a second."""
+    """Return the folder name of a backup that starts now, with UTC to hundredths of a second."""
     moment = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
     name = hsm.lower() if settings.backup_folder_case == "lower" else hsm
     return f"mhsm-{name}-{moment:%Y%m%d%H%M%S}{moment.microsecond // 10_000:02}"
 
 
-def _restore_request(call: Call, folder_member: str) -> dict[str, Any]:
+def _parse_restore_request(call: Call, folder_member: str) -> dict[str, Any]:
     body = call.request.json_object()
     folder = str(body.get(folder_member) or "").strip("/")
     if not folder:
@@ -172,33 +182,39 @@ def _restore_request(call: Call, folder_member: str) -> dict[str, Any]:
     return {"storage": storage_of(parameters), "folder": folder}
 
 
-def _restore(call: Call) -> Response:
+def _start_restore(call: Call) -> Response:
     hsm = state.load_active(call, "/restore/start/action")
-    request = _restore_request(call, "folderToRestore")
+    request = _parse_restore_request(call, "folderToRestore")
     settings = call.lab.settings
     if hsm.get("regions") and settings.restore_in_two_regions == "refuse":
         raise LabFault(400, "BadRequest", "The Managed HSM is extended to another region.")
-    found = missing_backup(settings, hsm, call.tx.now_ms)
-    if found is not None and settings.restore_without_backup == "refuse":
-        raise LabFault(400, "BadParameter", found)
-    return _accepted(call, _begin(call, hsm, "restore", verb="restore", **request))
+    reason = check_backup_prerequisite(settings, hsm, call.tx.now_ms)
+    if reason is not None and settings.restore_without_backup == "refuse":
+        raise LabFault(400, "BadParameter", reason)
+    return _respond_accepted(
+        call, _begin_requested_job(call, hsm, "restore", verb="restore", **request)
+    )
 
 
-def _prerestore(call: Call) -> Response:
-    _require_checks(call)
+def _start_prerestore(call: Call) -> Response:
+    _require_precheck_support(call)
     hsm = state.load_active(call, "/restore/start/action")
-    request = _restore_request(call, "folderToRestore")
-    return _accepted(call, _begin(call, hsm, "restore", verb="prerestore", **request))
+    request = _parse_restore_request(call, "folderToRestore")
+    return _respond_accepted(
+        call, _begin_requested_job(call, hsm, "restore", verb="prerestore", **request)
+    )
 
 
-def _selective(call: Call) -> Response:
+def _start_selective_restore(call: Call) -> Response:
     name = call.match["name"]
     hsm = state.load_active(call, "/restore/start/action")
-    request = _restore_request(call, "folder")
-    return _accepted(call, _begin(call, hsm, "restore", verb="selective", key=name, **request))
+    request = _parse_restore_request(call, "folder")
+    return _respond_accepted(
+        call, _begin_requested_job(call, hsm, "restore", verb="selective", key=name, **request)
+    )
 
 
-def _pending(call: Call) -> Response:
+def _get_job_status(call: Call) -> Response:
     kind = call.match["kind"].lower()
     hsm = state.load(call)
     roles.require(call, hsm["name"], f"/{kind}/status/action")
@@ -206,17 +222,17 @@ def _pending(call: Call) -> Response:
         state.refuse_while_restoring(call, hsm)
     missing = LabFault(404, "NotFound", f"There is no {kind} job of that id.")
     job = call.tx.require(JOB_DOC, f"{hsm['name']}/{kind}/{call.match['job'].lower()}", missing)
-    return state.answer(call, 200, _wire(job), call.retry_headers())
+    return state.answer(call, 200, _job_body(job), call.retry_headers())
 
 
-def missing_backup(settings: Settings, hsm: dict[str, Any], now_ms: int) -> str | None:
-    """Return why the destination's own backup does not do for a restore, None if it does."""
+def check_backup_prerequisite(settings: Settings, hsm: dict[str, Any], now_ms: int) -> str | None:
+    """Return why the destination HSM's own last backup doesn't permit a restore, else None."""
     if not settings.restore_requires_backup:
         return None
-    taken = hsm.get("backed_up_ms")
-    if not taken:
-        return _NO_BACKUP
-    is_old = now_ms - taken >= _AGE_MS
+    backed_up_ms = hsm.get("backed_up_ms")
+    if not backed_up_ms:
+        return _NO_BACKUP_TEXT
+    is_old = now_ms - backed_up_ms >= _BACKUP_AGE_MS
     if settings.backup_age_rule == "within-30-minutes" and is_old:
         return "The full backup of this Managed HSM is older than 30 minutes."
     if settings.backup_age_rule == "at-least-30-minutes" and not is_old:
@@ -224,12 +240,12 @@ def missing_backup(settings: Settings, hsm: dict[str, Any], now_ms: int) -> str 
     return None
 
 
-_AGE_MS: Final = 30 * 60 * 1000
-_NO_BACKUP: Final = "A full backup of this Managed HSM is required before a restore."
+_BACKUP_AGE_MS: Final = 30 * 60 * 1000
+_NO_BACKUP_TEXT: Final = "A full backup of this Managed HSM is required before a restore."
 
 
 def run(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: do what the request asked for, and write down how it ended."""
+    """Run a scheduled backup or restore job and store its outcome."""
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, payload["hsm"])
         key = f"{payload['hsm']}/{payload['kind']}/{payload['job']}"
@@ -240,7 +256,7 @@ def run(lab: Lab, payload: dict[str, Any]) -> None:
             _perform(lab, tx, hsm, job, payload)
             job["status"] = "Succeeded"
         except (LabFault, backup_blobs.BackupError) as error:
-            _fail(lab, job, error)
+            _mark_failed(lab, job, error)
         job["endTime"] = tx.now_ms // 1000
         hsm["busy"] = None
         if hsm.get("restoring") == payload["job"]:
@@ -259,13 +275,15 @@ def _perform(
     if injected is not None:
         raise backup_blobs.BackupError(injected["message"])
     storage = payload["storage"]
-    refused = payload["kind"] == "restore" and lab.settings.restore_from_immutable == "refuse"
-    if refused and blob.is_immutable(tx, storage["account"], storage["container"]):
+    refuses_immutable = (
+        payload["kind"] == "restore" and lab.settings.restore_from_immutable == "refuse"
+    )
+    if refuses_immutable and blob.is_immutable(tx, storage["account"], storage["container"]):
         raise backup_blobs.BackupError("The container has an immutability policy.")
     _VERBS[verb](lab, tx, hsm, job, payload)
 
 
-def _fail(lab: Lab, job: dict[str, Any], error: Exception) -> None:
+def _mark_failed(lab: Lab, job: dict[str, Any], error: Exception) -> None:
     job["status"] = "Failed"
     job["statusDetails"] = f"{job['kind'].capitalize()} failed."
     if lab.settings.restore_failed_error == "null":
@@ -278,18 +296,16 @@ def _fail(lab: Lab, job: dict[str, Any], error: Exception) -> None:
 
 def identity_of(tx: Tx, hsm: dict[str, Any]) -> str | None:
     """Return the principal of the user-assigned identity attached to the HSM, if any."""
-    resource = tx.get("arm.hsm", hsm["arm_id"].lower())
-    attached = ((resource or {}).get("resource", {}).get("identity") or {}).get(
-        "userAssignedIdentities"
-    ) or {}
-    for identity in attached:
-        found = tx.get(IDENTITY, identity.lower())
-        if found is not None:
-            return str(found["principalId"])
+    stored = tx.get("arm.hsm", hsm["arm_id"].lower()) or {}
+    hsm_identity = stored.get("resource", {}).get("identity") or {}
+    for identity_id in hsm_identity.get("userAssignedIdentities") or {}:
+        identity = tx.get(IDENTITY, identity_id.lower())
+        if identity is not None:
+            return str(identity["principalId"])
     return None
 
 
-def _authorize(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any], need: str) -> None:
+def _authorize_storage(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any], need: str) -> None:
     storage = payload["storage"]
     principal = None if storage["token"] else identity_of(tx, hsm)
     blob.authorize_hsm_storage(
@@ -300,7 +316,7 @@ def _authorize(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any], need: str) 
 def _do_backup(
     _lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
-    _authorize(tx, hsm, payload, _BACKUP_NEEDS)
+    _authorize_storage(tx, hsm, payload, _BACKUP_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
     blobs = backup_blobs.seal(
         snapshot(tx, hsm["name"]),
@@ -316,15 +332,15 @@ def _do_backup(
 
 def snapshot(tx: Tx, hsm: str) -> backup_blobs.Contents:
     """Return everything that a full backup holds."""
-    found = {
-        name: {key.removeprefix(f"{hsm}/"): one for key, one in tx.find(kind, f"{hsm}/")}
+    documents_by_field = {
+        name: {key.removeprefix(f"{hsm}/"): document for key, document in tx.find(kind, f"{hsm}/")}
         for name, kind in _CONTENTS.items()
     }
-    return backup_blobs.Contents(**found)
+    return backup_blobs.Contents(**documents_by_field)
 
 
 def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> backup_blobs.Contents:
-    _authorize(tx, hsm, payload, _RESTORE_NEEDS)
+    _authorize_storage(tx, hsm, payload, _RESTORE_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
 
     def read(name: str) -> bytes | None:
@@ -336,9 +352,10 @@ def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> backup
 def _do_restore(
     lab: Lab, tx: Tx, hsm: dict[str, Any], _job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
-    found = missing_backup(lab.settings, hsm, tx.now_ms)
-    if found is not None:
-        raise backup_blobs.BackupError(found)
+    """Replace all keys, deleted keys, role assignments and custom roles with the backup's."""
+    reason = check_backup_prerequisite(lab.settings, hsm, tx.now_ms)
+    if reason is not None:
+        raise backup_blobs.BackupError(reason)
     contents = _read_backup(tx, hsm, payload)
     tx = regions.seen_from(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     for name, kind in _CONTENTS.items():
@@ -351,9 +368,10 @@ def _do_restore(
             rotation.plan(tx, hsm, document)
 
 
-def _do_selective(
+def _do_selective_restore(
     lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
+    """Restore the versions of one key that the HSM doesn't have; existing versions stay."""
     contents = _read_backup(tx, hsm, payload)
     tx = regions.seen_from(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     name = payload["key"].lower()
@@ -363,16 +381,21 @@ def _do_selective(
     key = keystore.key_id(hsm["name"], name)
     if tx.get(keystore.DELETED_KEY, key) is not None:
         raise backup_blobs.BackupError(f"The key {payload['key']} is deleted; purge it first.")
-    present = tx.get(keystore.KEY, key)
-    kept = {one["version"] for one in present["versions"]} if present else set()
-    restored = [one for one in backed_up["versions"] if one["version"] not in kept]
-    if present is None:
+    existing_key = tx.get(keystore.KEY, key)
+    existing_versions = (
+        {version["version"] for version in existing_key["versions"]} if existing_key else set()
+    )
+    restored = [
+        version for version in backed_up["versions"] if version["version"] not in existing_versions
+    ]
+    if existing_key is None:
         tx.put(keystore.KEY, key, backed_up)
     elif restored:
-        present["versions"] = sorted(
-            [*present["versions"], *restored], key=lambda one: int(one["attributes"]["created"])
+        existing_key["versions"] = sorted(
+            [*existing_key["versions"], *restored],
+            key=lambda version: int(version["attributes"]["created"]),
         )
-        tx.put(keystore.KEY, key, present)
+        tx.put(keystore.KEY, key, existing_key)
     job["statusDetails"] = (
         f"Number of successful key versions restored: {len(restored)}, "
         f"Number of key versions could not overwrite: {len(backed_up['versions']) - len(restored)}"
@@ -382,7 +405,7 @@ def _do_selective(
 def _check_backup(
     _lab: Lab, tx: Tx, hsm: dict[str, Any], job: dict[str, Any], payload: dict[str, Any]
 ) -> None:
-    _authorize(tx, hsm, payload, _BACKUP_NEEDS)
+    _authorize_storage(tx, hsm, payload, _BACKUP_PERMISSIONS)
     job["statusDetails"] = None
 
 
@@ -398,13 +421,13 @@ _VERBS: Final = {
     "prebackup": _check_backup,
     "restore": _do_restore,
     "prerestore": _check_restore,
-    "selective": _do_selective,
+    "selective": _do_selective_restore,
 }
 ROUTES: Final = hsm_routes(
-    ("POST", "/backup", _backup),
-    ("POST", "/prebackup", _prebackup),
-    ("PUT", "/restore", _restore),
-    ("PUT", "/prerestore", _prerestore),
-    ("PUT", "/keys/(?P<name>[0-9a-zA-Z-]{1,127})/restore", _selective),
-    ("GET", "/(?P<kind>backup|restore)/(?P<job>[0-9a-f]{32})/pending", _pending),
+    ("POST", "/backup", _start_backup),
+    ("POST", "/prebackup", _start_prebackup),
+    ("PUT", "/restore", _start_restore),
+    ("PUT", "/prerestore", _start_prerestore),
+    ("PUT", "/keys/(?P<name>[0-9a-zA-Z-]{1,127})/restore", _start_selective_restore),
+    ("GET", "/(?P<kind>backup|restore)/(?P<job>[0-9a-f]{32})/pending", _get_job_status),
 )

@@ -1,9 +1,9 @@
-"""An HSM in more than one region: who answers, what it knows yet, and outages.
+"""An HSM in more than one region: the serving region, replication lag, and outages.
 
-The global name is answered by the region that is nearest to the caller and up; a regional
+The global name is served by the region that is nearest to the caller and up; a regional
 name (`uksouth.NAME.managedhsm.azure.net`) by its region only. Keys and role assignments
-written in one region are known to the others after the replication lag; until then those
-see what was there before. Security domain, settings and the phase of an HSM have no lag.
+written in one region reach the others after the replication lag; until then the other regions
+see the previous state. Security domain, settings and the phase of an HSM have no lag.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from drengine.lab.settings import Settings
 from drengine.lab.store import Tx
 
 OUTAGE: Final = "lab.outage"
-"""By region: when it was lost."""
+"""The regions that are down, each with the time at which its outage began."""
 LAG: Final = "hsm.lag"
-"""By kind and key of a document: the region that wrote it and what was there before."""
+"""Recent writes by kind and key of a document: the writing region and the previous states."""
 REPLICATED: Final = frozenset({"hsm.key", "hsm.deletedkey", "hsm.role", "hsm.roledefinition"})
 _ZONE: Final = ".managedhsm.azure.net"
 
@@ -31,12 +31,12 @@ def split_host(host: str) -> tuple[str, str]:
 
 
 def is_down(tx: Tx, region: str) -> bool:
-    """Return whether a region is lost at the moment."""
+    """Return whether a region is down at the moment."""
     return tx.get(OUTAGE, region_key(region)) is not None
 
 
 def require_up(tx: Tx, region: str | None) -> None:
-    """Refuse a request that the service in a lost region would have to process."""
+    """Raise a 503 if a region is given and is down."""
     if region and is_down(tx, region):
         raise LabFault(503, "ServiceUnavailable", f"The region '{region}' is not available.")
 
@@ -47,9 +47,9 @@ def regions_of(hsm: dict[str, Any]) -> list[str]:
 
 
 def serving_region(tx: Tx, host: str, caller_region: str = "") -> str | None:
-    """Return the region that answers a host name, None if no region can.
+    """Return the region that serves a host name, None if no region can.
 
-    An HSM that does not exist is answered by no region: an empty string.
+    For the global name of an HSM that does not exist, return an empty string.
     """
     name, region = split_host(host)
     hsm = tx.get("hsm", name)
@@ -57,21 +57,24 @@ def serving_region(tx: Tx, host: str, caller_region: str = "") -> str | None:
         return "" if not region else None
     candidates = regions_of(hsm)
     if region:
-        candidates = [one for one in candidates if one == region]
+        candidates = [candidate for candidate in candidates if candidate == region]
     elif caller_region in candidates:
-        candidates = [caller_region, *(one for one in candidates if one != caller_region)]
-    up = [one for one in candidates if not is_down(tx, one)]
-    return up[0] if up else None
+        candidates = [
+            caller_region,
+            *(candidate for candidate in candidates if candidate != caller_region),
+        ]
+    available = [candidate for candidate in candidates if not is_down(tx, candidate)]
+    return available[0] if available else None
 
 
 def writing_region(tx: Tx, hsm: dict[str, Any]) -> str:
     """Return the region in which an HSM's own jobs write: the first that is up."""
-    up = [one for one in regions_of(hsm) if not is_down(tx, one)]
-    return str(up[0] if up else hsm["location"])
+    available = [region for region in regions_of(hsm) if not is_down(tx, region)]
+    return str(available[0] if available else hsm["location"])
 
 
 class RegionTx(Tx):
-    """A transaction as one region sees it: what others wrote arrives after the lag."""
+    """A transaction as one region sees it: other regions' writes arrive after the lag."""
 
     def __init__(self, inner: Tx, region: str, lag_ms: int) -> None:
         super().__init__(inner._sql, inner.now_ms)  # noqa: SLF001 - the same connection
@@ -82,63 +85,71 @@ class RegionTx(Tx):
     def get(self, kind: str, key: str) -> dict[str, Any] | None:
         """Return the document as this region knows it."""
         if kind in REPLICATED:
-            early = self._early(self._inner.get(LAG, f"{kind} {key}"))
-            if early is not None:
-                before: dict[str, Any] | None = early["before"]
+            pending_write = self._first_pending_write(self._inner.get(LAG, f"{kind} {key}"))
+            if pending_write is not None:
+                before: dict[str, Any] | None = pending_write["before"]
                 return before
         return self._inner.get(kind, key)
 
     def put(self, kind: str, key: str, doc: dict[str, Any]) -> None:
-        """Write the document here, and note what the other regions still see."""
-        self._note(kind, key)
+        """Write the document in this region, and record the state that the others still see."""
+        self._record_write(kind, key)
         self._inner.put(kind, key, doc)
 
     def delete(self, kind: str, key: str) -> bool:
-        """Remove the document here, and note what the other regions still see."""
-        self._note(kind, key)
+        """Remove the document in this region, and record the state that the others still see."""
+        self._record_write(kind, key)
         return self._inner.delete(kind, key)
 
     def find(
         self, kind: str, prefix: str = "", *, after: str = "", limit: int = -1, having: str = ""
     ) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yield the documents as this region knows them, ordered by key."""
-        late = self._late(kind, prefix) if kind in REPLICATED else {}
-        if not late:
+        lagging_documents = self._lagging_documents(kind, prefix) if kind in REPLICATED else {}
+        if not lagging_documents:
             yield from self._inner.find(kind, prefix, after=after, limit=limit, having=having)
             return
-        known = {**dict(self._inner.find(kind, prefix)), **late}
-        shown = [(key, doc) for key, doc in sorted(known.items()) if doc is not None]
-        found = [(key, doc) for key, doc in shown if key > after]
-        yield from found if limit < 0 else found[:limit]
+        documents = {**dict(self._inner.find(kind, prefix)), **lagging_documents}
+        existing = [(key, doc) for key, doc in sorted(documents.items()) if doc is not None]
+        page = [(key, doc) for key, doc in existing if key > after]
+        yield from page if limit < 0 else page[:limit]
 
     def schedule(self, job: str, payload: dict[str, Any], due_ms: int) -> int:
-        """Have the job run; it is not a matter of regions."""
+        """Schedule a job; jobs are the same in every region."""
         return self._inner.schedule(job, payload, due_ms)
 
-    def _late(self, kind: str, prefix: str) -> dict[str, dict[str, Any] | None]:
-        start = f"{kind} "
-        return {
-            key.removeprefix(start): early["before"]
-            for key, note in self._inner.find(LAG, f"{start}{prefix}")
-            if (early := self._early(note)) is not None
-        }
+    def _lagging_documents(self, kind: str, prefix: str) -> dict[str, dict[str, Any] | None]:
+        """Return the earlier state of each document that has a write on its way to this region.
 
-    def _early(self, note: dict[str, Any] | None) -> dict[str, Any] | None:
-        """Return what was there before the first write that has not arrived yet."""
-        if note is None or note["region"] == self._region:
+        The state is None for a document that didn't exist before that write.
+        """
+        kind_prefix = f"{kind} "
+        documents = {}
+        for key, lag_record in self._inner.find(LAG, f"{kind_prefix}{prefix}"):
+            pending_write = self._first_pending_write(lag_record)
+            if pending_write is not None:
+                documents[key.removeprefix(kind_prefix)] = pending_write["before"]
+        return documents
+
+    def _first_pending_write(self, lag_record: dict[str, Any] | None) -> dict[str, Any] | None:
+        """Return the oldest write that hasn't reached this region yet, None if all have."""
+        if lag_record is None or lag_record["region"] == self._region:
             return None
-        arrived = self.now_ms - self._lag_ms
-        return next((one for one in note["history"] if one["at_ms"] > arrived), None)
+        replicated_until_ms = self.now_ms - self._lag_ms
+        history = lag_record["history"]
+        return next((write for write in history if write["at_ms"] > replicated_until_ms), None)
 
-    def _note(self, kind: str, key: str) -> None:
+    def _record_write(self, kind: str, key: str) -> None:
         if kind not in REPLICATED:
             return
-        note_key = f"{kind} {key}"
-        note = self._inner.get(LAG, note_key) or {"history": []}
-        arrived = self.now_ms - self._lag_ms
-        recent = [one for one in note["history"] if one["at_ms"] > arrived]
-        recent.append({"at_ms": self.now_ms, "before": self._inner.get(kind, key)})
-        self._inner.put(LAG, note_key, {"region": self._region, "history": recent})
+        lag_key = f"{kind} {key}"
+        lag_record = self._inner.get(LAG, lag_key) or {"history": []}
+        replicated_until_ms = self.now_ms - self._lag_ms
+        pending_writes = [
+            write for write in lag_record["history"] if write["at_ms"] > replicated_until_ms
+        ]
+        pending_writes.append({"at_ms": self.now_ms, "before": self._inner.get(kind, key)})
+        self._inner.put(LAG, lag_key, {"region": self._region, "history": pending_writes})
 
 
 def seen_from(tx: Tx, hsm: dict[str, Any], region: str, settings: Settings) -> Tx:

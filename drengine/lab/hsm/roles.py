@@ -1,9 +1,8 @@
 """Role definitions and assignments of the data plane, and the check against them.
 
-Built-in roles carry the data actions of a recorded service answer (2023-12); those for
-restores and external keys are newer and from the documentation. Rights come from
-assignments at `/`, `/keys` and `/keys/{name}`; an administrator of the HSM has no right to
-use keys.
+Built-in roles have the data actions of a recorded service response (2023-12); the roles for
+restores and external keys are newer and come from the documentation. Permissions come from
+assignments at `/`, `/keys` and `/keys/{name}`. An administrator of the HSM may not use keys.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ CRYPTO_OFFICER: Final = "515eb02d-2335-4d2d-92f2-b1cbdf9c3778"
 CRYPTO_USER: Final = "21dbd100-6940-42c2-9190-5d6cb909625b"
 SERVICE_ENCRYPTION_USER: Final = "33413926-3206-4cdd-b39a-83574fe37a17"
 
-# the orders are those of the recorded answer
+# The actions are in the order of the recorded response.
 _MANAGE_DEFINITIONS: Final = (
     "/roleDefinitions/read/action /roleDefinitions/write/action /roleDefinitions/delete/action"
 )
@@ -84,7 +83,7 @@ _ROLES: Final = {
         "Managed HSM Restore User",
         "/restore/start/action /restore/status/action /keys/restore/action",
     ),
-    # the documents name this role without its id: this id is the lab's own
+    # Azure's documentation names this role without its id, so the id is the lab's own.
     "3c1d4d0a-5b3e-4f0c-9d55-65c0a1b7e84d": (
         "Managed HSM EKM Administrator",
         "/ekm/read/action /ekm/write/action /ekm/delete/action",
@@ -94,7 +93,7 @@ BUILT_IN: Final = {role: (name, tuple(text.split())) for role, (name, text) in _
 
 
 def require(call: Call, hsm: str, action: str, scope: str = "/") -> None:
-    """Check that the caller may perform a data action, such as `/keys/wrap/action`.
+    """Raise a 403 unless the caller may perform a data action, such as `/keys/wrap/action`.
 
     `hsm` is the HSM's lower-cased name, `scope` is `/`, `/keys` or `/keys/{name}`.
     """
@@ -128,22 +127,26 @@ def _require_on_vault(call: Call, name: str, caller: str, action: str) -> None:
 def is_allowed(
     tx: Tx, hsm: str, principal_id: str, action: str, scope: str, *, delay_ms: int = 0
 ) -> bool:
-    """Return whether an assignment at the scope, or above it, grants the data action."""
-    above, principals = scopes_above(scope), entra.with_groups(tx, principal_id)
-    for _, one in assignments(tx, hsm):
-        if one["principal"] not in principals or one["scope"].lower() not in above:
+    """Return whether an assignment at the scope, or above it, grants the data action.
+
+    An assignment takes effect `delay_ms` after its creation, unless it was made `immediate`.
+    """
+    scopes = scopes_above(scope)
+    principals = entra.with_groups(tx, principal_id)
+    for _, assignment in assignments(tx, hsm):
+        if assignment["principal"] not in principals or assignment["scope"].lower() not in scopes:
             continue
-        if one["created_ms"] and one["created_ms"] + delay_ms > tx.now_ms:
+        if assignment["created_ms"] and assignment["created_ms"] + delay_ms > tx.now_ms:
             continue
-        if action in data_actions(tx, hsm, one["definition"]):
+        if action in data_actions(tx, hsm, assignment["definition"]):
             return True
     return False
 
 
 def scopes_above(scope: str) -> list[str]:
-    """Return the scope and the ones that include it, in lower case."""
+    """Return a scope and all scopes that contain it, in lower case."""
     parts = [part for part in scope.lower().split("/") if part]
-    return ["/", *("/" + "/".join(parts[: n + 1]) for n in range(len(parts)))]
+    return ["/", *("/" + "/".join(parts[: index + 1]) for index in range(len(parts)))]
 
 
 def assignments(tx: Tx, hsm: str) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -162,7 +165,7 @@ def data_actions(tx: Tx, hsm: str, definition: str) -> frozenset[str]:
     for permission in custom["permissions"]:
         denied = set(permission.get("notDataActions") or ())
         granted |= set(permission.get("dataActions") or ()) - denied
-    return frozenset(one.removeprefix(ACTION_PREFIX) for one in granted)
+    return frozenset(action.removeprefix(ACTION_PREFIX) for action in granted)
 
 
 def assign(

@@ -15,11 +15,11 @@ _GUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _UNKNOWN_ROLE: Final = "Unkown role definition"  # the service writes it so
 
 
-def _scope(call: Call) -> str:
+def _requested_scope(call: Call) -> str:
     return "/" + (call.match["scope"] or "").strip("/")
 
 
-def _definition(
+def _definition_body(
     name: str,
     role: str,
     permissions: list[dict[str, Any]],
@@ -41,24 +41,29 @@ def _definition(
     }
 
 
-def _built_in(name: str) -> dict[str, Any]:
+def _built_in_role_body(name: str) -> dict[str, Any]:
     role, actions = roles.BUILT_IN[name]
-    granted = {"dataActions": [roles.ACTION_PREFIX + one for one in actions]}
-    return _definition(name, role, [_permission(granted)])
+    granted = {"dataActions": [roles.ACTION_PREFIX + action for action in actions]}
+    return _definition_body(name, role, [_permission_body(granted)])
 
 
-def _permission(granted: dict[str, Any]) -> dict[str, Any]:
+def _permission_body(granted: dict[str, Any]) -> dict[str, Any]:
     kinds = ("actions", "dataActions", "notActions", "notDataActions")
     return {kind: granted.get(kind) or [] for kind in kinds}
 
 
-def _custom(one: dict[str, Any]) -> dict[str, Any]:
-    described, scopes = one["description"], one["assignableScopes"]
-    permissions = one["permissions"]
-    return _definition(one["name"], one["roleName"], permissions, "CustomRole", described, scopes)
+def _custom_role_body(definition: dict[str, Any]) -> dict[str, Any]:
+    return _definition_body(
+        definition["name"],
+        definition["roleName"],
+        definition["permissions"],
+        kind="CustomRole",
+        description=definition["description"],
+        scopes=definition["assignableScopes"],
+    )
 
 
-def _assignment(document: dict[str, Any]) -> dict[str, Any]:
+def _assignment_body(document: dict[str, Any]) -> dict[str, Any]:
     return {
         "id": f"/providers/Microsoft.Authorization/roleAssignments/{document['name']}",
         "name": document["name"],
@@ -72,17 +77,20 @@ def _assignment(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _list_definitions(call: Call) -> Response:
-    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_scope(call))
-    custom = [_custom(one) for _, one in call.tx.find(roles.DEFINITION, f"{hsm['name']}/")]
-    return state.answer(call, 200, {"value": [*map(_built_in, roles.BUILT_IN), *custom]})
+    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
+    custom = [
+        _custom_role_body(definition)
+        for _, definition in call.tx.find(roles.DEFINITION, f"{hsm['name']}/")
+    ]
+    return state.answer(call, 200, {"value": [*map(_built_in_role_body, roles.BUILT_IN), *custom]})
 
 
 def _get_definition(call: Call) -> Response:
-    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_scope(call))
+    hsm = state.load_active(call, "/roleDefinitions/read/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
-        return state.answer(call, 200, _built_in(name))
-    return state.answer(call, 200, _custom(_custom_or_404(call, hsm["name"], name)))
+        return state.answer(call, 200, _built_in_role_body(name))
+    return state.answer(call, 200, _custom_role_body(_custom_or_404(call, hsm["name"], name)))
 
 
 def _custom_or_404(call: Call, hsm: str, name: str) -> dict[str, Any]:
@@ -91,7 +99,7 @@ def _custom_or_404(call: Call, hsm: str, name: str) -> dict[str, Any]:
 
 
 def _put_definition(call: Call) -> Response:
-    hsm = state.load_active(call, "/roleDefinitions/write/action", scope=_scope(call))
+    hsm = state.load_active(call, "/roleDefinitions/write/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
     if name in roles.BUILT_IN:
         raise LabFault(400, "BadParameter", "A built-in role cannot be changed.")
@@ -101,40 +109,42 @@ def _put_definition(call: Call) -> Response:
         "roleName": requested.get("roleName") or name,
         "description": requested.get("description") or "",
         "assignableScopes": requested.get("assignableScopes") or ["/"],
-        "permissions": [_permission(one) for one in requested.get("permissions") or ()],
+        "permissions": [
+            _permission_body(permission) for permission in requested.get("permissions") or ()
+        ],
     }
     call.tx.put(roles.DEFINITION, f"{hsm['name']}/{name}", document)
     call.effect, call.target = "hsm.roledefinition.put", f"{hsm['name']}/{name}"
-    return state.answer(call, 201, _custom(document))
+    return state.answer(call, 201, _custom_role_body(document))
 
 
 def _delete_definition(call: Call) -> Response:
-    hsm = state.load_active(call, "/roleDefinitions/delete/action", scope=_scope(call))
+    hsm = state.load_active(call, "/roleDefinitions/delete/action", scope=_requested_scope(call))
     name = call.match["name"].lower()
-    found = _custom_or_404(call, hsm["name"], name)
+    definition = _custom_or_404(call, hsm["name"], name)
     call.tx.delete(roles.DEFINITION, f"{hsm['name']}/{name}")
     call.effect, call.target = "hsm.roledefinition.delete", f"{hsm['name']}/{name}"
-    return state.answer(call, 200, _custom(found))
+    return state.answer(call, 200, _custom_role_body(definition))
 
 
 def _list_assignments(call: Call) -> Response:
-    scope = _scope(call)
+    scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/read/action", scope=scope)
-    requested = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
-    # a list at `/` or `/keys` has what is at both, and nothing of single keys, as the documents say
-    listed = roles.scopes_above("/keys" if scope == "/" else scope)
-    found = [
-        _assignment(one)
-        for _, one in roles.assignments(call.tx, hsm["name"])
-        if one["scope"].lower() in listed
-        and (requested is None or one["principal"] == requested[1].lower())
+    principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
+    # As documented, a list at `/` or `/keys` has the assignments at both, but none of single keys.
+    listed_scopes = roles.scopes_above("/keys" if scope == "/" else scope)
+    bodies = [
+        _assignment_body(assignment)
+        for _, assignment in roles.assignments(call.tx, hsm["name"])
+        if assignment["scope"].lower() in listed_scopes
+        and (principal_filter is None or assignment["principal"] == principal_filter[1].lower())
     ]
-    return state.answer(call, 200, {"value": found})
+    return state.answer(call, 200, {"value": bodies})
 
 
 def _get_assignment(call: Call) -> Response:
-    hsm = state.load_active(call, "/roleAssignments/read/action", scope=_scope(call))
-    return state.answer(call, 200, _assignment(_assignment_or_404(call, hsm["name"])))
+    hsm = state.load_active(call, "/roleAssignments/read/action", scope=_requested_scope(call))
+    return state.answer(call, 200, _assignment_body(_assignment_or_404(call, hsm["name"])))
 
 
 def _assignment_or_404(call: Call, hsm: str) -> dict[str, Any]:
@@ -143,7 +153,7 @@ def _assignment_or_404(call: Call, hsm: str) -> dict[str, Any]:
 
 
 def _put_assignment(call: Call) -> Response:
-    scope = _scope(call)
+    scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/write/action", scope=scope)
     properties = call.request.json_object().get("properties") or {}
     definition = _requested_definition(call, hsm["name"], properties.get("roleDefinitionId"))
@@ -151,34 +161,37 @@ def _put_assignment(call: Call) -> Response:
     if not _GUID.fullmatch(principal):
         raise LabFault(400, "BadParameter", "principalId must be an object id.")
     name = call.match["name"].lower()
-    for _, one in roles.assignments(call.tx, hsm["name"]):
-        same = (one["principal"], one["definition"], one["scope"].lower())
-        if one["name"] == name or same == (principal, definition, scope.lower()):
+    for _, assignment in roles.assignments(call.tx, hsm["name"]):
+        grant = (assignment["principal"], assignment["definition"], assignment["scope"].lower())
+        if assignment["name"] == name or grant == (principal, definition, scope.lower()):
             raise LabFault(409, "RoleAssignmentExists", "The role assignment already exists.")
     document = roles.assign(
         call.tx, hsm["name"], principal_id=principal, definition=definition, scope=scope, name=name
     )
     call.effect, call.target = "hsm.role.assign", f"{hsm['name']}{scope} {name}"
-    return state.answer(call, 201, _assignment(document))
+    return state.answer(call, 201, _assignment_body(document))
 
 
-def _requested_definition(call: Call, hsm: str, found: object) -> str:
-    text = str(found or "")
-    name = text.rsplit("/", 1)[-1].lower()
-    known = name in roles.BUILT_IN or call.tx.get(roles.DEFINITION, f"{hsm}/{name}") is not None
-    # the service refuses an id that begins with a slash, though others write it so
-    if text.startswith("/") or not known:
+def _requested_definition(call: Call, hsm: str, requested_id: object) -> str:
+    """Return the GUID in a `roleDefinitionId`; raise a 400 if the HSM has no such role."""
+    definition_id = str(requested_id or "")
+    name = definition_id.rsplit("/", 1)[-1].lower()
+    is_defined = (
+        name in roles.BUILT_IN or call.tx.get(roles.DEFINITION, f"{hsm}/{name}") is not None
+    )
+    # Managed HSM refuses an id that begins with a slash, although other services use that form.
+    if definition_id.startswith("/") or not is_defined:
         raise LabFault(400, "BadParameter", _UNKNOWN_ROLE)
     return name
 
 
 def _delete_assignment(call: Call) -> Response:
-    scope = _scope(call)
+    scope = _requested_scope(call)
     hsm = state.load_active(call, "/roleAssignments/delete/action", scope=scope)
-    found = _assignment_or_404(call, hsm["name"])
-    call.tx.delete(roles.ASSIGNMENT, f"{hsm['name']}/{found['name']}")
-    call.effect, call.target = "hsm.role.delete", f"{hsm['name']}{scope} {found['name']}"
-    return state.answer(call, 200, _assignment(found))
+    assignment = _assignment_or_404(call, hsm["name"])
+    call.tx.delete(roles.ASSIGNMENT, f"{hsm['name']}/{assignment['name']}")
+    call.effect, call.target = "hsm.role.delete", f"{hsm['name']}{scope} {assignment['name']}"
+    return state.answer(call, 200, _assignment_body(assignment))
 
 
 _AUTHORIZATION: Final = "(?P<scope>/keys(/[0-9a-z-]+)?)?/providers/Microsoft\\.Authorization"

@@ -1,8 +1,8 @@
-"""Keys that rotate by themselves, as their rotation policy says.
+"""Automatic key rotation according to a key's rotation policy.
 
 A policy with a `Rotate` action has a due time, counted from the newest version of its key.
-Each new version, each change of the policy and each restore starts the count again; a job whose due
-time is no longer the key's does nothing.
+Each new version, each change of the policy and each restore schedules the rotation again. A job
+does nothing if its due time is no longer the one stored with the key.
 """
 
 from __future__ import annotations
@@ -26,56 +26,62 @@ _DAY_SECONDS: Final = 86_400
 
 
 def period_seconds(text: str) -> int:
-    """Return the length of an ISO 8601 period of years, months and days."""
-    found = _PERIOD.fullmatch(text)
-    if found is None:
+    """Return the seconds of an ISO 8601 period of years, months and days, or raise a 400."""
+    match = _PERIOD.fullmatch(text)
+    if match is None:
         raise LabFault(400, "BadParameter", f"'{text}' is not a duration such as P90D.")
-    days = sum(_DAYS[name] * int(part) for name, part in found.groupdict().items() if part)
+    days = sum(_DAYS[name] * int(part) for name, part in match.groupdict().items() if part)
     return days * _DAY_SECONDS
 
 
 def check(policy: dict[str, Any]) -> None:
-    """Check the durations of a policy; one that is due at once would rotate for ever."""
-    lasts = (policy.get("attributes") or {}).get("expiryTime")
-    triggers = [one.get("trigger") or {} for one in policy.get("lifetimeActions") or ()]
-    for text in (lasts, *(part for one in triggers for part in one.values())):
-        if text is not None:
-            period_seconds(str(text))
-    for trigger in _rotations(policy):
-        after, before = trigger.get("timeAfterCreate"), trigger.get("timeBeforeExpiry")
-        if after and not period_seconds(after):
-            raise LabFault(400, "BadParameter", "timeAfterCreate must be longer than no day.")
-        if not after and before and lasts and period_seconds(before) >= period_seconds(lasts):
+    """Raise a 400 if a policy has an invalid duration, or makes each new version due at once."""
+    lifetime = (policy.get("attributes") or {}).get("expiryTime")
+    triggers = [action.get("trigger") or {} for action in policy.get("lifetimeActions") or ()]
+    durations = [duration for trigger in triggers for duration in trigger.values()]
+    for duration in (lifetime, *durations):
+        if duration is not None:
+            period_seconds(str(duration))
+    for trigger in _rotation_triggers(policy):
+        after_create = trigger.get("timeAfterCreate")
+        before_expiry = trigger.get("timeBeforeExpiry")
+        if after_create:
+            if not period_seconds(after_create):
+                raise LabFault(400, "BadParameter", "timeAfterCreate must be longer than no day.")
+        elif (
+            before_expiry and lifetime and period_seconds(before_expiry) >= period_seconds(lifetime)
+        ):
             raise LabFault(400, "BadParameter", "timeBeforeExpiry must be less than expiryTime.")
 
 
-def _rotations(policy: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _rotation_triggers(policy: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the triggers of the actions that rotate."""
-    for one in policy.get("lifetimeActions") or ():
-        if str((one.get("action") or {}).get("type")).lower() == "rotate":
-            yield one.get("trigger") or {}
+    for action in policy.get("lifetimeActions") or ():
+        if str((action.get("action") or {}).get("type")).lower() == "rotate":
+            yield action.get("trigger") or {}
 
 
 def expiry(document: dict[str, Any], now_ms: int) -> dict[str, int]:
-    """Return the expiry that a policy gives to a new version, as attributes."""
+    """Return the `exp` attribute that a key's policy gives a new version; empty if it has none."""
     policy = document.get("rotation_policy") or {}
     period = (policy.get("attributes") or {}).get("expiryTime")
     return {"exp": now_ms // 1000 + period_seconds(period)} if period else {}
 
 
 def _due_seconds(document: dict[str, Any]) -> int | None:
+    """Return the epoch second at which a key rotates next, None if its policy doesn't rotate."""
     attributes = document["versions"][-1]["attributes"]
-    found = []
-    for trigger in _rotations(document.get("rotation_policy") or {}):
+    due_times = []
+    for trigger in _rotation_triggers(document.get("rotation_policy") or {}):
         if trigger.get("timeAfterCreate"):
-            found.append(attributes["created"] + period_seconds(trigger["timeAfterCreate"]))
+            due_times.append(attributes["created"] + period_seconds(trigger["timeAfterCreate"]))
         elif trigger.get("timeBeforeExpiry") and attributes.get("exp"):
-            found.append(attributes["exp"] - period_seconds(trigger["timeBeforeExpiry"]))
-    return min(found, default=None)
+            due_times.append(attributes["exp"] - period_seconds(trigger["timeBeforeExpiry"]))
+    return min(due_times, default=None)
 
 
 def plan(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
-    """Write down when a key rotates next, and have it happen."""
+    """Store when a key rotates next and schedule the job, or clear the time if it doesn't."""
     seconds = _due_seconds(document)
     key = keystore.key_id(hsm["name"], document["name"])
     if seconds is None:
@@ -88,19 +94,19 @@ def plan(tx: Tx, hsm: dict[str, Any], document: dict[str, Any]) -> None:
 
 
 def next_version(lab: Lab, now_ms: int, document: dict[str, Any]) -> keystore.Version:
-    """Return a new version like the newest one."""
+    """Return a new version with the type, operations and tags of the key's newest version."""
     newest = document["versions"][-1]
     kty, public = newest["kty"], newest["public"]
     size = len(unb64(public["n"])) * 8 if kty == "RSA-HSM" else 256
     material = keystore.generate_material(lab, kty, size, str(public.get("crv", "")))
-    like = {"key_ops": newest["ops"], "tags": newest["tags"]}
-    version = keystore.new_version(kty, material, now_ms, body=like)
+    inherited = {"key_ops": newest["ops"], "tags": newest["tags"]}
+    version = keystore.new_version(kty, material, now_ms, body=inherited)
     version["attributes"] |= expiry(document, now_ms)
     return {**version, "software": True} if newest.get("software") else version
 
 
 def rotate_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Give a key its next version, when that is still due."""
+    """Add a new version to a key, if the rotation is still due."""
     while True:
         try:
             with lab.store.transaction() as tx:
@@ -115,8 +121,9 @@ def _rotate(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     hsm = tx.get(state.HSM, payload["key"].partition("/")[0])
     if document is None or hsm is None or document.get("rotate_ms") != payload["due_ms"]:
         return
-    full = len(document["versions"]) >= keystore.MAX_VERSIONS
-    if full or (not state.is_vault(hsm) and state.phase(hsm, tx.now_ms) != state.ACTIVE):
+    if len(document["versions"]) >= keystore.MAX_VERSIONS:
+        return
+    if not state.is_vault(hsm) and state.phase(hsm, tx.now_ms) != state.ACTIVE:
         return
     version = next_version(lab, tx.now_ms, document)
     document = keystore.add_version(tx, hsm["name"], document["name"], version)

@@ -18,7 +18,7 @@ from drengine.lab.http_messages import Response
 from drengine.lab.service import Call, Route, hsm_routes
 
 
-def _root(call: Call) -> Response:
+def _get_root(call: Call) -> Response:
     state.load(call)
     return Response(200, {"content-type": "text/plain"}, b"OK")
 
@@ -30,7 +30,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *securitydomain.ROUTES,
     *operations.ROUTES,
     *settingsapi.ROUTES,
-    *hsm_routes(("GET", "/", _root)),
+    *hsm_routes(("GET", "/", _get_root)),
 )
 JOBS: Final = {
     securitydomain.JOB: securitydomain.finish,

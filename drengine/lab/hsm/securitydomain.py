@@ -1,7 +1,7 @@
 """The requests about the security domain: download, exchange key, upload, pending.
 
-The operation is one per HSM: an HSM that was provisioned takes either the first download
-or one upload, and is active afterwards. Both pending addresses report its state.
+An HSM has a single security-domain operation: after provisioning, either the first download
+or one upload activates it. Both `pending` URLs report the state of that operation.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CONFIRMING_TEXT: Final = "The Security Domain is being confirmed."
 _RESTORING_TEXT: Final = "The Security Domain is being restored."
 
 
-def _load(call: Call, action: str) -> dict[str, Any]:
+def _load_hsm(call: Call, action: str) -> dict[str, Any]:
     hsm = state.load(call)
     state.refuse_while_restoring(call, hsm)
     roles.require(call, hsm["name"], action)
@@ -42,11 +42,11 @@ def _polling_headers(call: Call, operation: str) -> dict[str, str]:
 
 
 def _download(call: Call) -> Response:
-    hsm = _load(call, "/securitydomain/download/action")
+    hsm = _load_hsm(call, "/securitydomain/download/action")
     phase = state.phase(hsm, call.tx.now_ms)
     if phase == state.RESTORING_DOMAIN:
         raise LabFault(409, "Conflict", "A security domain is being restored to this HSM.")
-    certificates, required = _custodians(call.request.json_object())
+    certificates, required = _parse_custodians(call.request.json_object())
     if phase == state.NOT_ACTIVATED:
         state.set_domain(call.tx, hsm, new_domain())
         hsm["phase"] = state.CONFIRMING
@@ -54,13 +54,14 @@ def _download(call: Call) -> Response:
         due = call.tx.now_ms + int(call.lab.settings.sd_download * 1000)
         call.tx.schedule(JOB, {"hsm": hsm["name"], "expect": state.CONFIRMING}, due)
         state.store(call.tx, hsm)
-    value = wrap_domain(state.domain_of(call.tx, hsm), certificates, required)
+    domain_file = wrap_domain(state.domain_of(call.tx, hsm), certificates, required)
     call.effect, call.target = "hsm.domain.download", hsm["name"]
     headers = _polling_headers(call, "download")
-    return state.answer(call, 202, {"value": value}, headers)
+    return state.answer(call, 202, {"value": domain_file}, headers)
 
 
-def _custodians(body: dict[str, Any]) -> tuple[list[x509.Certificate], int]:
+def _parse_custodians(body: dict[str, Any]) -> tuple[list[x509.Certificate], int]:
+    """Return the certificates and the quorum of a download request, or raise a 400."""
     requested, required = body.get("certificates"), body.get("required")
     if not isinstance(requested, list) or len(requested) not in CERTIFICATES:
         raise LabFault(400, "BadParameter", "Between 3 and 10 certificates are needed.")
@@ -68,10 +69,10 @@ def _custodians(body: dict[str, Any]) -> tuple[list[x509.Certificate], int]:
         raise LabFault(
             400, "BadParameter", "required must be between 2 and the number of certificates."
         )
-    return [_certificate(one) for one in requested], required
+    return [_parse_certificate(jwk) for jwk in requested], required
 
 
-def _certificate(jwk: Any) -> x509.Certificate:
+def _parse_certificate(jwk: Any) -> x509.Certificate:
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(jwk["x5c"][0]))
         key = certificate.public_key()
@@ -79,29 +80,30 @@ def _certificate(jwk: Any) -> x509.Certificate:
         raise LabFault(400, "BadParameter", "x5c must hold an X.509 certificate.") from None
     if not isinstance(key, rsa.RSAPublicKey) or key.key_size < MIN_KEY_BITS:
         raise LabFault(400, "BadParameter", "Only RSA certificates of 2048 bits or more wrap.")
-    if "n" in jwk and _number(jwk["n"]) != key.public_numbers().n:
+    if "n" in jwk and _decode_integer(jwk["n"]) != key.public_numbers().n:
         raise LabFault(400, "BadParameter", "The JWK's n is not the certificate's.")
     return certificate
 
 
-def _number(text: Any) -> int:
+def _decode_integer(text: Any) -> int:
+    """Return the integer in a base64url text, or -1 if the text isn't base64url."""
     try:
         return int.from_bytes(unb64(str(text)), "big")
     except JoseError:
         return -1
 
 
-def _transfer_key(call: Call) -> Response:
-    hsm = _load(call, "/securitydomain/transferkey/read")
+def _get_exchange_key(call: Call) -> Response:
+    hsm = _load_hsm(call, "/securitydomain/transferkey/read")
     _require_not_active(call, hsm)
-    fresh = call.lab.settings.transfer_key_on_reget == "new"
-    if hsm.get("exchange") is None or fresh:
+    renews_key = call.lab.settings.transfer_key_on_reget == "new"
+    if hsm.get("exchange") is None or renews_key:
         der = call.lab.keys.take(EXCHANGE_BITS)
         hsm["exchange"] = new_exchange(state.host_of(hsm["name"]), der, call.tx.now_ms)
         call.effect, call.target = "hsm.exchange-key", hsm["name"]
         state.store(call.tx, hsm)
     key = json.dumps(transfer_jwk(hsm["exchange"]), separators=(",", ":"))
-    # the service sends the JWK as a string inside the JSON, unlike its own specification
+    # Contrary to its specification, the service sends the JWK as a string inside the JSON.
     return state.answer(call, 200, {"key_format": "jwk", "transfer_key": key})
 
 
@@ -117,15 +119,15 @@ def _require_not_active(call: Call, hsm: dict[str, Any]) -> None:
 
 
 def _upload(call: Call) -> Response:
-    hsm = _load(call, "/securitydomain/upload/action")
+    hsm = _load_hsm(call, "/securitydomain/upload/action")
     _require_not_active(call, hsm)
-    value = call.request.json_object().get("value")
-    if not isinstance(value, str):
+    restore_blob = call.request.json_object().get("value")
+    if not isinstance(restore_blob, str):
         raise LabFault(400, "BadParameter", "value must be the restore blob as a string.")
     if hsm.get("exchange") is None:
         raise LabFault(400, "BadParameter", "The exchange key of this HSM was never read.")
     try:
-        domain = open_upload(value, *open_exchange(hsm["exchange"]))
+        domain = open_upload(restore_blob, *open_exchange(hsm["exchange"]))
         state.set_domain(call.tx, hsm, domain)
     except UploadError as error:
         if error.malformed:
@@ -141,18 +143,18 @@ def _upload(call: Call) -> Response:
     return state.answer(call, 202, hsm["pending"], headers)
 
 
-def _pending(call: Call) -> Response:
+def _get_operation_status(call: Call) -> Response:
     operation = call.match["operation"].lower()
-    hsm = _load(call, f"/securitydomain/{operation}/read")
-    found = hsm.get("pending")
-    if found is None:
+    hsm = _load_hsm(call, f"/securitydomain/{operation}/read")
+    operation_status = hsm.get("pending")
+    if operation_status is None:
         raise LabFault(404, "NotFound", "No security domain operation has been started.")
     headers = _polling_headers(call, operation)
-    return state.answer(call, 200, found, headers)
+    return state.answer(call, 200, operation_status, headers)
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: end the security-domain operation of an HSM."""
+    """Complete an HSM's security-domain operation: activate the HSM, or record the failure."""
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, payload["hsm"])
         if hsm is None or hsm["phase"] != payload["expect"]:
@@ -174,7 +176,7 @@ def finish(lab: Lab, payload: dict[str, Any]) -> None:
 
 ROUTES: Final = hsm_routes(
     ("POST", "/securitydomain/download", _download),
-    ("GET", "/securitydomain/upload", _transfer_key),
+    ("GET", "/securitydomain/upload", _get_exchange_key),
     ("POST", "/securitydomain/upload", _upload),
-    ("GET", "/securitydomain/(?P<operation>download|upload)/pending", _pending),
+    ("GET", "/securitydomain/(?P<operation>download|upload)/pending", _get_operation_status),
 )

@@ -1,7 +1,7 @@
-"""Find the HSM of a request, and check its phase and the rights of the caller.
+"""Find the HSM of a request, and check its phase and the caller's permissions.
 
-The document of kind `hsm` under the lower-cased name is the truth about an HSM's data
-plane; its Azure resource (kind `arm.hsm`) is the truth about everything else.
+The document of kind `hsm`, under the lower-cased name, holds the state of an HSM's data plane.
+Its Azure resource (kind `arm.hsm`) holds everything else.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from drengine.lab.store import Tx
 
 HSM: Final = "hsm"
 DOMAIN: Final = "hsm.domain"
-"""Security domains have documents of their own: every request reads the HSM's, few read these."""
+"""Security domains are stored apart from the HSM's document, which every request reads."""
 ZONE: Final = "managedhsm.azure.net"
 VAULT_HOST: Final = "[a-z0-9][a-z0-9-]{0,62}\\.vault\\.azure\\.net"
 VAULT_ZONE: Final = "vault.azure.net"
 VAULT_MARK: Final = "!vault"
-"""Ends the name under which a vault's document and keys are stored; no HSM's name can have it."""
+"""The suffix of the name under which a vault and its keys are stored; no HSM name can have it."""
 KEY_HOSTS: Final[tuple[tuple[str, Auth], ...]] = ((HSM_HOST, "hsm"), (VAULT_HOST, "vault"))
 DEFAULT_RETENTION_DAYS: Final = 90
 
@@ -57,14 +57,19 @@ def host_of(name: str) -> str:
 
 def phase(hsm: dict[str, Any], now_ms: int) -> str:
     """Return the phase; an HSM being provisioned becomes reachable before it is ready."""
-    found = str(hsm["phase"])
-    if found == PROVISIONING and now_ms >= hsm["reachable_ms"]:
+    stored_phase = str(hsm["phase"])
+    if stored_phase == PROVISIONING and now_ms >= hsm["reachable_ms"]:
         return NOT_ACTIVATED
-    return found
+    return stored_phase
 
 
 def load(call: Call) -> dict[str, Any]:
-    """Return the HSM's document."""
+    """Return the document of the HSM or vault that a request addresses.
+
+    Also replace `call.tx` with the serving region's view. Raise `Unreachable` if no region serves
+    the host, and a `LabFault` if the HSM doesn't exist, is being provisioned, or its firewall
+    blocks the request.
+    """
     name = hsm_name(call)
     hsm = call.tx.get(HSM, name)
     if hsm is None or hsm["phase"] == DELETED:
@@ -85,7 +90,11 @@ def load(call: Call) -> dict[str, Any]:
 
 
 def load_active(call: Call, action: str, *, scope: str = "/") -> dict[str, Any]:
-    """Return the HSM's document for a call that needs an active HSM and a right."""
+    """Return the HSM's document as `load` does, for a request that performs a data action.
+
+    Raise a `LabFault` if the HSM isn't activated or is being restored, or if the caller may not
+    perform `action` at `scope`.
+    """
     hsm = load(call)
     if phase(hsm, call.tx.now_ms) != ACTIVE:
         status = call.lab.settings.not_activated_refusal
@@ -112,8 +121,8 @@ def store(tx: Tx, hsm: dict[str, Any]) -> None:
 
 def domain_of(tx: Tx, hsm: dict[str, Any]) -> dict[str, bytes]:
     """Return the plaintexts of the HSM's security domain."""
-    found = tx.get(DOMAIN, hsm["name"]) or {}
-    return {tag: base64.b64decode(found[tag]) for tag in TAGS}
+    encoded = tx.get(DOMAIN, hsm["name"]) or {}
+    return {tag: base64.b64decode(encoded[tag]) for tag in TAGS}
 
 
 def set_domain(tx: Tx, hsm: dict[str, Any], domain: Mapping[str, bytes]) -> None:
@@ -136,8 +145,8 @@ def deletion_policy(tx: Tx, hsm: dict[str, Any]) -> tuple[int, bool]:
 def answer(
     call: Call, status: int, body: object, headers: Mapping[str, str] | None = None
 ) -> Response:
-    """Return a JSON answer with the headers of the real data plane."""
-    usual = {
+    """Return a JSON response with the headers of the real data plane."""
+    standard_headers = {
         "cache-control": "no-cache",
         "strict-transport-security": "max-age=31536000; includeSubDomains",
         "x-content-type-options": "nosniff",
@@ -147,5 +156,5 @@ def answer(
     }
     hsm = call.tx.get(HSM, hsm_name(call))
     if hsm is not None:
-        usual["x-ms-keyvault-region"] = hsm["location"]
-    return json_response(status, body, {**usual, **(headers or {})})
+        standard_headers["x-ms-keyvault-region"] = hsm["location"]
+    return json_response(status, body, {**standard_headers, **(headers or {})})

@@ -1,7 +1,7 @@
-"""Decides who may do what with the keys of a vault.
+"""Authorize data actions on the keys of a vault.
 
-The rights come from the vault's access policies, or from roles of Resource Manager where
-the vault says so.
+Permissions come from the vault's access policies, or from Resource Manager roles if the vault
+has `enableRbacAuthorization`.
 """
 
 from __future__ import annotations
@@ -36,31 +36,34 @@ PERMISSIONS: Final = {
     "/keys/deletedKeys/recover/action": ("recover",),
     "/keys/deletedKeys/delete": ("purge",),
 }
-"""Which permissions of an access policy a data action takes; one of them is enough."""
-_USE: Final = frozenset(
-    f"/keys/{one}/action"
-    for one in ("read", "encrypt", "decrypt", "wrap", "unwrap", "sign", "verify", "backup")
+"""The access-policy permissions for each data action; any one of them is enough."""
+_CRYPTO_USER_ACTIONS: Final = frozenset(
+    f"/keys/{verb}/action"
+    for verb in ("read", "encrypt", "decrypt", "wrap", "unwrap", "sign", "verify", "backup")
 )
 ROLE_ACTIONS: Final = {
     ADMINISTRATOR: frozenset(PERMISSIONS),
     CRYPTO_OFFICER: frozenset(PERMISSIONS),
-    CRYPTO_USER: _USE,
+    CRYPTO_USER: _CRYPTO_USER_ACTIONS,
     ENCRYPTION_USER: frozenset({"/keys/read/action", "/keys/wrap/action", "/keys/unwrap/action"}),
 }
 
 
 def is_allowed(tx: Tx, vault: dict[str, Any], principal: str, action: str) -> bool:
     """Return whether a principal may perform a data action on a vault."""
-    found = tx.get(VAULT, vault["arm_id"].lower())
-    if found is None:
+    stored = tx.get(VAULT, vault["arm_id"].lower())
+    if stored is None:
         return False
-    properties = found["resource"]["properties"]
+    properties = stored["resource"]["properties"]
     if properties.get("enableRbacAuthorization"):
         roles = _roles_at(tx, vault["arm_id"], principal)
         return any(action in ROLE_ACTIONS.get(role, ()) for role in roles)
     for policy in properties.get("accessPolicies") or ():
         if str(policy.get("objectId")).lower() == principal.lower():
-            granted = {one.lower() for one in (policy.get("permissions") or {}).get("keys") or ()}
+            granted = {
+                permission.lower()
+                for permission in (policy.get("permissions") or {}).get("keys") or ()
+            }
             return bool(granted & {*PERMISSIONS.get(action, ()), "all"})
     return False
 
@@ -68,11 +71,11 @@ def is_allowed(tx: Tx, vault: dict[str, Any], principal: str, action: str) -> bo
 def _roles_at(tx: Tx, scope: str, principal: str) -> set[str]:
     """Return the roles of a principal at a scope or above it."""
     return {
-        one["role"]
-        for _, one in tx.find(ASSIGNMENT)
-        if one["principal"] == principal.lower()
-        and covers(one["scope"], scope)
-        and one.get("from_ms", 0) <= tx.now_ms
+        assignment["role"]
+        for _, assignment in tx.find(ASSIGNMENT)
+        if assignment["principal"] == principal.lower()
+        and covers(assignment["scope"], scope)
+        and assignment.get("from_ms", 0) <= tx.now_ms
     }
 
 

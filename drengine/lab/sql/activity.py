@@ -1,7 +1,7 @@
 """Databases losing and regaining access, and the activity log that records it.
 
-The two transitions are written only here, so that no database changes its
-state without a row of the activity log and of the lab's call log.
+Both transitions are made only here, so that every change of a database's state has a row in the
+activity log and in the lab's call log.
 """
 
 from __future__ import annotations
@@ -18,154 +18,160 @@ from drengine.lab.sql.names import scope_of, time_text
 from drengine.lab.store import Tx
 
 PAGE: Final = 1000
-"""So many events are in one answer; what the service takes is not documented."""
+"""The number of events in one response; Azure's page size is not documented."""
 _LOST: Final = "MakeManagedDbInaccessible"
 _REGAINED: Final = "MakeManagedDatabaseAccessible"
 _PROVIDER: Final = "Microsoft.Sql"
 _OPERATION: Final = f"{_PROVIDER}/managedServers/databases/write"
-_SINCE: Final = re.compile(r"eventTimestamp\s+(ge|le)\s+'([^']+)'", re.IGNORECASE)
-_RESOURCE: Final = re.compile(r"resource(Uri|Id|GroupName)\s+eq\s+'([^']+)'", re.IGNORECASE)
+_TIME_FILTER: Final = re.compile(r"eventTimestamp\s+(ge|le)\s+'([^']+)'", re.IGNORECASE)
+_RESOURCE_FILTER: Final = re.compile(r"resource(Uri|Id|GroupName)\s+eq\s+'([^']+)'", re.IGNORECASE)
 
 Doc = dict[str, Any]
 
 
 def make_inaccessible(
-    tx: Tx, instance_key: str, row: Doc, found: Refusal, uri: str, role: str
+    tx: Tx, instance_key: str, database: Doc, refusal: Refusal, uri: str, role: str
 ) -> None:
-    """Turn a database inaccessible and record why; the caller saves it.
+    """Mark a database as inaccessible and record why; the caller saves it.
 
-    `role` is that of its instance in a failover group.
+    `uri` is the key that was refused, and `role` the instance's role in its failover group.
     """
-    row["status"] = "Inaccessible"
-    row["inaccessible"] = {
+    database["status"] = "Inaccessible"
+    database["inaccessible"] = {
         "since_ms": tx.now_ms,
-        "code": found.code,
-        "message": found.message,
+        "code": refusal.code,
+        "message": refusal.message,
         "uri": uri,
         "role": role,
         "for_good": False,
     }
-    detail = {"code": found.code, "uri": uri}
-    tx.log_effect("sql.database.inaccessible", f"{instance_key}/databases/{row['name']}", detail)
-    _record(tx, row, _LOST, "Started", found.message)
+    detail = {"code": refusal.code, "uri": uri}
+    tx.log_effect(
+        "sql.database.inaccessible", f"{instance_key}/databases/{database['name']}", detail
+    )
+    _record_event(tx, database, _LOST, "Started", refusal.message)
 
 
-def record_lost(tx: Tx, row: Doc, *, for_good: bool) -> None:
-    """Record that a database no longer heals by itself; the caller saves it.
+def record_lost(tx: Tx, database: Doc, *, for_good: bool) -> None:
+    """Record that a database's auto-heal window has ended; the caller saves the database.
 
-    It is lost `for_good` if it was cut off from its primary and cannot come back.
+    `for_good` means that it is cut off from its primary and can't be made accessible again.
     """
-    row["inaccessible"] = {**row["inaccessible"], "for_good": for_good}
-    _record(tx, row, _LOST, "Succeeded", row["inaccessible"]["message"])
+    database["inaccessible"] = {**database["inaccessible"], "for_good": for_good}
+    _record_event(tx, database, _LOST, "Succeeded", database["inaccessible"]["message"])
 
 
-def is_cut_off(row: Doc) -> bool:
+def is_cut_off(database: Doc) -> bool:
     """Return whether an inaccessible database can only be dropped and seeded again."""
-    return bool((row["inaccessible"] or {}).get("for_good"))
+    return bool((database["inaccessible"] or {}).get("for_good"))
 
 
-def make_accessible(tx: Tx, instance_key: str, row: Doc, cause: str) -> None:
-    """Turn a database online again; the caller saves it.
+def make_accessible(tx: Tx, instance_key: str, database: Doc, cause: str) -> None:
+    """Bring a database online again; the caller saves it.
 
     The cause is `autoheal`, `reevaluate` or `protector`.
     """
-    lost = row["inaccessible"]
-    row["status"] = "Online"
-    row["inaccessible"] = None
-    detail = {"cause": cause, "after_ms": tx.now_ms - lost["since_ms"] if lost else 0}
-    tx.log_effect("sql.database.online", f"{instance_key}/databases/{row['name']}", detail)
-    _record(tx, row, _REGAINED, "Started", "")
-    _record(tx, row, _REGAINED, "Succeeded", "")
+    outage = database["inaccessible"]
+    database["status"] = "Online"
+    database["inaccessible"] = None
+    detail = {"cause": cause, "after_ms": tx.now_ms - outage["since_ms"] if outage else 0}
+    tx.log_effect("sql.database.online", f"{instance_key}/databases/{database['name']}", detail)
+    _record_event(tx, database, _REGAINED, "Started", "")
+    _record_event(tx, database, _REGAINED, "Succeeded", "")
 
 
-def record_failure(tx: Tx, row: Doc, found: Refusal) -> None:
+def record_failure(tx: Tx, database: Doc, refusal: Refusal) -> None:
     """Record that a database could not be made accessible."""
-    _record(tx, row, _REGAINED, "Started", "")
-    _record(tx, row, _REGAINED, "Failed", found.message)
+    _record_event(tx, database, _REGAINED, "Started", "")
+    _record_event(tx, database, _REGAINED, "Failed", refusal.message)
 
 
-def _record(tx: Tx, row: Doc, event: str, status: str, text: str) -> None:
+def _record_event(tx: Tx, database: Doc, event: str, status: str, text: str) -> None:
     operation = _OPERATION
-    if "/servers/" in row["id"]:
+    if "/servers/" in database["id"]:
         event = event.replace("ManagedDb", "Database").replace("Managed", "")
         operation = f"{_PROVIDER}/servers/databases/write"
-    about = {"event": event, "text": text, "caller": _PROVIDER}
-    activity_log.record(tx, row["id"], operation, status, **about)
+    details = {"event": event, "text": text, "caller": _PROVIDER}
+    activity_log.record(tx, database["id"], operation, status, **details)
 
 
 def list_events(call: Call) -> Response:
-    """Answer a page of a subscription's activity log, the newest event first."""
+    """Return a page of a subscription's activity log, the newest event first."""
     subscription = call.match["sub"].lower()
     query = call.request.query
-    filter_text, before = query.get("$filter", ""), query.get("$skiptoken", "")
+    filter_text = query.get("$filter", "")
+    skip_token = query.get("$skiptoken", "")
     lag = call.lab.settings.activity_log_lag
-    found = [
-        (key, doc)
-        for key, doc in call.tx.find(activity_log.EVENTS)
-        if (not before or key < before)
-        and _fits(doc, subscription, filter_text)
-        and activity_log.submitted_ms(doc, lag) <= call.tx.now_ms
+    events = [
+        (key, event)
+        for key, event in call.tx.find(activity_log.EVENTS)
+        if (not skip_token or key < skip_token)
+        and _matches_filter(event, subscription, filter_text)
+        and activity_log.submitted_ms(event, lag) <= call.tx.now_ms
     ]
-    page = found[: -PAGE - 1 : -1]
-    field = call.lab.settings.lost_key_told_in
-    body: Doc = {"value": [_body(doc, field, lag) for _, doc in page]}
-    if len(found) > PAGE:
-        more = urlencode({**query, "$skiptoken": page[-1][0]})
-        body["nextLink"] = f"https://{call.request.host}{call.request.path}?{more}"
+    page = events[: -PAGE - 1 : -1]
+    event_name_field = call.lab.settings.lost_key_told_in
+    body: Doc = {"value": [_event_body(event, event_name_field, lag) for _, event in page]}
+    if len(events) > PAGE:
+        next_query = urlencode({**query, "$skiptoken": page[-1][0]})
+        body["nextLink"] = f"https://{call.request.host}{call.request.path}?{next_query}"
     return json_response(200, body)
 
 
-def _fits(doc: Doc, subscription: str, filter_text: str) -> bool:
-    resource = str(doc["resource"]).lower()
+def _matches_filter(event: Doc, subscription: str, filter_text: str) -> bool:
+    resource = str(event["resource"]).lower()
     if not resource.startswith(f"/subscriptions/{subscription}/"):
         return False
-    for bound_kind, bound in _SINCE.findall(filter_text):
-        at = time_text(doc["at_ms"])[:19]
-        if (at < bound[:19]) if bound_kind.lower() == "ge" else (at > bound[:19]):
+    for operator, bound in _TIME_FILTER.findall(filter_text):
+        timestamp = time_text(event["at_ms"])[:19]  # whole seconds
+        is_lower_bound = operator.lower() == "ge"
+        if is_lower_bound and timestamp < bound[:19]:
             return False
-    for kind, value in _RESOURCE.findall(filter_text):
+        if not is_lower_bound and timestamp > bound[:19]:
+            return False
+    for kind, expected in _RESOURCE_FILTER.findall(filter_text):
         group = scope_of(resource).resource_group
-        fits = (
-            group == value.lower()
-            if kind.lower() == "groupname"
-            else (resource.startswith(value.lower()))
-        )
-        if not fits:
+        if kind.lower() == "groupname":
+            is_match = group == expected.lower()
+        else:
+            is_match = resource.startswith(expected.lower())
+        if not is_match:
             return False
     return True
 
 
-def _label(text: str) -> Doc:
+def _localizable_string(text: str) -> Doc:
     return {"value": text, "localizedValue": text}
 
 
-def _body(doc: Doc, field: str, lag_seconds: float) -> Doc:
-    at = time_text(doc["at_ms"])
-    scope = scope_of(doc["resource"])
-    event, text = doc.get("event", ""), doc.get("text", "")
-    name = event if field == "eventName" else ""
+def _event_body(record: Doc, event_name_field: str, lag_seconds: float) -> Doc:
+    """Return an event as the API shows it, with the event's name in `event_name_field`."""
+    timestamp = time_text(record["at_ms"])
+    scope = scope_of(record["resource"])
+    event_name, text = record.get("event", ""), record.get("text", "")
+    name = event_name if event_name_field == "eventName" else ""
     properties = {"statusMessage": text} if text else {}
-    if event and field == "properties":
-        properties["eventName"] = event
-    kind = type_of(doc["resource"])
+    if event_name and event_name_field == "properties":
+        properties["eventName"] = event_name
+    kind = type_of(record["resource"])
     return {
-        "eventTimestamp": at,
-        "submissionTimestamp": time_text(activity_log.submitted_ms(doc, lag_seconds)),
-        "eventDataId": doc["id"],
-        "correlationId": doc["id"],
-        "operationId": doc["id"],
-        "id": f"{doc['resource']}/events/{doc['id']}/ticks/{doc['at_ms']}",
-        "level": "Error" if doc["status"] == "Failed" else "Informational",
-        "eventName": _label(name),
-        "description": event if field == "description" else "",
-        "category": _label("Administrative"),
-        "operationName": _label(doc.get("operation", _OPERATION)),
-        "status": _label(doc["status"]),
+        "eventTimestamp": timestamp,
+        "submissionTimestamp": time_text(activity_log.submitted_ms(record, lag_seconds)),
+        "eventDataId": record["id"],
+        "correlationId": record["id"],
+        "operationId": record["id"],
+        "id": f"{record['resource']}/events/{record['id']}/ticks/{record['at_ms']}",
+        "level": "Error" if record["status"] == "Failed" else "Informational",
+        "eventName": _localizable_string(name),
+        "description": event_name if event_name_field == "description" else "",
+        "category": _localizable_string("Administrative"),
+        "operationName": _localizable_string(record.get("operation", _OPERATION)),
+        "status": _localizable_string(record["status"]),
         "resourceGroupName": scope.resource_group,
-        "resourceProviderName": _label(kind.partition("/")[0]),
-        "resourceId": doc["resource"],
-        "resourceType": _label(kind),
+        "resourceProviderName": _localizable_string(kind.partition("/")[0]),
+        "resourceId": record["resource"],
+        "resourceType": _localizable_string(kind),
         "subscriptionId": scope.subscription,
-        "caller": doc.get("caller", _PROVIDER),
+        "caller": record.get("caller", _PROVIDER),
         "properties": properties,
     }

@@ -1,6 +1,6 @@
-"""Documents of the lab rendered as the resources that ARM clients see.
+"""The Resource Manager bodies of the lab's SQL resources.
 
-The key sets follow recorded answers: what Azure leaves out is left out here too (a
+The members follow recorded responses: what Azure leaves out is left out here too (a
 service-managed key has no thumbprint, a protector never shows one).
 """
 
@@ -21,24 +21,24 @@ _TEN_YEARS_MS: Final = 10 * 365 * 86_400_000
 _MAINTENANCE = "/providers/Microsoft.Maintenance/publicMaintenanceConfigurations/SQL_Default"
 
 
-def instance_body(tx: Tx, key: str, doc: Doc) -> Doc:
+def instance_body(tx: Tx, key: str, instance: Doc) -> Doc:
     """Return a managed instance or a server."""
     if state.is_server(key):
-        return _server_body(tx, key, doc)
-    scope = scope_of(doc["id"])
-    linked = state.protector_key(tx, key, doc)
+        return _server_body(tx, key, instance)
+    scope = scope_of(instance["id"])
+    protector_key = state.protector_key(tx, key, instance)
     properties = {
         "provisioningState": "Succeeded",
-        "fullyQualifiedDomainName": doc["fqdn"],
+        "fullyQualifiedDomainName": instance["fqdn"],
         "administratorLogin": "contosoadmin",
         "subnetId": f"{scope.path}/providers/Microsoft.Network/virtualNetworks/"
-        f"vnet-{doc['name']}/subnets/ManagedInstance",
-        "state": state.state_of(doc),
+        f"vnet-{instance['name']}/subnets/ManagedInstance",
+        "state": state.state_of(instance),
         "licenseType": "LicenseIncluded",
-        "vCores": doc["sku"]["capacity"],
+        "vCores": instance["sku"]["capacity"],
         "storageSizeInGB": 256,
         "collation": "SQL_Latin1_General_CP1_CI_AS",
-        "dnsZone": doc["dns_zone"],
+        "dnsZone": instance["dns_zone"],
         "publicDataEndpointEnabled": False,
         "proxyOverride": "Redirect",
         "timezoneId": "UTC",
@@ -49,188 +49,205 @@ def instance_body(tx: Tx, key: str, doc: Doc) -> Doc:
         "requestedBackupStorageRedundancy": "Geo",
         "zoneRedundant": False,
     }
-    if linked is not None:
-        properties["keyId"] = linked["uri"]
-    if doc["identity"].get("primary"):
-        properties["primaryUserAssignedIdentityId"] = doc["identity"]["primary"]
-    identity, kept = _identity(tx, doc["identity"]), {"sku": doc["sku"], "properties": properties}
-    where = {"location": doc["location"], "tags": doc["tags"]}
-    return resource(doc["id"], identity=identity, **kept, **where)
+    if protector_key is not None:
+        properties["keyId"] = protector_key["uri"]
+    if instance["identity"].get("primary"):
+        properties["primaryUserAssignedIdentityId"] = instance["identity"]["primary"]
+    return resource(
+        instance["id"],
+        identity=_identity_body(tx, instance["identity"]),
+        sku=instance["sku"],
+        properties=properties,
+        location=instance["location"],
+        tags=instance["tags"],
+    )
 
 
-def _server_body(tx: Tx, key: str, doc: Doc) -> Doc:
-    linked = state.protector_key(tx, key, doc)
-    identity = doc["identity"]
+def _server_body(tx: Tx, key: str, server: Doc) -> Doc:
+    protector_key = state.protector_key(tx, key, server)
+    identity = server["identity"]
     properties = {
         "administratorLogin": "contosoadmin",
         "version": "12.0",
         "state": "Ready",
-        "fullyQualifiedDomainName": doc["fqdn"],
+        "fullyQualifiedDomainName": server["fqdn"],
         "privateEndpointConnections": [],
         "minimalTlsVersion": "1.2",
         "publicNetworkAccess": "Enabled",
         "restrictOutboundNetworkAccess": "Disabled",
-        **({"keyId": linked["uri"]} if linked else {}),
     }
-    kept = {"location": doc["location"], "tags": doc["tags"]}
+    if protector_key:
+        properties["keyId"] = protector_key["uri"]
+    members = {"location": server["location"], "tags": server["tags"]}
     if identity["type"] != "None":
-        kept["identity"] = _identity(tx, identity)
-    return resource(doc["id"], **kept, kind="v12.0", properties=properties)
+        members["identity"] = _identity_body(tx, identity)
+    return resource(server["id"], **members, kind="v12.0", properties=properties)
 
 
-def _identity(tx: Tx, identity: Doc) -> Doc:
+def _identity_body(tx: Tx, identity: Doc) -> Doc:
     body: Doc = {"type": identity["type"], "tenantId": identity["tenant"]}
     if identity.get("principal_id"):
         body = {"principalId": identity["principal_id"], **body}
     if identity.get("user_assigned"):
-        found = {
-            one: tx.get("arm.identity", one.lower()) or {} for one in identity["user_assigned"]
-        }
-        body["userAssignedIdentities"] = {
-            name: {part: one.get(part) for part in ("principalId", "clientId")}
-            for name, one in found.items()
-        }
+        user_assigned = {}
+        for identity_id in identity["user_assigned"]:
+            stored = tx.get("arm.identity", identity_id.lower()) or {}
+            user_assigned[identity_id] = {
+                part: stored.get(part) for part in ("principalId", "clientId")
+            }
+        body["userAssignedIdentities"] = user_assigned
     return body
 
 
-def key_body(instance_doc: Doc, doc: Doc) -> Doc:
+def key_body(instance: Doc, linked_key: Doc) -> Doc:
     """Return a linked key."""
     properties = {
         "serverKeyType": state.VAULT_KEY,
-        "uri": doc["uri"],
-        "thumbprint": doc["thumbprint"],
-        "creationDate": time_text(doc["created_ms"]),
+        "uri": linked_key["uri"],
+        "thumbprint": linked_key["thumbprint"],
+        "creationDate": time_text(linked_key["created_ms"]),
         "autoRotationEnabled": False,
     }
-    arm_id = f"{instance_doc['id']}/keys/{doc['name']}"
+    arm_id = f"{instance['id']}/keys/{linked_key['name']}"
     return resource(arm_id, kind="azurekeyvault", properties=properties)
 
 
-def service_key_body(instance_doc: Doc) -> Doc:
+def service_key_body(instance: Doc) -> Doc:
     """Return the service-managed key, which every instance lists."""
     properties = {"serverKeyType": state.SERVICE_MANAGED, "autoRotationEnabled": False}
-    arm_id = f"{instance_doc['id']}/keys/{state.SERVICE_MANAGED}"
+    arm_id = f"{instance['id']}/keys/{state.SERVICE_MANAGED}"
     return resource(arm_id, kind="servicemanaged", properties=properties)
 
 
-def protector_body(tx: Tx, key: str, doc: Doc) -> Doc:
+def protector_body(tx: Tx, key: str, instance: Doc) -> Doc:
     """Return the encryption protector."""
-    protector, linked = doc["protector"], state.protector_key(tx, key, doc)
-    properties = {
-        "serverKeyName": protector["name"],
-        "serverKeyType": protector["type"],
-        **({"uri": linked["uri"]} if linked else {}),
-        "autoRotationEnabled": protector["auto_rotation"],
-    }
-    arm_id, kind = f"{doc['id']}/encryptionProtector/current", protector["type"].lower()
-    return resource(arm_id, kind=kind, properties=properties)
+    protector = instance["protector"]
+    protector_key = state.protector_key(tx, key, instance)
+    properties = {"serverKeyName": protector["name"], "serverKeyType": protector["type"]}
+    if protector_key:
+        properties["uri"] = protector_key["uri"]
+    properties["autoRotationEnabled"] = protector["auto_rotation"]
+    arm_id = f"{instance['id']}/encryptionProtector/current"
+    return resource(arm_id, kind=protector["type"].lower(), properties=properties)
 
 
-def database_body(instance_doc: Doc, doc: Doc) -> Doc:
-    """Return a database; an inaccessible one of a managed instance says why."""
-    if state.is_server(instance_doc["id"]):
-        return _server_database_body(instance_doc, doc)
-    instance_state = state.state_of(instance_doc)
+def database_body(instance: Doc, database: Doc) -> Doc:
+    """Return a database; on a managed instance, an inaccessible database includes the reason."""
+    if state.is_server(instance["id"]):
+        return _server_database_body(instance, database)
+    instance_state = state.state_of(instance)
     properties: Doc = {
         "collation": "SQL_Latin1_General_CP1_CI_AS",
-        "status": doc["status"] if instance_state == state.READY else instance_state,
-        "creationDate": time_text(doc["created_ms"]),
-        "earliestRestorePoint": time_text(int(doc.get("restorable_ms") or doc["created_ms"])),
+        "status": database["status"] if instance_state == state.READY else instance_state,
+        "creationDate": time_text(database["created_ms"]),
+        "earliestRestorePoint": time_text(
+            int(database.get("restorable_ms") or database["created_ms"])
+        ),
         "isLedgerOn": False,
     }
-    found = doc["inaccessible"]
-    if found:
+    outage = database["inaccessible"]
+    if outage:
         properties["extendedAccessibilityInfo"] = {
-            "inaccessibilityReasonErrorCode": found["code"],
-            "inaccessibilityReasonDescription": found["message"],
+            "inaccessibilityReasonErrorCode": outage["code"],
+            "inaccessibilityReasonDescription": outage["message"],
             "inaccessibilityReasonKind": "TransparentDataEncryption",
-            "inaccessibilityReasonTdeKeyUri": found["uri"],
+            "inaccessibilityReasonTdeKeyUri": outage["uri"],
         }
-    arm_id = f"{instance_doc['id']}/databases/{doc['name']}"
-    tags = doc.get("tags") or {}
-    return resource(arm_id, location=instance_doc["location"], tags=tags, properties=properties)
+    arm_id = f"{instance['id']}/databases/{database['name']}"
+    tags = database.get("tags") or {}
+    return resource(arm_id, location=instance["location"], tags=tags, properties=properties)
 
 
-def _server_database_body(server: Doc, doc: Doc) -> Doc:
+def _server_database_body(server: Doc, database: Doc) -> Doc:
     return resource(
-        f"{server['id']}/databases/{doc['name']}",
+        f"{server['id']}/databases/{database['name']}",
         location=server["location"],
         tags={},
         sku={"name": "GP_Gen5", "tier": "GeneralPurpose", "family": "Gen5", "capacity": 2},
-        kind="v12.0,system" if doc["name"] == "master" else "v12.0,user,vcore",
+        kind="v12.0,system" if database["name"] == "master" else "v12.0,user,vcore",
         properties={
             "collation": "SQL_Latin1_General_CP1_CI_AS",
-            "status": doc["status"],
-            "creationDate": time_text(doc["created_ms"]),
+            "status": database["status"],
+            "creationDate": time_text(database["created_ms"]),
             "currentServiceObjectiveName": "GP_Gen5_2",
-            "earliestRestoreDate": time_text(int(doc.get("restorable_ms") or doc["created_ms"])),
+            "earliestRestoreDate": time_text(
+                int(database.get("restorable_ms") or database["created_ms"])
+            ),
         },
     )
 
 
-def long_term_backup_body(instance_doc: Doc, doc: Doc, age_ms: int) -> Doc:
+def long_term_backup_body(instance: Doc, database: Doc, age_ms: int) -> Doc:
     """Return a backup that long-term retention keeps for ten years.
 
     It was taken `age_ms` before the database was created.
     """
-    taken_ms = doc["created_ms"] - age_ms
-    scope, place = scope_of(instance_doc["id"]), region_key(instance_doc["location"])
+    taken_ms = database["created_ms"] - age_ms
+    scope = scope_of(instance["id"])
+    region = region_key(instance["location"])
     properties = {
-        "managedInstanceName": instance_doc["name"],
-        "databaseName": doc["name"],
+        "managedInstanceName": instance["name"],
+        "databaseName": database["name"],
         "backupTime": time_text(taken_ms),
         "backupExpirationTime": time_text(taken_ms + _TEN_YEARS_MS),
         "backupStorageRedundancy": "Geo",
     }
     arm_id = (
-        f"{scope.path}/providers/Microsoft.Sql/locations/{place}"
-        f"/longTermRetentionManagedInstances/{instance_doc['name']}/longTermRetentionDatabases"
-        f"/{doc['name']}/longTermRetentionManagedInstanceBackups/{doc['name']};{taken_ms}"
+        f"{scope.path}/providers/Microsoft.Sql/locations/{region}"
+        f"/longTermRetentionManagedInstances/{instance['name']}/longTermRetentionDatabases"
+        f"/{database['name']}/longTermRetentionManagedInstanceBackups/{database['name']};{taken_ms}"
     )
     return resource(arm_id, properties=properties)
 
 
-def group_body(tx: Tx, doc: Doc, member: str) -> Doc:
+def group_body(tx: Tx, group: Doc, member: str) -> Doc:
     """Return a failover group as the region of one member sees it."""
-    here = state.instance(tx, member)
-    is_primary = member == doc["primary"]
-    other = state.instance(tx, doc["secondary"] if is_primary else doc["primary"])
-    apart = any(regions.is_down(tx, one["location"]) for one in (here, other))
-    pair = [one["id"] for one in ((here, other) if is_primary else (other, here))]
-    roles = ("Primary", "Secondary") if is_primary else ("Secondary", "Primary")
-    partner = {"location": region_key(other["location"]), "replicationRole": roles[1]}
-    properties = {
-        "readWriteEndpoint": doc["read_write"],
-        "readOnlyEndpoint": doc["read_only"],
-        **({"secondaryType": doc["secondary_type"]} if doc.get("secondary_type") else {}),
-        "replicationRole": roles[0],
-        "replicationState": "SUSPENDED" if apart else "CATCH_UP",
-        "partnerRegions": [partner],
+    local = state.instance(tx, member)
+    if member == group["primary"]:
+        partner = state.instance(tx, group["secondary"])
+        primary, secondary = local, partner
+        local_role, partner_role = "Primary", "Secondary"
+    else:
+        partner = state.instance(tx, group["primary"])
+        primary, secondary = partner, local
+        local_role, partner_role = "Secondary", "Primary"
+    is_suspended = any(regions.is_down(tx, instance["location"]) for instance in (local, partner))
+    properties = {"readWriteEndpoint": group["read_write"], "readOnlyEndpoint": group["read_only"]}
+    if group.get("secondary_type"):
+        properties["secondaryType"] = group["secondary_type"]
+    properties |= {
+        "replicationRole": local_role,
+        "replicationState": "SUSPENDED" if is_suspended else "CATCH_UP",
+        "partnerRegions": [
+            {"location": region_key(partner["location"]), "replicationRole": partner_role}
+        ],
         "managedInstancePairs": [
-            {"primaryManagedInstanceId": pair[0], "partnerManagedInstanceId": pair[1]}
+            {"primaryManagedInstanceId": primary["id"], "partnerManagedInstanceId": secondary["id"]}
         ],
     }
-    arm_id = scope_of(here["id"]).group_id(here["location"], doc["name"])
+    arm_id = scope_of(local["id"]).group_id(local["location"], group["name"])
     return resource(arm_id, properties=properties)
 
 
-def operation_body(instance_doc: Doc, doc: Doc, now_ms: int) -> Doc:
+def operation_body(instance: Doc, operation: Doc, now_ms: int) -> Doc:
     """Return a row of an instance's operation history."""
-    ended = doc["end_ms"] is not None
-    span = max(1, doc["due_ms"] - doc["start_ms"])
-    percent = 100 if ended else min(99, max(0, (now_ms - doc["start_ms"]) * 100 // span))
+    if operation["end_ms"] is not None:
+        percent = 100
+    else:
+        duration_ms = max(1, operation["due_ms"] - operation["start_ms"])
+        percent = min(99, max(0, (now_ms - operation["start_ms"]) * 100 // duration_ms))
     properties: Doc = {
-        "managedInstanceName": instance_doc["name"],
-        "operation": doc["operation"],
-        "operationFriendlyName": doc["operation"],
+        "managedInstanceName": instance["name"],
+        "operation": operation["operation"],
+        "operationFriendlyName": operation["operation"],
         "percentComplete": percent,
-        "startTime": time_text(doc["start_ms"]),
-        "state": doc["status"],
-        "isUserError": doc["error"] is not None,
+        "startTime": time_text(operation["start_ms"]),
+        "state": operation["status"],
+        "isUserError": operation["error"] is not None,
         "isCancellable": False,
     }
-    if doc["error"]:
-        properties["errorDescription"] = doc["error"]["message"]
+    if operation["error"]:
+        properties["errorDescription"] = operation["error"]["message"]
         properties["errorSeverity"] = 16
-        properties["operationParameters"] = {"errorCode": doc["error"]["code"]}
-    return resource(f"{instance_doc['id']}/operations/{doc['guid']}", properties=properties)
+        properties["operationParameters"] = {"errorCode": operation["error"]["code"]}
+    return resource(f"{instance['id']}/operations/{operation['guid']}", properties=properties)

@@ -1,13 +1,13 @@
-"""Opening and re-wrapping the keys of an instance's databases, through the HSM.
+"""Unwrap and rewrap the data-encryption keys (DEKs) of an instance's databases with the HSM.
 
-A database's wrapped key says with which key it was wrapped. That key may be gone while
-the same material lives under another name; the candidates are tried in an order that the
-caller chooses, and what was opened is proven by decrypting the database's rows.
+A database records which key wrapped its DEK. That key may be gone while the same material
+exists under another name. The candidates are tried in an order that the caller chooses, and an
+unwrapped DEK is verified by decrypting the database's rows.
 
 Rules:
 - no transaction is open here: each attempt is an HTTPS call;
-- a key that refused once is not asked again in the same `Ring`, so that a dead HSM costs
-  one failed call and not one for each database.
+- a key that was refused once is not tried again in the same `Ring`, so that a lost HSM costs
+one failed call and not one for each database.
 """
 
 from __future__ import annotations
@@ -27,11 +27,10 @@ from drengine.lab.store import Tx
 
 @dataclass(slots=True)
 class Ring:
-    """The keys that an instance can try, and those that have refused.
+    """The keys that an instance can try, and the keys that were refused.
 
-    `caller` is the instance's identity, `service_key` its own key, for databases under the
-    service-managed one, and `linked` has thumbprint and identifier of each linked key, the
-    preferred ones first.
+    `caller` is the instance's identity. `service_key` protects its databases while the protector
+    is service-managed. `linked` has thumbprint and URI of each linked key, the preferred key first.
     """
 
     lab: Lab
@@ -40,74 +39,77 @@ class Ring:
     linked: tuple[tuple[str, str], ...]
     refused: dict[str, KeyRefused] = field(default_factory=dict)
 
-    def open_dek(self, doc: state.Doc, *, spares: bool) -> tuple[bytes, str]:
-        """Return the key of the database `doc` and the identifier of the key that opened it.
+    def open_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
+        """Return a database's DEK and the URI of the key that unwrapped it.
 
-        With `spares`, other linked keys of the same material are tried, too.
+        The URI is empty for the service-managed key. With `spares`, other linked keys of the same
+        material are tried too. If no key works, raise the first `KeyRefused`.
         """
-        wrapped = base64.b64decode(doc["wrapped"])
-        if not doc["key_uri"]:
+        wrapped = base64.b64decode(database["wrapped"])
+        if not database["key_uri"]:
             return self._open_service_managed(wrapped), ""
-        first: KeyRefused | None = None
-        for uri in self._candidates(doc, spares=spares):
+        first_refusal: KeyRefused | None = None
+        for uri in self._candidates(database, spares=spares):
             try:
-                return self._open(doc, uri, wrapped), uri
+                return self._unwrap_and_verify(database, uri, wrapped), uri
             except KeyRefused as refused:
                 self.refused[uri] = refused
-                first = first or refused
-        raise first or self.refused[doc["key_uri"]]
+                first_refusal = first_refusal or refused
+        raise first_refusal or self.refused[database["key_uri"]]
 
-    def can_open(self, doc: state.Doc) -> bool:
-        """Whether any linked key opens the database `doc`."""
+    def can_open(self, database: state.Doc) -> bool:
+        """Return whether the database's own key, or a linked key of the same material, works."""
         try:
-            self.open_dek(doc, spares=True)
+            self.open_dek(database, spares=True)
         except KeyRefused:
             return False
         return True
 
-    def _candidates(self, doc: state.Doc, *, spares: bool) -> Iterable[str]:
-        own = doc["key_uri"]
-        if own not in self.refused:
-            yield own
+    def _candidates(self, database: state.Doc, *, spares: bool) -> Iterable[str]:
+        own_uri = database["key_uri"]
+        if own_uri not in self.refused:
+            yield own_uri
         if not spares:
             return
         for thumbprint, uri in self.linked:
-            if thumbprint == doc["thumbprint"] and uri != own and uri not in self.refused:
+            if thumbprint == database["thumbprint"] and uri != own_uri and uri not in self.refused:
                 yield uri
 
-    def _open(self, doc: state.Doc, uri: str, wrapped: bytes) -> bytes:
+    def _unwrap_and_verify(self, database: state.Doc, uri: str, wrapped: bytes) -> bytes:
         dek = keycalls.use_key(self.lab, self.caller, uri, "unwrapkey", wrapped)
         try:
-            encrypted_rows.open_rows(dek, doc["name"], doc["rows"])
+            encrypted_rows.open_rows(dek, database["name"], database["rows"])
         except encrypted_rows.WrongKey:
-            found = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=uri)
-            raise KeyRefused(found) from None
+            reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=uri)
+            raise KeyRefused(reason) from None
         return dek
 
     def _open_service_managed(self, wrapped: bytes) -> bytes:
         try:
             return encrypted_rows.unwrap_with_service_key(self.service_key, wrapped)
         except InvalidTag:
-            found = refusal("CMKOperationNotAllowed", server=self.caller.server)
-            raise KeyRefused(found) from None
+            reason = refusal("CMKOperationNotAllowed", server=self.caller.server)
+            raise KeyRefused(reason) from None
 
 
-def ring_of(lab: Lab, tx: Tx, instance_key: str, doc: state.Doc, *, prefer: str = "") -> Ring:
+def ring_of(lab: Lab, tx: Tx, instance_key: str, instance: state.Doc, *, prefer: str = "") -> Ring:
     """Return the keys of an instance.
 
-    `prefer` identifies the key to try before the other spares, by default the current protector.
+    `prefer` is the URI of the key to try before the other spares, by default the protector's.
     """
-    current = state.protector_key(tx, instance_key, doc)
-    first = prefer or (current["resolved_uri"] if current else "")
-    rows = [
-        (row["thumbprint"], row["resolved_uri"]) for _, row in state.linked_keys(tx, instance_key)
+    protector_key = state.protector_key(tx, instance_key, instance)
+    preferred_uri = prefer or (protector_key["resolved_uri"] if protector_key else "")
+    candidates = [
+        (linked_key["thumbprint"], linked_key["resolved_uri"])
+        for _, linked_key in state.linked_keys(tx, instance_key)
     ]
-    rows.sort(key=lambda row: row[1] != first)
-    return Ring(lab, state.caller_of(tx, doc), state.service_key(tx, instance_key), tuple(rows))
+    candidates.sort(key=lambda candidate: candidate[1] != preferred_uri)
+    caller = state.caller_of(tx, instance)
+    return Ring(lab, caller, state.service_key(tx, instance_key), tuple(candidates))
 
 
 def wrap_dek(ring: Ring, dek: bytes, uri: str) -> str:
-    """Return a database's key wrapped by another key, as stored text."""
+    """Return a DEK in base64, wrapped by the key `uri`, or by the service key if it is empty."""
     if uri:
         wrapped = keycalls.use_key(ring.lab, ring.caller, uri, "wrapkey", dek)
     else:

@@ -26,31 +26,37 @@ from drengine.lab.sql.faults import Refusal, fault, refusal
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.store import Tx
 
-_CANNOT_OPEN: Final = "40925"
-_UNKNOWN: Final = "4060"
+_CANNOT_OPEN_CODE: Final = "40925"
+_UNKNOWN_DATABASE_CODE: Final = "4060"
 _MASTER: Final = {"name": "master", "status": "Online", "created_ms": 0}
-"""Every server has it; the protector doesn't encrypt it."""
+"""Every SQL Database server has this database, which the protector doesn't encrypt."""
 
 
 def list_all(call: Call) -> Response:
-    """Answer the databases of an instance, the inaccessible ones among them."""
-    key, doc = state.called_instance(call)
-    rows = [row for _, row in state.databases(call.tx, key)]
+    """List the databases of an instance, including the inaccessible databases."""
+    key, instance = state.called_instance(call)
+    databases = [database for _, database in state.databases(call.tx, key)]
     if state.is_server(key):
-        rows.append(_MASTER)
-    value = [arm_documents.database_body(doc, row) for row in rows]
-    return json_response(200, {"value": value})
+        databases.append(_MASTER)
+    bodies = [arm_documents.database_body(instance, database) for database in databases]
+    return json_response(200, {"value": bodies})
 
 
 def list_inaccessible(call: Call) -> Response:
-    """Answer the inaccessible databases of an instance."""
-    key, doc = state.called_instance(call)
-    rows = [row for _, row in state.databases(call.tx, key) if row["status"] == "Inaccessible"]
-    return json_response(200, {"value": [arm_documents.database_body(doc, row) for row in rows]})
+    """List the inaccessible databases of an instance."""
+    key, instance = state.called_instance(call)
+    databases = [
+        database
+        for _, database in state.databases(call.tx, key)
+        if database["status"] == "Inaccessible"
+    ]
+    return json_response(
+        200, {"value": [arm_documents.database_body(instance, database) for database in databases]}
+    )
 
 
 def list_long_term_backups_of_region(call: Call) -> Response:
-    """Answer the list of backups in long-term retention of a subscription's region."""
+    """List the backups in long-term retention of a subscription's region."""
     subscription = call.request.path.lower().partition("/providers/")[0] + "/"
     region = region_key(call.match["loc"])
     age_ms = int(call.lab.settings.long_term_backup_age * 1000)
@@ -65,64 +71,75 @@ def list_long_term_backups_of_region(call: Call) -> Response:
 
 
 def list_long_term_backups(call: Call) -> Response:
-    """Answer the list of an instance's backups in long-term retention."""
-    key, doc = state.called_instance(call)
+    """List an instance's backups in long-term retention."""
+    key, instance = state.called_instance(call)
     age_ms = int(call.lab.settings.long_term_backup_age * 1000)
-    rows = state.databases(call.tx, key) if age_ms else []
+    databases = state.databases(call.tx, key) if age_ms else []
     return json_response(
-        200, {"value": [arm_documents.long_term_backup_body(doc, row, age_ms) for _, row in rows]}
+        200,
+        {
+            "value": [
+                arm_documents.long_term_backup_body(instance, database, age_ms)
+                for _, database in databases
+            ]
+        },
     )
 
 
 def show(call: Call) -> Response:
-    """Answer GET of a database."""
-    _, doc, row = called_database(call)
-    return json_response(200, arm_documents.database_body(doc, row))
+    """Handle GET of a database."""
+    _, instance, database = called_database(call)
+    return json_response(200, arm_documents.database_body(instance, database))
 
 
 def called_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
-    """Return the key and document of the instance, and the database that a request names."""
-    key, doc = state.called_instance(call)
+    """Return instance key, instance and database that a request names, or raise a 404."""
+    key, instance = state.called_instance(call)
     name = call.match["db"]
-    row = call.tx.get(state.DATABASES, state.database_key(key, name))
-    if row is None and state.is_server(key) and name.lower() == _MASTER["name"]:
-        row = _MASTER
-    if row is None:
+    database = call.tx.get(state.DATABASES, state.database_key(key, name))
+    if database is None and state.is_server(key) and name.lower() == _MASTER["name"]:
+        database = _MASTER
+    if database is None:
         raise state.not_found(f"{call.match['type']}/databases", name)
-    return key, doc, row
+    return key, instance, database
 
 
 def writable_database(call: Call) -> tuple[str, state.Doc, state.Doc]:
-    """Return the same for a change: an inaccessible database can only be deleted."""
-    key, doc, row = called_database(call)
-    if row["status"] == "Inaccessible":
-        raise fault("CMKOperationNotAllowed", server=doc["name"])
-    return key, doc, row
+    """Return the same as `called_database`, but refuse an inaccessible database.
+
+    An inaccessible database can only be deleted.
+    """
+    key, instance, database = called_database(call)
+    if database["status"] == "Inaccessible":
+        raise fault("CMKOperationNotAllowed", server=instance["name"])
+    return key, instance, database
 
 
 def change(call: Call) -> Response:
-    """Answer PATCH of a managed database, which replaces its tags."""
-    key, doc, row = writable_database(call)
-    call.effect, call.target = "sql.database.update", f"{doc['name']}/{row['name']}"
-    if (tags := call.request.json_object().get("tags")) is not None:
-        row["tags"] = tags
-        call.tx.put(state.DATABASES, state.database_key(key, row["name"]), row)
-    return json_response(200, arm_documents.database_body(doc, row))
+    """Handle PATCH of a managed database, which replaces its tags."""
+    key, instance, database = writable_database(call)
+    call.effect, call.target = "sql.database.update", f"{instance['name']}/{database['name']}"
+    tags = call.request.json_object().get("tags")
+    if tags is not None:
+        database["tags"] = tags
+        call.tx.put(state.DATABASES, state.database_key(key, database["name"]), database)
+    return json_response(200, arm_documents.database_body(instance, database))
 
 
 def delete(call: Call) -> Response:
-    """Answer DELETE of a database; a replicated one is deleted on the primary."""
-    key, doc = state.called_instance(call)
-    row = call.tx.get(state.DATABASES, state.database_key(key, call.match["db"]))
-    if row is None:
+    """Handle DELETE of a database. An online replica is refused: delete it on the primary."""
+    key, instance = state.called_instance(call)
+    database = call.tx.get(state.DATABASES, state.database_key(key, call.match["db"]))
+    if database is None:
         return Response(204)
-    group = state.group_of(call.tx, doc)
-    is_replica = group is not None and group[1]["secondary"] == key
-    if group is not None and is_replica and row["status"] == "Online":
-        name = group[1]["name"]
-        raise fault("ManagedDatabaseInFailoverGroup", database=row["name"], name=name)
-    call.effect, call.target = "sql.database.delete", f"{doc['name']}/{row['name']}"
-    payload = {"instance": key, "database": row["name"]}
+    group = state.group_of(call.tx, instance)
+    if group is not None:
+        _, group_doc = group
+        if group_doc["secondary"] == key and database["status"] == "Online":
+            name = group_doc["name"]
+            raise fault("ManagedDatabaseInFailoverGroup", database=database["name"], name=name)
+    call.effect, call.target = "sql.database.delete", f"{instance['name']}/{database['name']}"
+    payload = {"instance": key, "database": database["name"]}
     seconds = call.lab.settings.mi_update
     return operations.accept(
         call, key, "managedDatabase", "DropManagedDatabase", "sql.database.delete", payload, seconds
@@ -135,21 +152,21 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = state.instance(tx, key)
-        row = tx.get(state.DATABASES, state.database_key(key, name))
-        ring = database_keys.ring_of(lab, tx, key, doc)
-    has_key = row is None or ring.can_open(row)
+        instance = state.instance(tx, key)
+        database = tx.get(state.DATABASES, state.database_key(key, name))
+        ring = database_keys.ring_of(lab, tx, key, instance)
+    has_key = database is None or ring.can_open(database)
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
         if has_key:
-            _remove(tx, payload)
+            _remove_with_replica(tx, payload)
         else:
-            refused = refusal("CannotDropDatabaseAKVError", database=name, server=doc["name"])
+            refused = refusal("CannotDropDatabaseAKVError", database=name, server=instance["name"])
             operations.finish(tx, payload, refusal=refused)
 
 
-def _remove(tx: Tx, payload: dict[str, Any]) -> None:
+def _remove_with_replica(tx: Tx, payload: dict[str, Any]) -> None:
     """Delete a database, and its replica with it."""
     key, name = payload["instance"], payload["database"]
     group = state.group_of(tx, state.instance(tx, key))
@@ -163,93 +180,99 @@ def _remove(tx: Tx, payload: dict[str, Any]) -> None:
 
 
 def show_encryption(call: Call) -> Response:
-    """Answer GET of a database's encryption, which is always on, or its list form."""
-    _, doc, row = called_database(call)
-    body = _encryption_body(doc, row)
-    is_one = call.request.path.lower().endswith("/current")
-    return json_response(200, body if is_one else {"value": [body]})
+    """Handle GET of a database's encryption state, singly or as a list. It is always enabled."""
+    _, instance, database = called_database(call)
+    body = _encryption_body(instance, database)
+    is_single = call.request.path.lower().endswith("/current")
+    return json_response(200, body if is_single else {"value": [body]})
 
 
 def set_encryption(call: Call) -> Response:
-    """Answer PUT of a database's encryption; it can only stay on."""
-    _, doc, row = called_database(call)
+    """Handle PUT of a database's encryption state; only `Enabled` is accepted."""
+    _, instance, database = called_database(call)
     requested = (call.request.json_object().get("properties") or {}).get("state")
     if requested != "Enabled":
         raise LabFault(400, "InvalidParameterValue", "The lab keeps every database encrypted.")
-    return json_response(200, _encryption_body(doc, row))
+    return json_response(200, _encryption_body(instance, database))
 
 
-def _encryption_body(doc: state.Doc, row: state.Doc) -> dict[str, Any]:
-    database = f"{doc['id']}/databases/{row['name']}"
-    state_of_it = {"state": "Enabled"}
-    return resource(f"{database}/transparentDataEncryption/current", properties=state_of_it)
+def _encryption_body(instance: state.Doc, database: state.Doc) -> dict[str, Any]:
+    arm_id = f"{instance['id']}/databases/{database['name']}/transparentDataEncryption/current"
+    return resource(arm_id, properties={"state": "Enabled"})
 
 
 def reevaluate(call: Call) -> Response:
-    """Answer `reevaluateInaccessibleDatabaseState` of an instance or of one database."""
+    """Handle `reevaluateInaccessibleDatabaseState` of an instance or of one database."""
     name = call.match.groupdict().get("db")
-    key, doc = state.called_instance(call)
+    key, instance = state.called_instance(call)
     if name:
         called_database(call)
-    call.effect, call.target = "sql.reevaluate", f"{doc['name']}/{name or '*'}"
+    call.effect, call.target = "sql.reevaluate", f"{instance['name']}/{name or '*'}"
     family = "managedDatabase" if name else "managedInstance"
-    operation, payload = "ReevaluateInaccessibleDatabaseState", {"instance": key, "database": name}
+    operation = "ReevaluateInaccessibleDatabaseState"
+    payload = {"instance": key, "database": name}
     seconds = call.lab.settings.reevaluate
     return operations.accept(call, key, family, operation, "sql.reevaluate", payload, seconds)
 
 
 def reevaluate_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Open the keys of the inaccessible databases and bring them back online."""
+    """Unwrap the DEKs of the inaccessible databases, and bring those that succeed online."""
     key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = state.instance(tx, key)
-        role = state.role_of(tx, key, doc)
-        ring = database_keys.ring_of(lab, tx, key, doc)
-        rows = _lost(tx, key, payload["database"])
-    outcomes = {row_key: _reopen(ring, doc, row, role) for row_key, row in rows}
+        instance = state.instance(tx, key)
+        role = state.role_of(tx, key, instance)
+        ring = database_keys.ring_of(lab, tx, key, instance)
+        inaccessible = _inaccessible_databases(tx, key, payload["database"])
+    outcomes = {
+        database_key: _reopen(ring, instance, database, role)
+        for database_key, database in inaccessible
+    }
     with lab.store.transaction() as tx:
         if operations.is_running(tx, payload):
             _finish_reevaluation(lab, tx, payload, outcomes)
 
 
-def _lost(tx: Tx, key: str, name: str | None) -> list[tuple[str, state.Doc]]:
-    rows = state.databases(tx, key)
+def _inaccessible_databases(tx: Tx, key: str, name: str | None) -> list[tuple[str, state.Doc]]:
+    """Return an instance's inaccessible databases; with a `name`, only that database."""
+    databases = state.databases(tx, key)
     requested = None if name is None else name.lower()
     return [
-        (row_key, row)
-        for row_key, row in rows
-        if row["status"] == "Inaccessible" and requested in (None, row["name"].lower())
+        (database_key, database)
+        for database_key, database in databases
+        if database["status"] == "Inaccessible" and requested in (None, database["name"].lower())
     ]
 
 
-def _reopen(ring: database_keys.Ring, doc: state.Doc, row: state.Doc, role: str) -> str | Refusal:
-    """Return the identifier of the key that opened a database, or why none did."""
-    before = row["inaccessible"]["role"]
-    # only a failover makes the roles differ; a group that was dropped leaves no roles
-    if role not in ("Standalone", before):
+def _reopen(
+    ring: database_keys.Ring, instance: state.Doc, database: state.Doc, role: str
+) -> str | Refusal:
+    """Return the URI of the key that unwraps a database's DEK, or why it stays inaccessible."""
+    role_before = database["inaccessible"]["role"]
+    # Only a failover changes the role. After a group was dropped, the role doesn't matter.
+    if role not in ("Standalone", role_before):
         return refusal(
             "CloudLifterFogInaccessibleDbRoleMismatch",
-            server=doc["name"],
-            before=before,
+            server=instance["name"],
+            before=role_before,
             after=role,
-            database=row["name"],
+            database=database["name"],
         )
-    if activity.is_cut_off(row):
+    if activity.is_cut_off(database):
         return refusal(
             "ManagedInstanceNoConditionToMakeDatabaseAccessible",
-            database=row["name"],
+            database=database["name"],
             reason="its replication link is broken. Drop it and create the link again.",
         )
     if not ring.caller.principal_id:
-        return refusal("AzureKeyVaultNoServerIdentity", server=doc["name"])
+        return refusal("AzureKeyVaultNoServerIdentity", server=instance["name"])
     try:
-        return ring.open_dek(row, spares=True)[1]
+        return ring.open_dek(database, spares=True)[1]
     except KeyRefused as refused:
         return refusal(
             "ManagedInstanceNoConditionToMakeDatabaseAccessible",
-            database=row["name"],
+            database=database["name"],
             reason=refused.refusal.message,
         )
 
@@ -257,67 +280,78 @@ def _reopen(ring: database_keys.Ring, doc: state.Doc, row: state.Doc, role: str)
 def _finish_reevaluation(
     lab: Lab, tx: Tx, payload: dict[str, Any], outcomes: dict[str, str | Refusal]
 ) -> None:
+    """Store each database's outcome and end the operation; it fails with the first refusal.
+
+    A database that comes online after the auto-heal window loses what the setting
+    `late_heal_drops` says.
+    """
     key = payload["instance"]
-    failed: Refusal | None = None
-    late, window_ms = False, int(lab.settings.autoheal_window * 1000)
-    for row_key, outcome in outcomes.items():
-        row = tx.get(state.DATABASES, row_key)
-        if row is None or row["status"] != "Inaccessible":
+    first_refusal: Refusal | None = None
+    any_healed_late = False
+    window_ms = int(lab.settings.autoheal_window * 1000)
+    for database_key, outcome in outcomes.items():
+        database = tx.get(state.DATABASES, database_key)
+        if database is None or database["status"] != "Inaccessible":
             continue
         if isinstance(outcome, str):
-            row["key_uri"] = outcome
-            was_late = tx.now_ms - row["inaccessible"]["since_ms"] > window_ms
-            late |= was_late
-            if was_late and lab.settings.late_heal_drops != "nothing":
-                row["tags"] = {}
-            if was_late and lab.settings.late_heal_drops == "group-tags-and-history":
-                row["restorable_ms"] = tx.now_ms
-                tx.delete(state.RETENTION, row_key)
-            activity.make_accessible(tx, key, row, "reevaluate")
+            database["key_uri"] = outcome
+            if tx.now_ms - database["inaccessible"]["since_ms"] > window_ms:
+                any_healed_late = True
+                if lab.settings.late_heal_drops != "nothing":
+                    database["tags"] = {}
+                if lab.settings.late_heal_drops == "group-tags-and-history":
+                    database["restorable_ms"] = tx.now_ms
+                    tx.delete(state.RETENTION, database_key)
+            activity.make_accessible(tx, key, database, "reevaluate")
         else:
-            failed = failed or outcome
-            activity.record_failure(tx, row, outcome)
-        tx.put(state.DATABASES, row_key, row)
-    if late and lab.settings.late_heal_drops != "nothing":
+            first_refusal = first_refusal or outcome
+            activity.record_failure(tx, database, outcome)
+        tx.put(state.DATABASES, database_key, database)
+    if any_healed_late and lab.settings.late_heal_drops != "nothing":
         failover.drop_configuration(tx, key)
-    result = None
+    body = None
     if payload["database"]:
-        found = tx.get(state.DATABASES, state.database_key(key, payload["database"]))
-        result = arm_documents.database_body(state.instance(tx, key), found) if found else None
-    operations.finish(tx, payload, refusal=failed, result=result)
+        database = tx.get(state.DATABASES, state.database_key(key, payload["database"]))
+        if database:
+            body = arm_documents.database_body(state.instance(tx, key), database)
+    operations.finish(tx, payload, refusal=first_refusal, result=body)
 
 
 def canary(call: Call) -> Response:
-    """Answer what the lab has for a query: the rows of a database, decrypted.
+    """Return the decrypted canary rows of a database, the lab's substitute for a SQL query.
 
-    The key is unwrapped by the HSM for every request; that happens outside the transaction, after
-    which this handler runs a second time and finds the rows.
+    The HSM unwraps the DEK for every request. That happens outside the transaction, after which
+    this handler runs a second time and gets the rows.
     """
     host = call.tx.get(state.HOSTS, call.request.host)
     name = call.match["db"]
-    row = call.tx.get(state.DATABASES, state.database_key(host["instance"], name)) if host else None
-    if host is None or row is None:
-        raise LabFault(404, _UNKNOWN, f"Cannot open database '{name}' requested by the login.")
+    database = (
+        call.tx.get(state.DATABASES, state.database_key(host["instance"], name)) if host else None
+    )
+    if host is None or database is None:
+        raise LabFault(
+            404, _UNKNOWN_DATABASE_CODE, f"Cannot open database '{name}' requested by the login."
+        )
     if regions.is_down(call.tx, state.instance(call.tx, host["instance"])["location"]):
         raise Unreachable
-    doc = state.instance(call.tx, host["instance"])
-    if row["status"] != "Online" or state.state_of(doc) != state.READY:
-        raise _cannot_open(name)
-    ring = database_keys.ring_of(call.lab, call.tx, host["instance"], doc)
-    found = call.outside(lambda: _open(ring, row))
-    body = {"database": row["name"], "rows": found, "sha256": encrypted_rows.rows_digest(found)}
+    instance = state.instance(call.tx, host["instance"])
+    if database["status"] != "Online" or state.state_of(instance) != state.READY:
+        raise _cannot_open_fault(name)
+    ring = database_keys.ring_of(call.lab, call.tx, host["instance"], instance)
+    rows = call.outside(lambda: _decrypt_rows(ring, database))
+    body = {"database": database["name"], "rows": rows, "sha256": encrypted_rows.rows_digest(rows)}
     return json_response(200, body)
 
 
-def _open(ring: database_keys.Ring, row: state.Doc) -> list[dict[str, Any]]:
+def _decrypt_rows(ring: database_keys.Ring, database: state.Doc) -> list[dict[str, Any]]:
     try:
-        dek, _ = ring.open_dek(row, spares=False)
+        dek, _ = ring.open_dek(database, spares=False)
     except KeyRefused:
-        raise _cannot_open(row["name"]) from None
-    return encrypted_rows.open_rows(dek, row["name"], row["rows"])
+        raise _cannot_open_fault(database["name"]) from None
+    return encrypted_rows.open_rows(dek, database["name"], database["rows"])
 
 
-def _cannot_open(name: str) -> LabFault:
+def _cannot_open_fault(name: str) -> LabFault:
     return LabFault(
-        503, _CANNOT_OPEN, f"Can not connect to the database '{name}' in its current state."
+        503, _CANNOT_OPEN_CODE, f"Can not connect to the database '{name}' in its current state."
     )

@@ -1,4 +1,4 @@
-"""What a database really holds: a key of its own, and rows that only this key opens.
+"""The content of a database: its own encryption key, and rows that only this key decrypts.
 
 The data-encryption key (DEK) is 32 random bytes. It is kept only wrapped by the
 encryption protector; the rows are kept only encrypted under it. So a database in the
@@ -42,20 +42,20 @@ def new_rows(dek: bytes, database: str) -> list[dict[str, str | int]]:
     for number in range(1, _ROWS + 1):
         nonce = secrets.token_bytes(_NONCE_BYTES)
         text = f"{database} canary {number} {secrets.token_hex(8)}"
-        sealed = nonce + cipher.encrypt(nonce, text.encode(), _binding(database, number))
+        sealed = nonce + cipher.encrypt(nonce, text.encode(), _associated_data(database, number))
         rows.append({"id": number, "sealed": base64.b64encode(sealed).decode()})
     return rows
 
 
 def open_rows(dek: bytes, database: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Decrypt canary rows."""
+    """Decrypt canary rows, or raise `WrongKey`."""
     opened = []
     try:
         cipher = AESGCM(dek)
         for row in rows:
             sealed = base64.b64decode(row["sealed"])
-            nonce, rest = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
-            text = cipher.decrypt(nonce, rest, _binding(database, row["id"]))
+            nonce, ciphertext = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
+            text = cipher.decrypt(nonce, ciphertext, _associated_data(database, row["id"]))
             opened.append({"id": row["id"], "text": text.decode()})
     except (InvalidTag, ValueError):
         raise WrongKey(f"the key does not open the rows of {database}") from None
@@ -68,16 +68,16 @@ def rows_digest(opened: list[dict[str, Any]]) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _binding(database: str, number: int) -> bytes:
+def _associated_data(database: str, number: int) -> bytes:
     return f"{database.lower()}/{number}".encode()
 
 
 def public_key(jwk: Mapping[str, Any]) -> rsa.RSAPublicKey:
     """Return the RSA public key of a key bundle's `key` part."""
-    return rsa.RSAPublicNumbers(_number(jwk["e"]), _number(jwk["n"])).public_key()
+    return rsa.RSAPublicNumbers(_decode_integer(jwk["e"]), _decode_integer(jwk["n"])).public_key()
 
 
-def _number(text: str) -> int:
+def _decode_integer(text: str) -> int:
     return int.from_bytes(unb64(text), "big")
 
 

@@ -34,50 +34,58 @@ from drengine.lab.sql.keycalls import KeyFacts
 from drengine.lab.sql.names import Scope, dns_zone_of, parse_key_uri, principal_of, scope_of
 from drengine.lab.store import Tx
 
-_SPREAD: Final = 97
-"""Instances begin their check cycles at different times; any odd number does."""
+_STAGGER_MS: Final = 97
+"""Staggers the check cycles of the instances, in milliseconds; any odd number works."""
 
 
-def scope_for(first: str, spec: EstateSpec, one: InstanceSpec | ConsumerSpec) -> Scope:
-    """Return subscription and group of a resource; `first` is the id of the lab's first."""
-    group = one.resource_group or spec.resource_group
-    return Scope(subscription_id(first, one.subscription), group)
+def scope_for(
+    main_subscription: str, spec: EstateSpec, resource_spec: InstanceSpec | ConsumerSpec
+) -> Scope:
+    """Return the subscription and resource group of an instance or another consumer."""
+    group = resource_spec.resource_group or spec.resource_group
+    return Scope(subscription_id(main_subscription, resource_spec.subscription), group)
 
 
 def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
     """Return the object ids of the instances and servers that use a key of the estate.
 
-    Known before `build`, so that the HSM's role assignments can be made first. An instance with a
-    service-managed key is prepared for the HSM only if it is in the HSM's subscription.
+    The ids are known before `build`, so that the HSM's role assignments can be created first. An
+    instance with a service-managed key is included only if it is in the HSM's subscription.
     """
-    named = [(one, one.name) for one in spec.instances if one.key or one.subscription == MAIN]
-    named += [(one, f"servers/{one.name}") for one in spec.sql_servers]
-    return [
-        principal_of(subscription_id(subscription, one.subscription), name) for one, name in named
+    names = [
+        (instance.subscription, instance.name)
+        for instance in spec.instances
+        if instance.key or instance.subscription == MAIN
     ]
+    names += [(server.subscription, f"servers/{server.name}") for server in spec.sql_servers]
+    return [principal_of(subscription_id(subscription, alias), name) for alias, name in names]
 
 
 def build(lab: Lab, spec: EstateSpec) -> None:
     """Create the instances, keys, databases and groups of an estate."""
     with lab.store.transaction() as tx:
         missing = LookupError(f"the source HSM {spec.source_hsm} does not exist")
-        first = tx.require("hsm", spec.source_hsm.lower(), missing)["arm_id"].split("/")[2]
+        main_subscription = tx.require("hsm", spec.source_hsm.lower(), missing)["arm_id"].split(
+            "/"
+        )[2]
 
-        def id_of(one: InstanceSpec) -> str:
-            return scope_for(first, spec, one).instance_id(one.name)
+        def id_of(instance_spec: InstanceSpec) -> str:
+            return scope_for(main_subscription, spec, instance_spec).instance_id(instance_spec.name)
 
         primaries = {id_of(group.secondary): group.primary for group in spec.groups}
-        for number, one in enumerate(spec.instances):
+        for number, instance_spec in enumerate(spec.instances):
             # A secondary is created in the DNS zone of its primary.
-            first_in_zone = primaries.get(id_of(one), one)
-            subscription = scope_for(first, spec, first_in_zone).subscription
+            first_in_zone = primaries.get(id_of(instance_spec), instance_spec)
+            subscription = scope_for(main_subscription, spec, first_in_zone).subscription
             zone = dns_zone_of(subscription, region_key(first_in_zone.location))
-            doc = new_instance(lab.tenant, id_of(one), region_key(one.location), zone)
-            build_instance(lab.settings, tx, spec, doc, one, number)
-        for number, one in enumerate(spec.sql_servers):
-            server = scope_for(first, spec, one).server_id(one.name)
-            doc = new_instance(lab.tenant, server, region_key(one.location))
-            build_instance(lab.settings, tx, spec, doc, one, number)
+            doc = new_instance(
+                lab.tenant, id_of(instance_spec), region_key(instance_spec.location), zone
+            )
+            build_instance(lab.settings, tx, spec, doc, instance_spec, number)
+        for number, server_spec in enumerate(spec.sql_servers):
+            server_id = scope_for(main_subscription, spec, server_spec).server_id(server_spec.name)
+            doc = new_instance(lab.tenant, server_id, region_key(server_spec.location))
+            build_instance(lab.settings, tx, spec, doc, server_spec, number)
         for group in spec.groups:
             requested = {
                 "name": group.name,
@@ -92,47 +100,56 @@ def build(lab: Lab, spec: EstateSpec) -> None:
 
 
 def build_instance(
-    settings: Settings, tx: Tx, spec: EstateSpec, doc: state.Doc, one: InstanceSpec, number: int
+    settings: Settings,
+    tx: Tx,
+    spec: EstateSpec,
+    instance: state.Doc,
+    instance_spec: InstanceSpec,
+    number: int,
 ) -> None:
     """Store the new document of an instance or server, with its keys, databases and network."""
-    resource_id = doc["id"]
+    resource_id = instance["id"]
     key = resource_id.lower()
-    # what a build that was killed has left: the HSM has other keys now
+    # Remove the leftovers of a build that was killed: the HSM has other keys now.
     for kind in (state.KEYS, state.DATABASES, state.RETENTION):
-        for child, _ in tx.find(kind, f"{key}/"):
-            tx.delete(kind, child)
-    if one.key:
+        for child_key, _ in tx.find(kind, f"{key}/"):
+            tx.delete(kind, child_key)
+    if instance_spec.key:
         holders = [spec.source_hsm]
-        if one.vault:
-            holders = hosts_of_key(spec, one.vault, one.key, one.location)
-        linked = [_link_versions(tx, holder, key, one.key) for holder in holders]
+        if instance_spec.vault:
+            holders = hosts_of_key(
+                spec, instance_spec.vault, instance_spec.key, instance_spec.location
+            )
+        linked = [_link_versions(tx, holder, key, instance_spec.key) for holder in holders]
         versions = linked[-1]
-        name = _server_key_name(versions[-1][0].uri)
-        doc["protector"] = protector_document(name, state.VAULT_KEY)
-        for name in one.databases:
-            forgotten = settings.forgotten_key and name == one.databases[-1]
-            _build_database(tx, resource_id, name, *versions[0 if forgotten else -1])
-    if one.stopped:
-        doc["state"] = state.STOPPED
+        newest_key, _ = versions[-1]
+        instance["protector"] = protector_document(
+            _server_key_name(newest_key.uri), state.VAULT_KEY
+        )
+        for name in instance_spec.databases:
+            uses_oldest = settings.forgotten_key and name == instance_spec.databases[-1]
+            facts, public = versions[0] if uses_oldest else versions[-1]
+            _build_database(tx, resource_id, name, facts, public)
+    if instance_spec.stopped:
+        instance["state"] = state.STOPPED
     cycle_ms = int(settings.check_cycle * 1000)
-    key_checks.start(
-        tx, key, doc, tx.now_ms + cycle_ms // 2 + number * _SPREAD % max(1, cycle_ms // 2)
-    )
+    stagger_ms = number * _STAGGER_MS % max(1, cycle_ms // 2)
+    key_checks.start(tx, key, instance, tx.now_ms + cycle_ms // 2 + stagger_ms)
     if not state.is_server(resource_id):
-        _build_network(tx, doc, number)
-    state.store(tx, key, doc)
-    tx.put(state.HOSTS, doc["fqdn"], {"instance": key})
+        _build_network(tx, instance, number)
+    state.store(tx, key, instance)
+    tx.put(state.HOSTS, instance["fqdn"], {"instance": key})
 
 
-def _build_network(tx: Tx, doc: state.Doc, number: int) -> None:
+def _build_network(tx: Tx, instance: state.Doc, number: int) -> None:
     """Give an instance the virtual network that its resource names."""
-    scope = scope_of(doc["id"])
-    first = f"10.{number // 250 + 1}.{number % 250}"
-    subnet = {"name": "ManagedInstance", "properties": {"addressPrefix": f"{first}.0/25"}}
-    spare = {"name": "endpoints", "properties": {"addressPrefix": f"{first}.128/25"}}
-    space = {"addressSpace": {"addressPrefixes": [f"{first}.0/24"]}, "subnets": [subnet, spare]}
-    body = {"location": doc["location"], "tags": {}, "properties": space}
-    path = f"{scope.path}/providers/Microsoft.Network/virtualNetworks/vnet-{doc['name']}"
+    scope = scope_of(instance["id"])
+    prefix = f"10.{number // 250 + 1}.{number % 250}"
+    subnet = {"name": "ManagedInstance", "properties": {"addressPrefix": f"{prefix}.0/25"}}
+    spare = {"name": "endpoints", "properties": {"addressPrefix": f"{prefix}.128/25"}}
+    space = {"addressSpace": {"addressPrefixes": [f"{prefix}.0/24"]}, "subnets": [subnet, spare]}
+    body = {"location": instance["location"], "tags": {}, "properties": space}
+    path = f"{scope.path}/providers/Microsoft.Network/virtualNetworks/vnet-{instance['name']}"
     network.put_resource(tx, path, body)
 
 
@@ -149,21 +166,21 @@ def _link_versions(
     """Link every version of a key of an HSM or a vault; return them, the newest last."""
     missing = LookupError(f"{holder} has no key {name}")
     stored = tx.require("hsm.key", f"{holder.lower()}/{name.lower()}", missing)
-    found = []
+    linked = []
     for version in stored["versions"]:
         public = encrypted_rows.public_key(version["public"])
         uri = f"https://{host_of(holder)}/keys/{name}/{version['version']}"
         facts = KeyFacts(uri, uri, encrypted_rows.thumbprint(public))
         keys.store_key(tx, instance_key, _server_key_name(uri), facts)
-        found.append((facts, public))
-    return found
+        linked.append((facts, public))
+    return linked
 
 
 def _build_database(
     tx: Tx, instance_id: str, name: str, facts: KeyFacts, public: rsa.RSAPublicKey
 ) -> None:
     dek = secrets.token_bytes(encrypted_rows.DEK_BYTES)
-    row = {
+    database = {
         "id": f"{instance_id}/databases/{name}",
         "name": name,
         "status": "Online",
@@ -174,11 +191,11 @@ def _build_database(
         "rows": encrypted_rows.new_rows(dek, name),
         "inaccessible": None,
     }
-    tx.put(state.DATABASES, state.database_key(instance_id.lower(), name), row)
+    tx.put(state.DATABASES, state.database_key(instance_id.lower(), name), database)
 
 
 def place_of(doc: state.Doc) -> dict[str, str]:
-    """Return what the lab's status document says about the place of a resource."""
+    """Return name, id, subscription, resource group and region of a resource, for the status."""
     scope = scope_of(doc["id"])
     where = {"subscription": scope.subscription, "resource_group": scope.resource_group}
     return {"name": doc["name"], "id": doc["id"], **where, "location": doc["location"]}
@@ -187,25 +204,29 @@ def place_of(doc: state.Doc) -> dict[str, str]:
 def describe(tx: Tx) -> dict[str, Any]:
     """Return `instances` and `failover_groups` as the lab's status document has them."""
     instances = []
-    for key, doc in tx.find(state.INSTANCES):
-        rows = state.databases(tx, key)
+    for key, instance in tx.find(state.INSTANCES):
+        databases = state.databases(tx, key)
         instances.append(
             {
-                **place_of(doc),
-                "role": state.role_of(tx, key, doc),
-                "databases": [row["name"] for _, row in rows],
+                **place_of(instance),
+                "role": state.role_of(tx, key, instance),
+                "databases": [database["name"] for _, database in databases],
             }
         )
     groups = []
-    for _, doc in tx.find(state.GROUPS):
-        members = {role: state.instance(tx, doc[role]) for role in ("primary", "secondary")}
+    for _, group in tx.find(state.GROUPS):
+        primary = state.instance(tx, group["primary"])
+        secondary = state.instance(tx, group["secondary"])
         groups.append(
             {
-                "name": doc["name"],
-                "resource_group": members["primary"]["id"].split("/")[4],
-                "subscriptions": [member["id"].split("/")[2] for member in members.values()],
-                **{role: member["name"] for role, member in members.items()},
-                "locations": [member["location"] for member in members.values()],
+                "name": group["name"],
+                "resource_group": scope_of(primary["id"]).resource_group,
+                "subscriptions": [
+                    scope_of(member["id"]).subscription for member in (primary, secondary)
+                ],
+                "primary": primary["name"],
+                "secondary": secondary["name"],
+                "locations": [primary["location"], secondary["location"]],
             }
         )
     return {"instances": instances, "failover_groups": groups}

@@ -21,116 +21,130 @@ from drengine.lab.sql.names import PROVIDER, scope_of
 from drengine.lab.store import Tx
 
 
-def _called_group(call: Call) -> tuple[str, state.Doc, str] | None:
-    part = call.match
-    return state.find_group(call.tx, part["sub"], part["rg"], part["loc"], part["name"])
+def _find_requested_group(call: Call) -> tuple[str, state.Doc, str] | None:
+    """Return key, document and local member's key of the requested group, or None."""
+    path_parts = call.match
+    return state.find_group(
+        call.tx, path_parts["sub"], path_parts["rg"], path_parts["loc"], path_parts["name"]
+    )
 
 
-def _existing_group(call: Call) -> tuple[str, state.Doc, str]:
-    found = _called_group(call)
-    if found is None:
+def _require_requested_group(call: Call) -> tuple[str, state.Doc, str]:
+    group_view = _find_requested_group(call)
+    if group_view is None:
         raise state.not_found("locations/instanceFailoverGroups", call.match["name"])
-    return found
+    return group_view
 
 
 def show(call: Call) -> Response:
-    """Answer GET of a group in one region."""
-    _, doc, member = _existing_group(call)
-    return json_response(200, arm_documents.group_body(call.tx, doc, member))
+    """Handle GET of a group in one region."""
+    _, group, member = _require_requested_group(call)
+    return json_response(200, arm_documents.group_body(call.tx, group, member))
 
 
 def list_region(call: Call) -> Response:
-    """Answer the groups of one region and resource group."""
-    part = call.match
-    value = []
-    for _, doc in state.groups_near(call.tx, part["rg"]):
-        member = state.member_in(call.tx, doc, part["sub"], part["rg"], part["loc"])
+    """List the groups of one region and resource group."""
+    path_parts = call.match
+    bodies = []
+    for _, group in state.groups_near(call.tx, path_parts["rg"]):
+        member = state.member_in(
+            call.tx, group, path_parts["sub"], path_parts["rg"], path_parts["loc"]
+        )
         if member is not None:
-            value.append(arm_documents.group_body(call.tx, doc, member))
-    return json_response(200, {"value": value})
+            bodies.append(arm_documents.group_body(call.tx, group, member))
+    return json_response(200, {"value": bodies})
 
 
 def _accept(call: Call, operation: str, job: str, payload: dict[str, Any], member: str) -> Response:
-    settings, family = call.lab.settings, operations.GROUP_FAMILY
+    settings = call.lab.settings
     seconds = settings.fog_failover if job == "sql.group.failover" else settings.fog_update
     call.effect, call.target = job, call.match["name"]
-    return operations.accept(call, member, family, operation, job, payload, seconds)
+    return operations.accept(
+        call, member, operations.GROUP_FAMILY, operation, job, payload, seconds
+    )
 
 
-def _set_busy(call: Call, key: str, doc: state.Doc) -> None:
-    if doc["busy"]:
-        raise fault("InstanceFailoverGroupBusy", name=doc["name"])
-    doc["busy"] = True
-    call.tx.put(state.GROUPS, key, doc)
+def _set_busy(call: Call, key: str, group: state.Doc) -> None:
+    if group["busy"]:
+        raise fault("InstanceFailoverGroupBusy", name=group["name"])
+    group["busy"] = True
+    call.tx.put(state.GROUPS, key, group)
 
 
 def fail_over(call: Call) -> Response:
-    """Answer a failover, planned or one that may lose data; it is asked of the secondary."""
+    """Handle a planned or forced failover, which must be requested on the secondary."""
     forced = call.request.path.lower().endswith("/forcefailoverallowdataloss")
-    key, doc, member = _existing_group(call)
-    if member == doc["primary"]:
-        raise fault("InstanceFailoverGroupFailoverRequestOnPrimary", name=doc["name"])
-    lenient = forced and call.lab.settings.fog_forced_with_inaccessible == "accept"
-    if (
-        not lenient
-        and (found := _find_inaccessible(call.tx, doc["primary"], doc["secondary"])) is not None
-    ):
-        raise found.to_fault()
-    _set_busy(call, key, doc)
+    key, group, member = _require_requested_group(call)
+    if member == group["primary"]:
+        raise fault("InstanceFailoverGroupFailoverRequestOnPrimary", name=group["name"])
+    ignores_inaccessible = forced and call.lab.settings.fog_forced_with_inaccessible == "accept"
+    if not ignores_inaccessible:
+        reason = _check_databases_accessible(call.tx, group["primary"], group["secondary"])
+        if reason is not None:
+            raise reason.to_fault()
+    _set_busy(call, key, group)
     payload = {"group": key, "member": member, "forced": forced}
     name = "FailoverManagedFailoverGroup"
     operation = f"Force{name}AllowDataLoss" if forced else name
     return _accept(call, operation, "sql.group.failover", payload, member)
 
 
-def _find_inaccessible(tx: Tx, *members: str) -> Refusal | None:
+def _check_databases_accessible(tx: Tx, *members: str) -> Refusal | None:
+    """Return a refusal for the first member that has inaccessible databases, else None."""
     for member in members:
-        rows = [row for _, row in state.databases(tx, member)]
-        lost = ", ".join(row["name"] for row in rows if row["status"] == "Inaccessible")
-        if lost:
-            server, code = (
-                state.instance(tx, member)["name"],
+        inaccessible_names = ", ".join(
+            database["name"]
+            for _, database in state.databases(tx, member)
+            if database["status"] == "Inaccessible"
+        )
+        if inaccessible_names:
+            return refusal(
                 "ManagedInstanceContainsInaccessibleDatabases",
+                server=state.instance(tx, member)["name"],
+                databases=inaccessible_names,
             )
-            return refusal(code, server=server, databases=lost)
     return None
 
 
-def _find_lost(tx: Tx, doc: state.Doc) -> Refusal | None:
-    """Return why a planned failover cannot end: it needs both members."""
+def _check_regions_up(tx: Tx, group: state.Doc) -> Refusal | None:
+    """Return a refusal if a member's region is down, else None: a planned failover needs both."""
     for role in ("primary", "secondary"):
-        server = state.instance(tx, doc[role])
-        if regions.is_down(tx, server["location"]):
-            return refusal("PlannedFailoverTimedOut", name=doc["name"], server=server["name"])
+        instance = state.instance(tx, group[role])
+        if regions.is_down(tx, instance["location"]):
+            return refusal("PlannedFailoverTimedOut", name=group["name"], server=instance["name"])
     return None
 
 
-def _begun(tx: Tx, payload: dict[str, Any]) -> state.Doc | None:
-    """Return the group of a job; end its operation if the group was dropped meanwhile."""
-    doc = tx.get(state.GROUPS, payload["group"])
-    if doc is None:
+def _load_group_of_job(tx: Tx, payload: dict[str, Any]) -> state.Doc | None:
+    """Return the group of a job. If it was dropped, fail the operation and return None."""
+    group = tx.get(state.GROUPS, payload["group"])
+    if group is None:
         *_, location, _, name = payload["group"].split("/")
-        found = refusal("InstanceFailoverGroupDoesNotExist", name=name, location=location)
-        operations.finish(tx, payload, refusal=found)
-    return doc
+        reason = refusal("InstanceFailoverGroupDoesNotExist", name=name, location=location)
+        operations.finish(tx, payload, refusal=reason)
+    return group
 
 
 @operations.in_transaction
 def failover_job(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
-    """Swap the roles of a group's members."""
-    doc = _begun(tx, payload)
-    if doc is None:
+    """Swap the roles of a group's members, or fail the operation if the failover is blocked."""
+    group = _load_group_of_job(tx, payload)
+    if group is None:
         return
     key, member = payload["group"], payload["member"]
-    doc["busy"] = False
-    lenient = payload["forced"] and lab.settings.fog_forced_with_inaccessible == "accept"
-    blocked = None if lenient else _find_inaccessible(tx, doc["primary"], doc["secondary"])
-    if blocked is None and not payload["forced"]:
-        blocked = _find_lost(tx, doc)
+    group["busy"] = False
+    if not payload["forced"]:
+        blocked = _check_databases_accessible(tx, group["primary"], group["secondary"])
+        if blocked is None:
+            blocked = _check_regions_up(tx, group)
+    elif lab.settings.fog_forced_with_inaccessible == "accept":
+        blocked = None
+    else:
+        blocked = _check_databases_accessible(tx, group["primary"], group["secondary"])
     if blocked is None:
-        doc["primary"], doc["secondary"] = doc["secondary"], doc["primary"]
-    tx.put(state.GROUPS, key, doc)
-    body = arm_documents.group_body(tx, doc, member)
+        group["primary"], group["secondary"] = group["secondary"], group["primary"]
+    tx.put(state.GROUPS, key, group)
+    body = arm_documents.group_body(tx, group, member)
     verb = "forceFailoverAllowDataLoss" if payload["forced"] else "failover"
     operation = f"Microsoft.Sql/locations/instanceFailoverGroups/{verb}/action"
     activity_log.record(tx, body["id"], operation, "Failed" if blocked else "Succeeded")
@@ -138,25 +152,28 @@ def failover_job(lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
 
 
 def put(call: Call) -> Response:
-    """Answer PUT of a group: create it, or change its policies."""
+    """Handle PUT of a group: create it, or change its policies."""
     properties = call.request.json_object().get("properties") or {}
-    found = _called_group(call)
-    if found is not None:
-        key, member = _reserve(call, *found)
-        payload = {"group": key, "member": member, **_policies(properties)}
+    group_view = _find_requested_group(call)
+    if group_view is not None:
+        key, member = _reserve(call, *group_view)
+        payload = {"group": key, "member": member, **_requested_policies(properties)}
         return _accept(call, "UpdateManagedFailoverGroup", "sql.group.update", payload, member)
     return _create(call, properties)
 
 
-def _reserve(call: Call, key: str, doc: state.Doc, member: str) -> tuple[str, str]:
-    """Mark a group as busy with a change, which only its primary may ask for."""
-    if member != doc["primary"]:
-        raise fault("InstanceFailoverGroupUpdateOrDeleteRequestOnSecondary", name=doc["name"])
-    _set_busy(call, key, doc)
+def _reserve(call: Call, key: str, group: state.Doc, member: str) -> tuple[str, str]:
+    """Mark a group as busy with a change and return its key and the member's key.
+
+    Raise a `LabFault` if the member isn't the primary, or if the group is already busy.
+    """
+    if member != group["primary"]:
+        raise fault("InstanceFailoverGroupUpdateOrDeleteRequestOnSecondary", name=group["name"])
+    _set_busy(call, key, group)
     return key, member
 
 
-def _policies(properties: dict[str, Any]) -> dict[str, Any]:
+def _requested_policies(properties: dict[str, Any]) -> dict[str, Any]:
     read_write = dict(properties.get("readWriteEndpoint") or {"failoverPolicy": "Manual"})
     if read_write.get("failoverPolicy") == "Manual":
         read_write.pop("failoverWithDataLossGracePeriodMinutes", None)
@@ -171,11 +188,11 @@ def _create(call: Call, properties: dict[str, Any]) -> Response:
     primary = str(pairs[0].get("primaryManagedInstanceId", "")).lower()
     secondary = str(pairs[0].get("partnerManagedInstanceId", "")).lower()
     for member in (primary, secondary):
-        doc = state.instance(call.tx, member)
+        instance = state.instance(call.tx, member)
         if not is_readable(call.tx, member):
-            raise linked_refusal(call, "Microsoft.Sql/managedInstances/write", doc["id"])
-        if doc.get("group"):
-            raise fault("InstanceFailoverGroupAlreadyExists", server=doc["name"])
+            raise linked_refusal(call, "Microsoft.Sql/managedInstances/write", instance["id"])
+        if instance.get("group"):
+            raise fault("InstanceFailoverGroupAlreadyExists", server=instance["name"])
     if state.databases(call.tx, secondary):
         server = state.instance(call.tx, secondary)["name"]
         raise fault("GeoDrSecondaryInstanceNotEmpty", server=server)
@@ -183,25 +200,30 @@ def _create(call: Call, properties: dict[str, Any]) -> Response:
         "primary": primary,
         "secondary": secondary,
         "name": call.match["name"],
-        **_policies(properties),
+        **_requested_policies(properties),
     }
     return _accept(call, "CreateManagedFailoverGroup", "sql.group.create", payload, primary)
 
 
 def create_job(lab: Lab, payload: dict[str, Any]) -> None:
     """Create a group and copy the primary's databases, if the secondary can use their key."""
-    second = payload["secondary"]
+    secondary_key = payload["secondary"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        secondary = state.instance(tx, second)
-        ring = database_keys.ring_of(lab, tx, second, secondary)
-        rows = [row for _, row in state.databases(tx, payload["primary"])]
-    # A key that isn't linked at all has an error of its own. One database stands for each key.
-    linked = dict(reversed(ring.linked))
-    samples = {row["thumbprint"]: row for row in rows if row["thumbprint"] in linked}
+        secondary = state.instance(tx, secondary_key)
+        ring = database_keys.ring_of(lab, tx, secondary_key, secondary)
+        databases = [database for _, database in state.databases(tx, payload["primary"])]
+    # `create_group` reports keys that aren't linked at all. One database is tested for each key.
+    uri_by_thumbprint = dict(reversed(ring.linked))
+    samples = {
+        database["thumbprint"]: database
+        for database in databases
+        if database["thumbprint"] in uri_by_thumbprint
+    }
     has_keys = all(
-        ring.can_open({**row, "key_uri": linked[thumbprint]}) for thumbprint, row in samples.items()
+        ring.can_open({**database, "key_uri": uri_by_thumbprint[thumbprint]})
+        for thumbprint, database in samples.items()
     )
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
@@ -223,28 +245,34 @@ def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | Refusal:
 
     Return its document, or why the secondary cannot hold the replicas.
     """
-    first, second = requested["primary"], requested["secondary"]
-    primary, secondary = state.instance(tx, first), state.instance(tx, second)
-    uris = {row["thumbprint"]: row["resolved_uri"] for _, row in state.linked_keys(tx, second)}
-    if own := state.protector_key(tx, second, secondary):  # a lost HSM's key may still be linked
-        uris[own["thumbprint"]] = own["resolved_uri"]
-    rows = state.databases(tx, first)
-    if (blocked := _find_inaccessible(tx, first)) is not None:
+    primary_key, secondary_key = requested["primary"], requested["secondary"]
+    primary, secondary = state.instance(tx, primary_key), state.instance(tx, secondary_key)
+    uri_by_thumbprint = {
+        linked_key["thumbprint"]: linked_key["resolved_uri"]
+        for _, linked_key in state.linked_keys(tx, secondary_key)
+    }
+    # Prefer the protector: a lost HSM's key with the same material may still be linked.
+    protector_key = state.protector_key(tx, secondary_key, secondary)
+    if protector_key:
+        uri_by_thumbprint[protector_key["thumbprint"]] = protector_key["resolved_uri"]
+    databases = state.databases(tx, primary_key)
+    blocked = _check_databases_accessible(tx, primary_key)
+    if blocked is not None:
         return blocked
-    for _, row in rows:
-        if row["thumbprint"] not in uris:
+    for _, database in databases:
+        if database["thumbprint"] not in uri_by_thumbprint:
             return refusal(
                 "SameKeyMaterialNotFoundOnRemoteServer",
-                uri=row["key_uri"],
+                uri=database["key_uri"],
                 server=secondary["name"],
             )
-    for _, row in rows:
-        copy = row | {
-            "key_uri": uris[row["thumbprint"]],
-            "id": f"{secondary['id']}/databases/{row['name']}",
+    for _, database in databases:
+        replica = database | {
+            "key_uri": uri_by_thumbprint[database["thumbprint"]],
+            "id": f"{secondary['id']}/databases/{database['name']}",
             "created_ms": tx.now_ms,
         }
-        tx.put(state.DATABASES, state.database_key(second, row["name"]), copy)
+        tx.put(state.DATABASES, state.database_key(secondary_key, database["name"]), replica)
     scope = scope_of(primary["id"])
     key = (
         f"{scope.path}{PROVIDER}/locations/{region_key(primary['location'])}"
@@ -252,47 +280,47 @@ def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | Refusal:
     ).lower()
     group = {
         "name": requested["name"],
-        "primary": first,
-        "secondary": second,
+        "primary": primary_key,
+        "secondary": secondary_key,
         "read_write": requested["read_write"],
         "read_only": requested["read_only"],
         "busy": False,
     }
     tx.put(state.GROUPS, key, group)
-    for member, doc in ((first, primary), (second, secondary)):
-        doc["group"] = key
-        state.store(tx, member, doc)
+    for member, instance in ((primary_key, primary), (secondary_key, secondary)):
+        instance["group"] = key
+        state.store(tx, member, instance)
     return group
 
 
 @operations.in_transaction
 def update_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     """Change the policies of a group."""
-    doc = _begun(tx, payload)
-    if doc is None:
+    group = _load_group_of_job(tx, payload)
+    if group is None:
         return
-    doc |= {"read_write": payload["read_write"], "read_only": payload["read_only"]}
-    doc["busy"] = False
-    tx.put(state.GROUPS, payload["group"], doc)
-    operations.finish(tx, payload, result=arm_documents.group_body(tx, doc, payload["member"]))
+    group |= {"read_write": payload["read_write"], "read_only": payload["read_only"]}
+    group["busy"] = False
+    tx.put(state.GROUPS, payload["group"], group)
+    operations.finish(tx, payload, result=arm_documents.group_body(tx, group, payload["member"]))
 
 
 def delete(call: Call) -> Response:
-    """Answer DELETE of a group; the databases of both members stay."""
-    found = _called_group(call)
-    if found is None:
+    """Handle DELETE of a group; the databases of both members stay."""
+    group_view = _find_requested_group(call)
+    if group_view is None:
         return Response(204)
-    key, member = _reserve(call, *found)
+    key, member = _reserve(call, *group_view)
     return _accept(call, "DropManagedFailoverGroup", "sql.group.delete", {"group": key}, member)
 
 
 def drop_configuration(tx: Tx, key: str) -> None:
-    """Take failover group and tags from an instance, as a heal that came late may."""
-    doc = state.instance(tx, key)
-    doc["tags"] = {}
-    group = state.group_of(tx, doc)
-    doc["group"] = None
-    state.store(tx, key, doc)
+    """Remove an instance's failover group and tags, which a late heal may lose."""
+    instance = state.instance(tx, key)
+    instance["tags"] = {}
+    group = state.group_of(tx, instance)
+    instance["group"] = None
+    state.store(tx, key, instance)
     if group is None:
         return
     _dissolve(tx, *group)
@@ -308,8 +336,8 @@ def _dissolve(tx: Tx, key: str, group: state.Doc) -> None:
 @operations.in_transaction
 def delete_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
     """Dissolve a group."""
-    doc = _begun(tx, payload)
-    if doc is None:
+    group = _load_group_of_job(tx, payload)
+    if group is None:
         return
-    _dissolve(tx, payload["group"], doc)
+    _dissolve(tx, payload["group"], group)
     operations.finish(tx, payload)

@@ -129,7 +129,7 @@ _TEXT: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why SQL refuses, in a form that goes into an answer or a poll body."""
+    """An error of SQL's resource provider, for an immediate response or the body of a poll."""
 
     code: str
     message: str
@@ -139,12 +139,12 @@ class Refusal:
         return {"code": self.code, "message": self.message}
 
     def to_fault(self) -> LabFault:
-        """Return the refusal as an immediate answer."""
+        """Return the refusal as an immediate error response."""
         return LabFault(status_of(self.code), self.code, self.message)
 
 
 def status_of(code: str) -> int:
-    """Return the HTTP status that a code has when it is an immediate answer."""
+    """Return the HTTP status of an error code in an immediate response."""
     return _STATUS.get(code, 400)
 
 
@@ -154,5 +154,5 @@ def refusal(code: str, **values: str) -> Refusal:
 
 
 def fault(code: str, **values: str) -> LabFault:
-    """Return a refusal as an immediate answer."""
+    """Return a refusal as an immediate error response."""
     return refusal(code, **values).to_fault()

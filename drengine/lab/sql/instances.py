@@ -1,6 +1,6 @@
-"""Managed instances: read, list, change of tags and identity, operation history.
+"""Managed instances and servers: read, list, update, stop, start, operation history.
 
-Creating and deleting instances is NOT part of the lab; the estate has them.
+Managed instances can't be created or deleted through the API; they come with the estate.
 """
 
 from __future__ import annotations
@@ -16,80 +16,83 @@ from drengine.lab.sql.faults import fault
 from drengine.lab.sql.names import PROVIDER, Scope, dns_zone_of, principal_of, scope_of
 from drengine.lab.store import Tx
 
-_CHANGEABLE: Final = frozenset({"primaryUserAssignedIdentityId"})
+_CHANGEABLE_PROPERTIES: Final = frozenset({"primaryUserAssignedIdentityId"})
 
 
 def show(call: Call) -> Response:
-    """Answer GET of an instance."""
-    key, doc = state.called_instance(call)
-    return json_response(200, arm_documents.instance_body(call.tx, key, doc))
+    """Handle GET of an instance."""
+    key, instance = state.called_instance(call)
+    return json_response(200, arm_documents.instance_body(call.tx, key, instance))
 
 
 def list_all(call: Call) -> Response:
-    """Answer the list of instances of a subscription or resource group."""
-    head = call.request.path.lower().split(PROVIDER.lower(), 1)[0] + "/"
-    found = call.tx.find(state.kind_of(call.request.path), head)
-    value = [arm_documents.instance_body(call.tx, key, doc) for key, doc in found]
-    return json_response(200, {"value": value})
+    """List the instances of a subscription or resource group."""
+    scope_prefix = call.request.path.lower().split(PROVIDER.lower(), 1)[0] + "/"
+    instances = call.tx.find(state.kind_of(call.request.path), scope_prefix)
+    bodies = [arm_documents.instance_body(call.tx, key, instance) for key, instance in instances]
+    return json_response(200, {"value": bodies})
 
 
 def change(call: Call) -> Response:
-    """Answer PATCH of an instance: tags and identity."""
-    key, doc = state.called_instance(call)
+    """Handle PATCH of an instance: tags and identity."""
+    key, instance = state.called_instance(call)
     body = call.request.json_object()
     properties = body.get("properties") or {}
-    unknown = sorted(name for name, value in properties.items() if value is not None)
-    unknown = [name for name in unknown if name not in _CHANGEABLE]
-    if unknown:
+    unsupported = sorted(name for name, setting in properties.items() if setting is not None)
+    unsupported = [name for name in unsupported if name not in _CHANGEABLE_PROPERTIES]
+    if unsupported:
         raise LabFault(
             400,
             "InvalidParameterValue",
-            f"The lab does not change {', '.join(unknown)} by PATCH; link the key and set the "
+            f"The lab does not change {', '.join(unsupported)} by PATCH; link the key and set the "
             "encryption protector instead.",
         )
-    call.effect, call.target = "sql.mi.update", doc["name"]
-    return _accept_change(call, key, doc, body)
+    call.effect, call.target = "sql.mi.update", instance["name"]
+    return _accept_change(call, key, instance, body)
 
 
 def merge_tags(call: Call) -> Response:
-    """Answer Resource Manager's PATCH of an instance's tags, which `az tag update` sends."""
-    key, doc = state.called_instance(call)
-    tags = merge_requested_tags(call, doc.get("tags"))
-    call.effect, call.target = "sql.mi.update", doc["name"]
-    state.store(call.tx, key, {**doc, "tags": tags})
+    """Handle Resource Manager's PATCH of an instance's tags, which `az tag update` sends."""
+    key, instance = state.called_instance(call)
+    tags = merge_requested_tags(call, instance.get("tags"))
+    call.effect, call.target = "sql.mi.update", instance["name"]
+    state.store(call.tx, key, {**instance, "tags": tags})
     return respond_with_tags(call, tags)
 
 
-def _accept_change(call: Call, key: str, doc: state.Doc, body: dict[str, Any]) -> Response:
-    identity = _requested_identity(call, doc, body)
+def _accept_change(call: Call, key: str, instance: state.Doc, body: dict[str, Any]) -> Response:
+    identity = _requested_identity(call, instance, body)
     payload = {"instance": key, "tags": body.get("tags"), "identity": identity}
-    operation, seconds = "UpsertManagedServer", call.lab.settings.mi_update
+    operation = "UpsertManagedServer"
+    seconds = call.lab.settings.mi_update
     return operations.accept(
         call, key, "managedInstance", operation, "sql.mi.update", payload, seconds
     )
 
 
 def write_server(call: Call) -> Response:
-    """Answer PUT and PATCH of a SQL Database server: make it, or change tags and identity."""
-    part, body = call.match, call.request.json_object()
-    resource_id = Scope(part["sub"], part["rg"]).server_id(part["mi"])
+    """Handle PUT and PATCH of a SQL Database server: create it, or change tags and identity."""
+    path_parts = call.match
+    body = call.request.json_object()
+    resource_id = Scope(path_parts["sub"], path_parts["rg"]).server_id(path_parts["mi"])
     key = resource_id.lower()
     if state.find(call.tx, key) is None and call.request.method == "PUT":
         location = region_key(str(body.get("location") or ""))
         if not location:
             raise LabFault(400, "LocationRequired", "The location property is required.")
-        doc = new_instance(call.lab.tenant, resource_id, location)
-        doc["identity"] |= {"type": "None", "principal_id": None}
-        key_checks.start(call.tx, key, doc, call.tx.now_ms)
-        state.store(call.tx, key, doc)
-    doc = state.instance(call.tx, key)
-    call.effect, call.target = "sql.server.write", doc["name"]
-    return _accept_change(call, key, doc, body)
+        server = new_instance(call.lab.tenant, resource_id, location)
+        server["identity"] |= {"type": "None", "principal_id": None}
+        key_checks.start(call.tx, key, server, call.tx.now_ms)
+        state.store(call.tx, key, server)
+    server = state.instance(call.tx, key)
+    call.effect, call.target = "sql.server.write", server["name"]
+    return _accept_change(call, key, server, body)
 
 
 def new_instance(tenant: str, resource_id: str, location: str, zone: str = "") -> state.Doc:
-    """Return the document of an instance with a service-managed key and an identity of its own."""
-    scope, name = scope_of(resource_id), resource_id.rpartition("/")[2]
+    """Return the document of an instance with service-managed key and system-assigned identity."""
+    scope = scope_of(resource_id)
+    name = resource_id.rpartition("/")[2]
     is_server = state.is_server(resource_id)
     zone = zone or dns_zone_of(scope.subscription, location)
     host = name if is_server else f"{name}.{zone}"
@@ -117,123 +120,142 @@ def new_instance(tenant: str, resource_id: str, location: str, zone: str = "") -
 
 
 def protector_document(name: str, kind: str) -> state.Doc:
-    """Return what an instance's document says about its protector."""
+    """Return the `protector` member of an instance's document."""
     return {"name": name, "type": kind, "auto_rotation": False}
 
 
-def _requested_identity(call: Call, doc: state.Doc, body: dict[str, Any]) -> dict[str, Any] | None:
-    asked = body.get("identity")
-    primary = (body.get("properties") or {}).get("primaryUserAssignedIdentityId")
-    if asked is None and primary is None:
+def _requested_identity(
+    call: Call, instance: state.Doc, body: dict[str, Any]
+) -> dict[str, Any] | None:
+    """Return the instance's identity after an update, None if the request doesn't change it."""
+    requested = body.get("identity")
+    primary_identity = (body.get("properties") or {}).get("primaryUserAssignedIdentityId")
+    if requested is None and primary_identity is None:
         return None
-    identity = dict(doc["identity"])
-    if asked is not None:
-        kinds = {part.strip() for part in asked.get("type", "").split(",")}
-        assigned = list((asked.get("userAssignedIdentities") or {}).keys())
-        identity["type"] = asked.get("type", "")
+    identity = dict(instance["identity"])
+    if requested is not None:
+        kinds = {part.strip() for part in requested.get("type", "").split(",")}
+        assigned = list((requested.get("userAssignedIdentities") or {}).keys())
+        identity["type"] = requested.get("type", "")
         identity["user_assigned"] = assigned
         if "SystemAssigned" not in kinds:
             identity["principal_id"] = None
-            primary = primary or (assigned[0] if assigned else None)
+            primary_identity = primary_identity or (assigned[0] if assigned else None)
         elif not identity.get("principal_id"):
-            identity["principal_id"] = doc["system_principal"]
-    identity["primary"] = primary
-    if primary and call.tx.get("arm.identity", primary.lower()) is None:
-        raise fault("AzureKeyVaultNoServerIdentity", server=doc["name"])
+            identity["principal_id"] = instance["system_principal"]
+    identity["primary"] = primary_identity
+    if primary_identity and call.tx.get("arm.identity", primary_identity.lower()) is None:
+        raise fault("AzureKeyVaultNoServerIdentity", server=instance["name"])
     return identity
 
 
 @operations.in_transaction
 def update_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
-    """Apply a PATCH when its time has come."""
+    """Apply the tags and the identity of an accepted update."""
     key = payload["instance"]
-    doc = state.instance(tx, key)
+    instance = state.instance(tx, key)
     for part in ("tags", "identity"):
         if payload[part] is not None:
-            doc[part] = payload[part]
-    state.store(tx, key, doc)
-    operations.finish(tx, payload, result=arm_documents.instance_body(tx, key, doc))
+            instance[part] = payload[part]
+    state.store(tx, key, instance)
+    operations.finish(tx, payload, result=arm_documents.instance_body(tx, key, instance))
 
 
 _STOP_SECONDS: Final = 300
 _START_SECONDS: Final = 1200
-"""About as long as Azure's documents say."""
+"""About as long as Azure's documentation says."""
 
 
 def stop(call: Call) -> Response:
-    """Answer the request to stop an instance; a member of a failover group cannot be stopped."""
-    key, doc = state.called_instance(call)
-    if state.group_of(call.tx, doc):
-        raise fault("ManagementServiceStopManagedInstancePartOfFailoverGroup", server=doc["name"])
-    if state.state_of(doc) in (state.STOPPING, state.STOPPED):
-        raise fault("ManagementServiceStopManagedInstanceAlreadyInProgress", server=doc["name"])
-    return _turn(call, key, doc, state.STOPPED, _STOP_SECONDS)
+    """Handle the request to stop an instance; a member of a failover group cannot be stopped."""
+    key, instance = state.called_instance(call)
+    if state.group_of(call.tx, instance):
+        raise fault(
+            "ManagementServiceStopManagedInstancePartOfFailoverGroup", server=instance["name"]
+        )
+    if state.state_of(instance) in (state.STOPPING, state.STOPPED):
+        raise fault(
+            "ManagementServiceStopManagedInstanceAlreadyInProgress", server=instance["name"]
+        )
+    return _accept_state_change(call, key, instance, state.STOPPED, _STOP_SECONDS)
 
 
 def start(call: Call) -> Response:
-    """Answer the request to start an instance that is stopped."""
-    key, doc = state.called_instance(call)
-    if state.state_of(doc) != state.STOPPED:
+    """Handle the request to start an instance that is stopped."""
+    key, instance = state.called_instance(call)
+    if state.state_of(instance) != state.STOPPED:
         code = "ManagementServiceStartManagedInstanceTriggeredWhileStartInProgress"
-        raise fault(code, server=doc["name"])
-    return _turn(call, key, doc, state.READY, _START_SECONDS)
+        raise fault(code, server=instance["name"])
+    return _accept_state_change(call, key, instance, state.READY, _START_SECONDS)
 
 
-def _turn(call: Call, key: str, doc: state.Doc, to: str, seconds: float) -> Response:
-    is_start = to == state.READY
-    operation = "StartManagedInstance" if is_start else "StopManagedInstance"
-    call.effect, call.target = "sql.mi.start" if is_start else "sql.mi.stop", doc["name"]
-    payload = {"instance": key, "state": to}
-    answer = operations.accept(
+def _accept_state_change(
+    call: Call, key: str, instance: state.Doc, target_state: str, seconds: float
+) -> Response:
+    """Accept a start or stop, and put the instance into `Starting` or `Stopping` meanwhile."""
+    if target_state == state.READY:
+        operation = "StartManagedInstance"
+        call.effect = "sql.mi.start"
+        transitional_state = state.STARTING
+    else:
+        operation = "StopManagedInstance"
+        call.effect = "sql.mi.stop"
+        transitional_state = state.STOPPING
+    call.target = instance["name"]
+    payload = {"instance": key, "state": target_state}
+    response = operations.accept(
         call, key, "managedInstance", operation, "sql.mi.turn", payload, seconds
     )
-    passing_state = state.STARTING if is_start else state.STOPPING
-    call.tx.put(state.INSTANCES, key, {**doc, "state": passing_state})
-    return answer
+    call.tx.put(state.INSTANCES, key, {**instance, "state": transitional_state})
+    return response
 
 
 @operations.in_transaction
 def turn_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
-    """Let an instance be stopped or started when its time has come."""
+    """Complete the start or stop of an instance."""
     key = payload["instance"]
-    doc = {**state.instance(tx, key), "state": payload["state"]}
+    instance = {**state.instance(tx, key), "state": payload["state"]}
     if payload["state"] == state.READY:
         # Stopping clears the cached keys, so the instance needs its HSM as soon as it runs again.
-        key_checks.start(tx, key, doc, tx.now_ms)
-    tx.put(state.INSTANCES, key, doc)
-    operations.finish(tx, payload, result=arm_documents.instance_body(tx, key, doc))
+        key_checks.start(tx, key, instance, tx.now_ms)
+    tx.put(state.INSTANCES, key, instance)
+    operations.finish(tx, payload, result=arm_documents.instance_body(tx, key, instance))
 
 
 def if_running(handler: Handler) -> Handler:
     """Return a handler that first refuses the request if its instance isn't running."""
 
     def handle(call: Call) -> Response:
-        _, doc = state.called_instance(call)
-        state.require_running(doc)
+        _, instance = state.called_instance(call)
+        state.require_running(instance)
         return handler(call)
 
     return handle
 
 
 def list_operations(call: Call) -> Response:
-    """Answer the operation history of an instance."""
-    key, doc = state.called_instance(call)
-    found = operations.of_instance(call.tx, key)
-    value = [arm_documents.operation_body(doc, row, call.tx.now_ms) for row in found]
-    return json_response(200, {"value": value})
+    """List the operation history of an instance."""
+    key, instance = state.called_instance(call)
+    history = operations.of_instance(call.tx, key)
+    bodies = [
+        arm_documents.operation_body(instance, operation, call.tx.now_ms) for operation in history
+    ]
+    return json_response(200, {"value": bodies})
 
 
 def show_operation(call: Call) -> Response:
-    """Answer GET of one operation of an instance."""
-    key, doc = state.called_instance(call)
+    """Handle GET of one operation of an instance."""
+    key, instance = state.called_instance(call)
     guid = call.match["guid"].lower()
-    for row in operations.of_instance(call.tx, key):
-        if row["guid"] == guid:
-            return json_response(200, arm_documents.operation_body(doc, row, call.tx.now_ms))
+    for operation in operations.of_instance(call.tx, key):
+        if operation["guid"] == guid:
+            return json_response(
+                200, arm_documents.operation_body(instance, operation, call.tx.now_ms)
+            )
     raise fault("OperationIdNotFound", name=guid)
 
 
 def list_nothing(call: Call) -> Response:
-    """Answer a list that is always empty in the lab."""
+    """Return a list that is always empty in the lab, or a 404 if the instance doesn't exist."""
     state.called_instance(call)
     return json_response(200, {"value": []})

@@ -28,20 +28,20 @@ from drengine.lab.sql.faults import Refusal
 from drengine.lab.sql.keycalls import KeyRefused
 from drengine.lab.store import Tx
 
-Rows = list[tuple[str, state.Doc]]
+Databases = list[tuple[str, state.Doc]]
 
 
 @dataclass(frozen=True, slots=True)
 class _Finding:
-    """What a cycle found out about one key."""
+    """The result of checking one key: `refusal` is None if the key works."""
 
     refusal: Refusal | None
     outage: bool = False
 
 
-def start(tx: Tx, instance_key: str, doc: state.Doc, first_ms: int) -> None:
-    """Begin the chain of checks of an instance; the caller saves its document."""
-    doc["next_check_ms"] = first_ms
+def start(tx: Tx, instance_key: str, instance: state.Doc, first_ms: int) -> None:
+    """Schedule an instance's next check, replacing a scheduled one; the caller saves `instance`."""
+    instance["next_check_ms"] = first_ms
     tx.schedule("sql.check", {"instance": instance_key, "due_ms": first_ms}, first_ms)
 
 
@@ -49,43 +49,51 @@ def check_job(lab: Lab, payload: dict[str, Any]) -> None:
     """Check the keys of one instance and schedule the next check."""
     key = payload["instance"]
     with lab.store.transaction() as tx:
-        doc = state.find(tx, key)
-        if doc is None or doc["next_check_ms"] != payload["due_ms"]:
+        instance = state.find(tx, key)
+        if instance is None or instance["next_check_ms"] != payload["due_ms"]:
             return
-        if regions.is_down(tx, doc["location"]) or state.state_of(doc) != state.READY:
-            start(tx, key, doc, tx.now_ms + int(lab.settings.check_cycle * 1000))
-            state.store(tx, key, doc)
+        if regions.is_down(tx, instance["location"]) or state.state_of(instance) != state.READY:
+            start(tx, key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000))
+            state.store(tx, key, instance)
             return
-        rows = [row for row in state.databases(tx, key) if row[1]["key_uri"]]
-        ring = database_keys.ring_of(lab, tx, key, doc)
-    groups = _by_key(rows)
-    findings = {uri: _check(ring, group) for uri, group in groups.items()}
-    healed = _healed(lab, ring, groups, findings)
+        databases = [
+            (database_key, database)
+            for database_key, database in state.databases(tx, key)
+            if database["key_uri"]
+        ]
+        ring = database_keys.ring_of(lab, tx, key, instance)
+    databases_by_key = _group_by_key(databases)
+    findings = {uri: _check_key(ring, group) for uri, group in databases_by_key.items()}
+    healed = _find_healed_databases(lab, ring, databases_by_key, findings)
     with lab.store.transaction() as tx:
-        _write(lab, tx, key, groups, findings, healed)
+        _store_findings(lab, tx, key, databases_by_key, findings, healed)
     rotation.follow(lab, key)
 
 
 def lost_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Record that a database's window of healing by itself has closed."""
+    """Record that a database's auto-heal window has ended, unless it has healed meanwhile."""
     with lab.store.transaction() as tx:
-        row = tx.get(state.DATABASES, payload["row"])
-        lost = row["inaccessible"] if row else None
-        if row is not None and lost is not None and lost["since_ms"] == payload["at_ms"]:
-            is_copy = lost["role"] == "Secondary" and lab.settings.lost_secondary == "stays-lost"
-            activity.record_lost(tx, row, for_good=is_copy)
-            tx.put(state.DATABASES, payload["row"], row)
+        database = tx.get(state.DATABASES, payload["row"])
+        if database is None:
+            return
+        outage = database["inaccessible"]
+        if outage is None or outage["since_ms"] != payload["at_ms"]:
+            return
+        is_cut_off = outage["role"] == "Secondary" and lab.settings.lost_secondary == "stays-lost"
+        activity.record_lost(tx, database, for_good=is_cut_off)
+        tx.put(state.DATABASES, payload["row"], database)
 
 
-def _by_key(rows: Rows) -> dict[str, Rows]:
-    groups: dict[str, Rows] = {}
-    for key, doc in rows:
-        groups.setdefault(doc["key_uri"], []).append((key, doc))
-    return groups
+def _group_by_key(databases: Databases) -> dict[str, Databases]:
+    databases_by_key: dict[str, Databases] = {}
+    for key, database in databases:
+        databases_by_key.setdefault(database["key_uri"], []).append((key, database))
+    return databases_by_key
 
 
-def _check(ring: database_keys.Ring, rows: Rows) -> _Finding:
-    sample = rows[0][1]
+def _check_key(ring: database_keys.Ring, databases: Databases) -> _Finding:
+    """Check the key that protects `databases`, by unwrapping the DEK of the first database."""
+    sample = databases[0][1]
     try:
         keycalls.check_usable(ring.lab, ring.caller, sample["key_uri"])
         ring.open_dek(sample, spares=False)
@@ -97,57 +105,69 @@ def _check(ring: database_keys.Ring, rows: Rows) -> _Finding:
     return _Finding(None)
 
 
-def _healed(
-    lab: Lab, ring: database_keys.Ring, groups: dict[str, Rows], findings: dict[str, _Finding]
+def _find_healed_databases(
+    lab: Lab,
+    ring: database_keys.Ring,
+    databases_by_key: dict[str, Databases],
+    findings: dict[str, _Finding],
 ) -> set[str]:
-    """Return the databases that were lost recently and that now really open."""
+    """Return the document keys of the inaccessible databases that heal in this check.
+
+    A database heals if its key works again, it is within the auto-heal window and not cut off,
+    and its own DEK unwraps.
+    """
     healed = set()
-    limit = lab.clock.now_ms() - int(lab.settings.autoheal_window * 1000)
-    for uri, rows in groups.items():
-        for key, doc in rows:
-            lost = doc["inaccessible"]
-            if findings[uri].refusal is not None or lost is None or lost["since_ms"] < limit:
+    window_start_ms = lab.clock.now_ms() - int(lab.settings.autoheal_window * 1000)
+    for uri, databases in databases_by_key.items():
+        for key, database in databases:
+            outage = database["inaccessible"]
+            if findings[uri].refusal is not None or outage is None:
                 continue
-            if activity.is_cut_off(doc):
+            if outage["since_ms"] < window_start_ms or activity.is_cut_off(database):
                 continue
-            if ring.can_open(doc):
+            if ring.can_open(database):
                 healed.add(key)
     return healed
 
 
-def _write(
+def _store_findings(
     lab: Lab,
     tx: Tx,
     key: str,
-    groups: dict[str, Rows],
+    databases_by_key: dict[str, Databases],
     findings: dict[str, _Finding],
     healed: set[str],
 ) -> None:
-    doc = state.instance(tx, key)
-    role = state.role_of(tx, key, doc)
-    before = doc.get("outages_since", {})
-    outages = {uri: before.get(uri, tx.now_ms) for uri, one in findings.items() if one.outage}
-    doc["outages_since"] = outages
-    latest_ms = tx.now_ms - int(lab.settings.outage_buffer * 1000)
-    for uri, rows in groups.items():
-        found = findings[uri]
-        waits = found.outage and outages[uri] > latest_ms
-        for row_key, _ in rows:
-            row = tx.get(state.DATABASES, row_key)
-            if row is None or row["key_uri"] != uri:
-                continue
-            if found.refusal is not None and not waits and row["status"] == "Online":
-                activity.make_inaccessible(tx, key, row, found.refusal, uri, role)
+    """Change the status of the databases as the findings say, and schedule the next check."""
+    instance = state.instance(tx, key)
+    role = state.role_of(tx, key, instance)
+    earlier_outages = instance.get("outages_since", {})
+    outages_since = {
+        uri: earlier_outages.get(uri, tx.now_ms)
+        for uri, finding in findings.items()
+        if finding.outage
+    }
+    instance["outages_since"] = outages_since
+    buffer_start_ms = tx.now_ms - int(lab.settings.outage_buffer * 1000)
+    for uri, databases in databases_by_key.items():
+        finding = findings[uri]
+        is_buffered = finding.outage and outages_since[uri] > buffer_start_ms
+        for database_key, _ in databases:
+            database = tx.get(state.DATABASES, database_key)
+            if database is None or database["key_uri"] != uri:
+                continue  # deleted or switched since the check began
+            if finding.refusal is not None and not is_buffered and database["status"] == "Online":
+                activity.make_inaccessible(tx, key, database, finding.refusal, uri, role)
                 window_end_ms = tx.now_ms + int(lab.settings.autoheal_window * 1000)
                 tx.schedule(
-                    "sql.database.lost", {"row": row_key, "at_ms": tx.now_ms}, window_end_ms
+                    "sql.database.lost", {"row": database_key, "at_ms": tx.now_ms}, window_end_ms
                 )
-                tx.put(state.DATABASES, row_key, row)
-            elif row_key in healed and row["status"] == "Inaccessible":
-                activity.make_accessible(tx, key, row, "autoheal")
-                tx.put(state.DATABASES, row_key, row)
+                tx.put(state.DATABASES, database_key, database)
+            elif database_key in healed and database["status"] == "Inaccessible":
+                activity.make_accessible(tx, key, database, "autoheal")
+                tx.put(state.DATABASES, database_key, database)
     seconds = lab.settings.check_cycle
-    if any(row["status"] == "Inaccessible" for _, row in state.databases(tx, key)):
+    if any(database["status"] == "Inaccessible" for _, database in state.databases(tx, key)):
         seconds = min(seconds, lab.settings.heal_within)
-    start(tx, key, doc, tx.now_ms + int(seconds * 1000))
-    state.store(tx, key, doc)
+    start(tx, key, instance, tx.now_ms + int(seconds * 1000))
+    state.store(tx, key, instance)

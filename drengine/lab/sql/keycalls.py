@@ -1,13 +1,13 @@
-"""How an instance uses a key: real HTTPS to the HSM with the instance's identity.
+"""How an instance uses a key: real HTTPS requests to the HSM with the instance's identity.
 
-Every check that SQL makes of a key is made here, from what the HSM answers. Nothing
-is read directly from the HSM's state, so a missing role assignment, a disabled
-version or a purged HSM shows exactly where it would in Azure.
+Every check that SQL makes of a key is made here, from the HSM's responses. Nothing is read
+directly from the HSM's state, so a missing role assignment, a disabled version or a purged
+HSM shows exactly where it would in Azure.
 
 Rules:
-- never called while a transaction is open: the HSM needs one to answer;
-- an answer that refuses is a refusal (`KeyRefused`); no answer, or one that cannot be
-  read, is an outage (`KeyRefused` with `outage`), because SQL treats the two differently.
+- never call these functions while a transaction is open: the HSM needs one to respond;
+- an error response raises `KeyRefused`; no response, or an unreadable one, raises `KeyRefused`
+with `outage`, because SQL treats the two differently.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Caller:
 
 @dataclass(frozen=True, slots=True)
 class KeyFacts:
-    """What is known of a key that passed all checks."""
+    """A key that passed all checks."""
 
     uri: str
     resolved_uri: str
@@ -56,7 +56,7 @@ class KeyFacts:
 
 
 class KeyRefused(Exception):
-    """A key cannot be used, with SQL's code and text; an `outage` if the host did not answer."""
+    """A key cannot be used, with SQL's code and text; `outage` if its host did not respond."""
 
     def __init__(self, refusal_: Refusal, *, outage: bool = False) -> None:
         super().__init__(refusal_.message)
@@ -67,12 +67,12 @@ class KeyRefused(Exception):
 def check_key(
     lab: Lab, caller: Caller, uri: str, *, is_new: bool, sizes: Collection[int] = SIZES
 ) -> KeyFacts:
-    """Check that a key can protect an instance: type, size, state, times, and a wrap and unwrap.
+    """Check that a key can protect an instance: type, size, state, dates, wrap and unwrap.
 
-    `is_new` checks the recovery level too, as for a key that is being linked; a key that is linked
-    already is not checked for it again. `sizes` are the bits that the key may have.
+    `is_new` also checks the recovery level, which applies only to a key that is being linked.
+    `sizes` are the permitted key sizes in bits. Raise `KeyRefused` if a check fails.
     """
-    bundle = _call(lab, caller, uri, "GET", "", None)
+    bundle = _send_key_request(lab, caller, uri, "GET", "", None)
     key = encrypted_rows.public_key(bundle["key"]) if bundle["key"].get("n") else None
     if key is None or key.key_size not in sizes or bundle["key"]["kty"] not in ("RSA", "RSA-HSM"):
         raise KeyRefused(refusal("AzureKeyVaultRsaKeyNotSupported", uri=uri))
@@ -91,31 +91,36 @@ def check_key(
 
 
 def check_usable(lab: Lab, caller: Caller, uri: str) -> None:
-    """Check that a key is there, enabled and within its dates.
+    """Raise `KeyRefused` unless a key exists, is enabled and is within its dates.
 
     An HSM still unwraps with a key that has expired; SQL no longer uses it.
     """
-    _check_state(lab, uri, _call(lab, caller, uri, "GET", "", None))
+    _check_state(lab, uri, _send_key_request(lab, caller, uri, "GET", "", None))
 
 
 def newest_version(lab: Lab, caller: Caller, uri: str) -> str:
     """Return the identifier of the newest version of the key that an identifier names."""
-    head, _, _ = uri.rpartition("/")
-    return str(_call(lab, caller, head, "GET", "", None)["key"]["kid"])
+    versionless_uri, _, _ = uri.rpartition("/")
+    return str(_send_key_request(lab, caller, versionless_uri, "GET", "", None)["key"]["kid"])
 
 
 def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
-    """Check that an identifier names the newest version of its key."""
+    """Raise `KeyRefused` unless a URI names the newest version of its key.
+
+    The settings can turn this check off, or make it ignore disabled versions.
+    """
     if lab.settings.old_protector_version == "accept":
         return
     newest = newest_version(lab, caller, uri)
     if newest.lower() == uri.lower():
         return
     if lab.settings.disabled_newest_version == "ignored":
-        head, _, _ = uri.rpartition("/")
-        versions = _call(lab, caller, head, "GET", "/versions", None)["value"]
-        enabled = [one for one in versions if one["attributes"]["enabled"]]
-        newest = max(enabled, key=lambda one: int(one["attributes"]["created"]))["kid"]
+        versionless_uri, _, _ = uri.rpartition("/")
+        versions = _send_key_request(lab, caller, versionless_uri, "GET", "/versions", None)[
+            "value"
+        ]
+        enabled = [version for version in versions if version["attributes"]["enabled"]]
+        newest = max(enabled, key=lambda version: int(version["attributes"]["created"]))["kid"]
         if newest.lower() == uri.lower():
             return
     raise KeyRefused(refusal("OldGenerationOfAKVKeyBeingUsedError"))
@@ -137,65 +142,70 @@ def _check_recovery_level(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:
 
 
 def use_key(
-    lab: Lab, caller: Caller, uri: str, operation: Literal["wrapkey", "unwrapkey"], value: bytes
+    lab: Lab, caller: Caller, uri: str, operation: Literal["wrapkey", "unwrapkey"], key_bytes: bytes
 ) -> bytes:
     """Have the HSM wrap or unwrap a key of a database."""
-    body = {"alg": ALGORITHM, "value": b64(value)}
-    return unb64(_call(lab, caller, uri, "POST", f"/{operation}", body)["value"])
+    body = {"alg": ALGORITHM, "value": b64(key_bytes)}
+    return unb64(_send_key_request(lab, caller, uri, "POST", f"/{operation}", body)["value"])
 
 
-def _call(
-    lab: Lab, caller: Caller, uri: str, method: str, tail: str, body: dict[str, str] | None
+def _send_key_request(
+    lab: Lab, caller: Caller, uri: str, method: str, path_suffix: str, body: dict[str, str] | None
 ) -> dict[str, Any]:
+    """Send a request about the key `uri` and return the JSON response, or raise `KeyRefused`."""
     parsed = parse_key_uri(uri)
     if parsed is None:
         raise KeyRefused(refusal("AzureKeyVaultInvalidUri", uri=uri))
     if not caller.principal_id:
         raise KeyRefused(refusal("AzureKeyVaultNoServerIdentity", server=caller.server))
-    vault = parsed.host.endswith(".vault.azure.net")
-    token = lab.token_for_identity(caller.principal_id, VAULT_AUDIENCE if vault else AUDIENCE)
+    is_vault = parsed.host.endswith(".vault.azure.net")
+    token = lab.token_for_identity(caller.principal_id, VAULT_AUDIENCE if is_vault else AUDIENCE)
     headers = {
         "authorization": f"Bearer {token}",
         "content-type": "application/json",
-        network.ORIGIN_HEADER: _origin(lab, caller, uri, parsed.host),
+        network.ORIGIN_HEADER: _origin_header(lab, caller, uri, parsed.host),
     }
-    sent = json.dumps(body).encode() if body is not None else b""
-    url = f"{parsed.url}{tail}?api-version={API_VERSION}"
+    request_body = json.dumps(body).encode() if body is not None else b""
+    url = f"{parsed.url}{path_suffix}?api-version={API_VERSION}"
     try:
-        answer = lab.https.request(method, url, headers=headers, body=sent)
+        response = lab.https.request(method, url, headers=headers, body=request_body)
     except TimeoutError:
         raise KeyRefused(refusal("AkvKeyTimeout", uri=uri), outage=True) from None
     except OSError:
         raise KeyRefused(refusal("AkvKeyDNS", uri=uri), outage=True) from None
-    if answer.status != _OK:
-        raise _refused(caller, uri, answer.status, answer.body)
-    return _read(uri, answer.body)
+    if response.status != _OK:
+        raise _translate_error(caller, uri, response.status, response.body)
+    return _parse_response(uri, response.body)
 
 
-def _read(uri: str, body: bytes) -> dict[str, Any]:
+def _parse_response(uri: str, body: bytes) -> dict[str, Any]:
     try:
-        found = json.loads(body)
+        parsed = json.loads(body)
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
+        parsed = None
+    if not isinstance(parsed, dict):
         raise KeyRefused(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)
-    return found
+    return parsed
 
 
-def _origin(lab: Lab, caller: Caller, uri: str, host: str) -> str:
-    """Return where the instance's request comes from, for the HSM's firewall."""
+def _origin_header(lab: Lab, caller: Caller, uri: str, host: str) -> str:
+    """Return the header that tells the HSM's firewall where the request comes from.
+
+    Raise `KeyRefused` as an outage if the instance's network has no route to the host.
+    """
     if not caller.network:
         return json.dumps({"network": "", "region": caller.region})
     try:
         with lab.store.transaction() as tx:
             private = network.route(tx, caller.network, host)
-    except network.NoRoute as none:
-        raise KeyRefused(refusal(none.code, uri=uri), outage=True) from None
+    except network.NoRoute as no_route:
+        raise KeyRefused(refusal(no_route.code, uri=uri), outage=True) from None
     reported = {"network": caller.network, "region": caller.region, "private": private}
     return json.dumps(reported, separators=(",", ":"))
 
 
-def _refused(caller: Caller, uri: str, status: int, body: bytes) -> KeyRefused:
+def _translate_error(caller: Caller, uri: str, status: int, body: bytes) -> KeyRefused:
+    """Return SQL's error for an error response of the HSM."""
     text = body.decode(errors="replace").lower()
     if status >= 500 or status in (409, 429):  # noqa: PLR2004 - an HSM that is busy or restored
         return KeyRefused(refusal("AzureKeyVaultConnectionFailed", uri=uri), outage=True)

@@ -1,8 +1,8 @@
 """Linked keys of an instance: list, show, link, unlink, validate.
 
-Linking a key really checks it: the instance's identity reads the key on the HSM, wraps
-and unwraps with it. What is wrong with name or shape is refused at once, what is wrong
-with the key itself appears in the body of a poll, as in Azure.
+Linking a key really checks it: the instance's identity reads the key on the HSM, then wraps
+and unwraps with it. As in Azure, an invalid name or request is refused at once, and a problem
+with the key itself is reported in the body of a poll.
 """
 
 from __future__ import annotations
@@ -18,33 +18,36 @@ from drengine.lab.store import Tx
 
 
 def list_keys(call: Call) -> Response:
-    """Answer the list of linked keys, the service-managed one last."""
-    key, doc = state.called_instance(call)
-    rows = [arm_documents.key_body(doc, row) for _, row in state.linked_keys(call.tx, key)]
-    return json_response(200, {"value": [*rows, arm_documents.service_key_body(doc)]})
+    """List the linked keys of an instance, the service-managed key last."""
+    key, instance = state.called_instance(call)
+    bodies = [
+        arm_documents.key_body(instance, linked_key)
+        for _, linked_key in state.linked_keys(call.tx, key)
+    ]
+    return json_response(200, {"value": [*bodies, arm_documents.service_key_body(instance)]})
 
 
 def show(call: Call) -> Response:
-    """Answer GET of one linked key."""
-    key, doc = state.called_instance(call)
+    """Handle GET of one linked key."""
+    key, instance = state.called_instance(call)
     name = call.match["name"]
     if name.lower() == state.SERVICE_MANAGED.lower():
-        return json_response(200, arm_documents.service_key_body(doc))
-    row = call.tx.get(state.KEYS, state.key_key(key, name))
-    if row is None or row["visible_ms"] > call.tx.now_ms:
+        return json_response(200, arm_documents.service_key_body(instance))
+    linked_key = call.tx.get(state.KEYS, state.key_key(key, name))
+    if linked_key is None or linked_key["visible_ms"] > call.tx.now_ms:
         raise state.not_found(f"{call.match['type']}/keys", name)
-    return json_response(200, arm_documents.key_body(doc, row))
+    return json_response(200, arm_documents.key_body(instance, linked_key))
 
 
 def link(call: Call) -> Response:
-    """Answer PUT of a key; the same name and identifier again is no error."""
-    key, doc = state.called_instance(call)
+    """Handle PUT of a key; linking the same name and URI again is not an error."""
+    key, instance = state.called_instance(call)
     uri = _requested_uri(call)
     name = call.match["name"]
     _check_unique(call.tx, key, name, uri)
-    if not state.caller_of(call.tx, doc).principal_id:
-        raise fault("AzureKeyVaultNoServerIdentity", server=doc["name"])
-    call.effect, call.target = "sql.key.link", f"{doc['name']}/{name}"
+    if not state.caller_of(call.tx, instance).principal_id:
+        raise fault("AzureKeyVaultNoServerIdentity", server=instance["name"])
+    call.effect, call.target = "sql.key.link", f"{instance['name']}/{name}"
     payload = {"instance": key, "name": name, "uri": uri, "asked_ms": call.tx.now_ms}
     return _accept(call, key, "UpsertManagedServerEncryptionKeys", "sql.key.link", payload)
 
@@ -58,14 +61,14 @@ def _requested_uri(call: Call) -> str:
         raise fault("InvalidUpsertKeyType", type=kind)
     if kind != state.VAULT_KEY:
         raise fault("InvalidKeyType", type=str(kind))
-    parsed = _parsed(properties.get("uri"))
+    parsed = _require_key_uri(properties.get("uri"))
     name = call.match["name"]
     if name.lower() != parsed.server_key_name.lower():
         raise fault("InvalidKeyName", name=name, expected=parsed.server_key_name)
     return parsed.url
 
 
-def _parsed(uri: object) -> KeyUri:
+def _require_key_uri(uri: object) -> KeyUri:
     if not uri or not isinstance(uri, str):
         raise fault("SecurityAzureKeyVaultUrlNullOrEmpty")
     parsed = parse_key_uri(uri)
@@ -75,9 +78,9 @@ def _parsed(uri: object) -> KeyUri:
 
 
 def _check_unique(tx: Tx, key: str, name: str, uri: str) -> None:
-    for _, row in state.linked_keys(tx, key):
-        same_name = row["name"].lower() == name.lower()
-        same_uri = row["uri"].lower() == uri.lower()
+    for _, linked_key in state.linked_keys(tx, key):
+        same_name = linked_key["name"].lower() == name.lower()
+        same_uri = linked_key["uri"].lower() == uri.lower()
         if same_name and not same_uri:
             raise fault("ServerKeyNameAlreadyExists", name=name)
         if same_uri and not same_name:
@@ -95,88 +98,94 @@ def link_job(lab: Lab, payload: dict[str, Any]) -> None:
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = state.instance(tx, key)
-        caller = state.caller_of(tx, doc)
+        instance = state.instance(tx, key)
+        caller = state.caller_of(tx, instance)
     with operations.failing(lab, payload):
         facts = keycalls.check_key(lab, caller, payload["uri"], is_new=True)
         visible_ms = int(payload["asked_ms"]) + lab.settings.effect_visible_after_ms
         with lab.store.transaction() as tx:
             if operations.is_running(tx, payload):
-                row = store_key(tx, key, payload["name"], facts, visible_ms)
-                operations.finish(tx, payload, result=arm_documents.key_body(doc, row))
+                linked_key = store_key(tx, key, payload["name"], facts, visible_ms)
+                operations.finish(tx, payload, result=arm_documents.key_body(instance, linked_key))
 
 
 def store_key(
     tx: Tx, instance_key: str, name: str, facts: keycalls.KeyFacts, visible_ms: int = 0
 ) -> state.Doc:
-    """Write the row of a linked key; a row that is there keeps its creation date."""
-    row_key = state.key_key(instance_key, name)
-    old = tx.get(state.KEYS, row_key)
-    row = {
+    """Store and return a linked key; a key that is already linked keeps its dates."""
+    document_key = state.key_key(instance_key, name)
+    existing = tx.get(state.KEYS, document_key)
+    linked_key = {
         "name": name,
         "uri": facts.uri,
         "resolved_uri": facts.resolved_uri,
         "thumbprint": facts.thumbprint,
-        "created_ms": old["created_ms"] if old else tx.now_ms,
-        "visible_ms": old["visible_ms"] if old else visible_ms,
+        "created_ms": existing["created_ms"] if existing else tx.now_ms,
+        "visible_ms": existing["visible_ms"] if existing else visible_ms,
     }
-    tx.put(state.KEYS, row_key, row)
-    return row
+    tx.put(state.KEYS, document_key, linked_key)
+    return linked_key
 
 
 def unlink(call: Call) -> Response:
-    """Answer DELETE of a key: refused while it protects, 204 when it is not linked."""
-    key, doc = state.called_instance(call)
+    """Handle DELETE of a key: refused while it is in use, 204 if it is not linked."""
+    key, instance = state.called_instance(call)
     name = call.match["name"]
-    row = call.tx.get(state.KEYS, state.key_key(key, name))
-    if row is None:
+    linked_key = call.tx.get(state.KEYS, state.key_key(key, name))
+    if linked_key is None:
         return Response(204)
-    _check_unused(call.tx, key, doc, row)
-    call.effect, call.target = "sql.key.unlink", f"{doc['name']}/{name}"
+    _check_unused(call.tx, key, instance, linked_key)
+    call.effect, call.target = "sql.key.unlink", f"{instance['name']}/{name}"
     payload = {"instance": key, "name": name}
     return _accept(call, key, "DropManagedServerEncryptionKeys", "sql.key.unlink", payload)
 
 
-def _check_unused(tx: Tx, key: str, doc: state.Doc, row: state.Doc) -> None:
-    if doc["protector"]["name"].lower() == row["name"].lower():
-        raise fault("AzureKeyVaultKeyInUse", name=row["name"], server=doc["name"])
-    group = state.group_of(tx, doc)
-    if group is None or group[1]["primary"] == key:
+def _check_unused(tx: Tx, key: str, instance: state.Doc, linked_key: state.Doc) -> None:
+    """Refuse to unlink the protector, or a secondary's last key with the primary's material."""
+    if instance["protector"]["name"].lower() == linked_key["name"].lower():
+        raise fault("AzureKeyVaultKeyInUse", name=linked_key["name"], server=instance["name"])
+    group = state.group_of(tx, instance)
+    if group is None:
         return
-    primary = state.instance(tx, group[1]["primary"])
-    used = state.protector_key(tx, group[1]["primary"], primary)
-    if used is None or used["thumbprint"] != row["thumbprint"]:
+    primary_key = group[1]["primary"]
+    if primary_key == key:
         return
-    others = [
-        other
+    primary = state.instance(tx, primary_key)
+    primary_protector = state.protector_key(tx, primary_key, primary)
+    if primary_protector is None or primary_protector["thumbprint"] != linked_key["thumbprint"]:
+        return
+    has_equivalent_key = any(
+        other["thumbprint"] == linked_key["thumbprint"] and other["name"] != linked_key["name"]
         for _, other in state.linked_keys(tx, key)
-        if other["thumbprint"] == row["thumbprint"] and other["name"] != row["name"]
-    ]
-    if not others:
-        raise fault("AzureKeyVaultKeyUsedOnGeoPrimary", name=row["name"], server=primary["name"])
+    )
+    if not has_equivalent_key:
+        raise fault(
+            "AzureKeyVaultKeyUsedOnGeoPrimary", name=linked_key["name"], server=primary["name"]
+        )
 
 
 @operations.in_transaction
 def unlink_job(_lab: Lab, tx: Tx, payload: dict[str, Any]) -> None:
-    """Remove the row of a key, unless it became the protector meanwhile."""
+    """Remove a linked key, unless it became the protector meanwhile."""
     key = payload["instance"]
-    doc = state.instance(tx, key)
-    if doc["protector"]["name"].lower() == payload["name"].lower():
-        found = refusal("AzureKeyVaultKeyInUse", name=payload["name"], server=doc["name"])
-        operations.finish(tx, payload, refusal=found)
+    instance = state.instance(tx, key)
+    if instance["protector"]["name"].lower() == payload["name"].lower():
+        reason = refusal("AzureKeyVaultKeyInUse", name=payload["name"], server=instance["name"])
+        operations.finish(tx, payload, refusal=reason)
         return
     tx.delete(state.KEYS, state.key_key(key, payload["name"]))
     operations.finish(tx, payload)
 
 
 def validate(call: Call) -> Response:
-    """Answer `validateAzureKeyVaultEncryptionKey`: would this key do as protector?"""
-    key, doc = state.called_instance(call)
-    parsed = _parsed(call.request.json_object().get("tdeKeyUri"))
-    if not state.caller_of(call.tx, doc).principal_id:
-        raise fault("AzureKeyVaultNoServerIdentity", server=doc["name"])
+    """Handle `validateAzureKeyVaultEncryptionKey`, which checks that a key can be a protector."""
+    key, instance = state.called_instance(call)
+    parsed = _require_key_uri(call.request.json_object().get("tdeKeyUri"))
+    if not state.caller_of(call.tx, instance).principal_id:
+        raise fault("AzureKeyVaultNoServerIdentity", server=instance["name"])
     payload = {"instance": key, "uri": parsed.url}
-    operation, seconds = "ValidateAzureKeyVaultEncryptionKey", call.lab.settings.mi_key
+    operation = "ValidateAzureKeyVaultEncryptionKey"
+    seconds = call.lab.settings.mi_key
     return operations.accept(
         call, key, "managedInstance", operation, "sql.key.validate", payload, seconds
     )

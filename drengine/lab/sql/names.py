@@ -1,6 +1,6 @@
-"""Names and addresses: resource ids, key URIs, the name of a linked key, time texts.
+"""Parse and format resource ids, key URIs, names of linked keys, and timestamps.
 
-Pure text in, text out; nothing here reads the store or the clock.
+Nothing here reads the store or the clock.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _KEY_URI: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class KeyUri:
-    """A key identifier, taken apart."""
+    """The parts of a key identifier."""
 
     host: str
     label: str
@@ -37,8 +37,9 @@ class KeyUri:
     @property
     def server_key_name(self) -> str:
         """The name that an instance gives to this key when it is linked."""
-        parts = [self.label, self.name, *([self.version] if self.version else [])]
-        return "_".join(parts)
+        if self.version:
+            return f"{self.label}_{self.name}_{self.version}"
+        return f"{self.label}_{self.name}"
 
     @property
     def url(self) -> str:
@@ -49,10 +50,10 @@ class KeyUri:
 
 def parse_key_uri(text: str) -> KeyUri | None:
     """Return the parts of a key identifier, None when it is not one of a vault or HSM."""
-    found = _KEY_URI.fullmatch(text)
-    if found is None:
+    match = _KEY_URI.fullmatch(text)
+    if match is None:
         return None
-    return KeyUri(found["host"].lower(), found["label"], found["name"], found["version"] or "")
+    return KeyUri(match["host"].lower(), match["label"], match["name"], match["version"] or "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +78,8 @@ class Scope:
 
     def group_id(self, location: str, name: str) -> str:
         """Return the resource id of a failover group, with the region's display name."""
-        shown = region_name(location)
-        return f"{self.path}{PROVIDER}/locations/{shown}/instanceFailoverGroups/{name}"
+        display_name = region_name(location)
+        return f"{self.path}{PROVIDER}/locations/{display_name}/instanceFailoverGroups/{name}"
 
 
 def scope_of(resource_id: str) -> Scope:
@@ -90,7 +91,7 @@ def scope_of(resource_id: str) -> Scope:
 def principal_of(subscription: str, instance: str) -> str:
     """Return the object id of an instance's system-assigned identity.
 
-    It follows from the names, so that role assignments can be made before the instance.
+    The id is derived from the names, so that role assignments can be created before the instance.
     """
     return str(uuid.uuid5(uuid.NAMESPACE_URL, f"{subscription}/mi/{instance}".lower()))
 

@@ -1,13 +1,13 @@
-"""Long-running operations: the 202, the polls, and how a job ends one.
+"""Long-running operations: the 202, the polls, and how a job ends an operation.
 
-Shapes are those of recorded traffic: the 202 names the operation and carries both
-`Azure-AsyncOperation` and `Location`; a poll is a 200 whose body has its status, also
-when the operation failed.
+The bodies follow recorded traffic: the 202 names the operation and has both
+`Azure-AsyncOperation` and `Location`; a poll is a 200 with the status in its body, even
+if the operation failed.
 
 Rules:
-- the api-version of the request returns in the URLs;
-- an operation ends once: `finish` on an ended one changes nothing, so that a job which
-  runs a second time after a kill does no harm.
+- the URLs repeat the api-version of the request;
+- an operation ends once: `finish` doesn't change an ended operation, so that a job which
+runs a second time after a kill does no harm.
 """
 
 from __future__ import annotations
@@ -48,20 +48,21 @@ def accept(
     payload: dict[str, Any],
     seconds: float,
 ) -> Response:
-    """Start an operation and return its 202.
+    """Start an operation and return its 202; raise a `LabFault` if the instance isn't running.
 
-    It appears in the history of `instance`, has the routes of a `family` such as
-    `managedInstanceKey`, and is done by `job` with `payload` after so many virtual seconds.
+    The operation appears in the history of `instance`, and is polled at the URLs of a `family`
+    such as `managedInstanceKey`. `job` runs with `payload` after `seconds` of virtual time.
     """
-    guid, tx = str(uuid.uuid4()), call.tx
+    guid = str(uuid.uuid4())
+    tx = call.tx
     if state.is_server(instance):
         family = _SERVER_FAMILIES.get(family, family)
         operation = operation.replace("ManagedServer", "LogicalServer")
-    found = state.instance(tx, instance)
+    instance_doc = state.instance(tx, instance)
     if operation != "StartManagedInstance":
-        state.require_running(found)
+        state.require_running(instance_doc)
     due_ms = tx.now_ms + int(seconds * 1000)
-    doc = {
+    operation_doc = {
         "guid": guid,
         "family": family,
         "operation": operation,
@@ -73,13 +74,13 @@ def accept(
         "result": None,
         "instance": instance,
     }
-    tx.put(OPERATIONS, guid, doc)
+    tx.put(OPERATIONS, guid, operation_doc)
     tx.put(BY_INSTANCE, f"{instance}/{tx.now_ms:015d}/{guid}", {"guid": guid})
     tx.schedule(job, {**payload, "operation": guid}, due_ms)
-    scope = scope_of(found["id"])
-    # failover groups are polled below the subscription, everything else below its group
+    scope = scope_of(instance_doc["id"])
+    # Failover groups are polled below the subscription, everything else below its resource group.
     path = f"/subscriptions/{scope.subscription}" if family == GROUP_FAMILY else scope.path
-    base = f"{ARM}{path}{PROVIDER}/locations/{region_key(found['location'])}/{family}"
+    base = f"{ARM}{path}{PROVIDER}/locations/{region_key(instance_doc['location'])}/{family}"
     version = call.request.query.get("api-version", _DEFAULT_VERSION)
     headers = addresses.poll_headers(
         call,
@@ -93,8 +94,8 @@ def accept(
 
 def is_running(tx: Tx, payload: dict[str, Any]) -> bool:
     """Return whether a job's operation has not ended yet."""
-    doc = tx.get(OPERATIONS, payload["operation"])
-    return doc is not None and doc["status"] == "InProgress"
+    operation = tx.get(OPERATIONS, payload["operation"])
+    return operation is not None and operation["status"] == "InProgress"
 
 
 def finish(
@@ -104,17 +105,23 @@ def finish(
     refusal: Refusal | None = None,
     result: dict[str, Any] | None = None,
 ) -> None:
-    """End a job's operation, well or badly."""
-    doc = tx.get(OPERATIONS, payload["operation"])
-    if doc is None or doc["status"] != "InProgress":
+    """End a job's operation: as failed if there is a `refusal`, else as succeeded."""
+    operation = tx.get(OPERATIONS, payload["operation"])
+    if operation is None or operation["status"] != "InProgress":
         return
-    doc["status"] = "Failed" if refusal else "Succeeded"
-    doc["error"] = refusal.to_json() if refusal else None
-    doc["result"] = result
-    doc["end_ms"] = tx.now_ms
-    tx.put(OPERATIONS, doc["guid"], doc)
-    detail = {"operation": doc["operation"], "status": doc["status"], "error": doc["error"]}
-    tx.log_effect(f"sql.{doc['operation']}.{doc['status'].lower()}", doc["instance"], detail)
+    operation["status"] = "Failed" if refusal else "Succeeded"
+    operation["error"] = refusal.to_json() if refusal else None
+    operation["result"] = result
+    operation["end_ms"] = tx.now_ms
+    tx.put(OPERATIONS, operation["guid"], operation)
+    detail = {
+        "operation": operation["operation"],
+        "status": operation["status"],
+        "error": operation["error"],
+    }
+    tx.log_effect(
+        f"sql.{operation['operation']}.{operation['status'].lower()}", operation["instance"], detail
+    )
 
 
 def in_transaction(
@@ -141,42 +148,46 @@ def failing(lab: Lab, payload: dict[str, Any]) -> Iterator[None]:
 
 
 def poll(call: Call) -> Response:
-    """Answer `Azure-AsyncOperation`: always 200 while the operation is known."""
-    doc = _known(call)
+    """Handle a poll of the `Azure-AsyncOperation` URL: always 200 if the operation is known."""
+    operation = _requested_operation(call)
     body: dict[str, Any] = {
-        "name": doc["guid"],
-        "status": doc["status"],
-        "startTime": time_text(doc["start_ms"]),
+        "name": operation["guid"],
+        "status": operation["status"],
+        "startTime": time_text(operation["start_ms"]),
     }
-    if doc["error"]:
-        body["error"] = doc["error"]
+    if operation["error"]:
+        body["error"] = operation["error"]
     return json_response(200, body, call.retry_headers(own=True))
 
 
 def results(call: Call) -> Response:
-    """Answer `Location`: 202 while it runs, then the resource, nothing, or the error."""
-    doc = _known(call)
-    if doc["status"] == "InProgress":
-        body = {"operation": doc["operation"], "startTime": time_text(doc["start_ms"])}
+    """Handle a poll of the `Location` URL: 202 while running, then the result or the error."""
+    operation = _requested_operation(call)
+    if operation["status"] == "InProgress":
+        body = {"operation": operation["operation"], "startTime": time_text(operation["start_ms"])}
         location = f"{ARM}{call.request.raw_target}"
         return json_response(202, body, addresses.poll_headers(call, own=True, location=location))
-    if doc["error"]:
-        code = doc["error"]["code"]
-        raise LabFault(status_of(code), code, doc["error"]["message"])
-    return Response(200) if doc["result"] is None else json_response(200, doc["result"])
+    if operation["error"]:
+        code = operation["error"]["code"]
+        raise LabFault(status_of(code), code, operation["error"]["message"])
+    return Response(200) if operation["result"] is None else json_response(200, operation["result"])
 
 
-def _known(call: Call) -> dict[str, Any]:
+def _requested_operation(call: Call) -> dict[str, Any]:
+    """Return the operation that a poll names; raise a 404 for another subscription or family."""
     guid = call.match["guid"].lower()
-    doc = call.tx.get(OPERATIONS, guid)
-    is_here = doc is not None and is_same(call.request.path, doc["instance"])
-    if doc is None or not is_here or doc["family"].lower() != call.match["family"].lower():
+    operation = call.tx.get(OPERATIONS, guid)
+    if (
+        operation is None
+        or not is_same(call.request.path, operation["instance"])
+        or operation["family"].lower() != call.match["family"].lower()
+    ):
         raise fault("OperationIdNotFound", name=guid)
-    return doc
+    return operation
 
 
 def of_instance(tx: Tx, instance_key: str) -> list[dict[str, Any]]:
     """Return the operations of an instance, the oldest first."""
-    rows = tx.find(BY_INSTANCE, f"{instance_key}/")
-    found = (tx.get(OPERATIONS, row["guid"]) for _, row in rows)
-    return [doc for doc in found if doc is not None]
+    index_entries = tx.find(BY_INSTANCE, f"{instance_key}/")
+    history = (tx.get(OPERATIONS, index_entry["guid"]) for _, index_entry in index_entries)
+    return [operation for operation in history if operation is not None]

@@ -1,7 +1,7 @@
 """The encryption protector: show, set, revalidate.
 
-Setting it opens the key of every database and wraps it again, through the HSM. When the
-old HSM is dead, a key opens only under a linked key with the same material; with other
+Setting the protector unwraps the DEK of every database and wraps it again, through the HSM. If
+the old HSM is lost, only a linked key with the same material unwraps a DEK; with other
 material the switch fails and nothing changes.
 
 Rules:
@@ -42,7 +42,7 @@ class _Switch:
     target: state.Doc | None
     """The linked key, None for the service-managed one."""
     is_new: bool
-    """Whether it becomes the protector; a protector that stays may have an old version."""
+    """Whether the target isn't the protector yet; the current protector may be an old version."""
 
     @property
     def uri(self) -> str:
@@ -50,28 +50,30 @@ class _Switch:
 
 
 def show(call: Call) -> Response:
-    """Answer GET of the protector, or its list form."""
+    """Handle GET of the protector, singly or as a list."""
     body = arm_documents.protector_body(call.tx, *state.called_instance(call))
-    is_one = call.request.path.lower().endswith("/current")
-    return json_response(200, body if is_one else {"value": [body]})
+    is_single = call.request.path.lower().endswith("/current")
+    return json_response(200, body if is_single else {"value": [body]})
 
 
 def set_protector(call: Call) -> Response:
-    """Answer PUT of the protector."""
-    key, doc = state.called_instance(call)
-    requested = _requested(call, key, doc)
-    if doc.get("busy"):
-        raise fault("EncryptionProtectorChangeInProgress", server=doc["name"])
-    _check_access(call, key, doc, requested)
-    call.effect, call.target = "sql.protector.set", f"{doc['name']}/{requested['name']}"
-    operation, seconds = "UpsertManagedServerEncryptionProtector", call.lab.settings.mi_protector
-    answer = _accept(call, key, operation, "sql.protector.set", requested, seconds)
-    doc["busy"] = True
-    state.store(call.tx, key, doc)
-    return answer
+    """Handle PUT of the protector."""
+    key, instance = state.called_instance(call)
+    requested = _requested_protector(call, key, instance)
+    if instance.get("busy"):
+        raise fault("EncryptionProtectorChangeInProgress", server=instance["name"])
+    _check_access(call, key, instance, requested)
+    call.effect, call.target = "sql.protector.set", f"{instance['name']}/{requested['name']}"
+    operation = "UpsertManagedServerEncryptionProtector"
+    seconds = call.lab.settings.mi_protector
+    response = _accept(call, key, operation, "sql.protector.set", requested, seconds)
+    instance["busy"] = True
+    state.store(call.tx, key, instance)
+    return response
 
 
-def _requested(call: Call, key: str, doc: state.Doc) -> dict[str, Any]:
+def _requested_protector(call: Call, key: str, instance: state.Doc) -> dict[str, Any]:
+    """Return name, type and auto-rotation of a requested protector; its key must be linked."""
     properties = call.request.json_object().get("properties") or {}
     kind, name = properties.get("serverKeyType"), properties.get("serverKeyName")
     if kind not in (state.SERVICE_MANAGED, state.VAULT_KEY):
@@ -79,18 +81,23 @@ def _requested(call: Call, key: str, doc: state.Doc) -> dict[str, Any]:
     if kind == state.SERVICE_MANAGED:
         name = state.SERVICE_MANAGED
     else:
-        missing = fault("ServerKeyNotFound", name=str(name), server=doc["name"])
-        row = call.tx.require(state.KEYS, state.key_key(key, str(name)), missing)
-        name = row["name"]
-    rotates = bool(properties.get("autoRotationEnabled") or False)
+        missing = fault("ServerKeyNotFound", name=str(name), server=instance["name"])
+        linked_key = call.tx.require(state.KEYS, state.key_key(key, str(name)), missing)
+        name = linked_key["name"]
+    rotates = bool(properties.get("autoRotationEnabled"))
     return {"name": name, "type": kind, "auto_rotation": rotates}
 
 
-def _check_access(call: Call, key: str, doc: state.Doc, requested: dict[str, Any]) -> None:
-    blocked = any(row["status"] == "Inaccessible" for _, row in state.databases(call.tx, key))
-    refuse = call.lab.settings.protector_put_when_inaccessible == "CMKOperationNotAllowed"
-    if blocked and (refuse or requested["type"] == state.SERVICE_MANAGED):
-        raise fault("CMKOperationNotAllowed", server=doc["name"])
+def _check_access(call: Call, key: str, instance: state.Doc, requested: dict[str, Any]) -> None:
+    """With inaccessible databases, refuse the service-managed key, or any key if so configured."""
+    has_inaccessible = any(
+        database["status"] == "Inaccessible" for _, database in state.databases(call.tx, key)
+    )
+    refuses_any_change = (
+        call.lab.settings.protector_put_when_inaccessible == "CMKOperationNotAllowed"
+    )
+    if has_inaccessible and (refuses_any_change or requested["type"] == state.SERVICE_MANAGED):
+        raise fault("CMKOperationNotAllowed", server=instance["name"])
 
 
 def _accept(
@@ -102,55 +109,58 @@ def _accept(
 
 
 def set_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Change the protector: open every key, wrap it again, then write all at once."""
+    """Switch the protector: unwrap every DEK, wrap it again, then write all of them at once."""
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
         switch = _read_switch(lab, tx, payload)
-    if isinstance(switch, _Switch):
-        try:
-            rewrapped = _rewrap(lab, switch)
-        except KeyRefused as refused:
-            _end_failed(lab, payload, refused.refusal)
-        else:
-            _write(lab, payload, switch, rewrapped)
-    else:
-        _end_failed(lab, payload, switch)
+    if not isinstance(switch, _Switch):
+        _fail_switch(lab, payload, switch)
+        return
+    try:
+        rewrapped = _rewrap(lab, switch)
+    except KeyRefused as refused:
+        _fail_switch(lab, payload, refused.refusal)
+        return
+    _complete_switch(lab, payload, switch, rewrapped)
 
 
 def _read_switch(lab: Lab, tx: Tx, payload: dict[str, Any]) -> _Switch | Refusal:
+    """Read what a switch needs from the store, or return why the switch is refused."""
     key = payload["instance"]
-    doc = state.instance(tx, key)
+    instance = state.instance(tx, key)
     target = None
     if payload["type"] == state.VAULT_KEY:
         target = tx.get(state.KEYS, state.key_key(key, payload["name"]))
         if target is None:
-            return refusal("ServerKeyNotFound", name=payload["name"], server=doc["name"])
-        found = _check_partner(tx, key, doc, target, rotates=payload["auto_rotation"])
-        if found is not None:
-            return found
+            return refusal("ServerKeyNotFound", name=payload["name"], server=instance["name"])
+        reason = _check_partner(tx, key, instance, target, rotates=payload["auto_rotation"])
+        if reason is not None:
+            return reason
     prefer = target["resolved_uri"] if target else ""
-    ring = database_keys.ring_of(lab, tx, key, doc, prefer=prefer)
+    ring = database_keys.ring_of(lab, tx, key, instance, prefer=prefer)
     if not ring.caller.principal_id:
-        return refusal("AzureKeyVaultNoServerIdentity", server=doc["name"])
-    is_new = payload["name"].lower() != doc["protector"]["name"].lower()
+        return refusal("AzureKeyVaultNoServerIdentity", server=instance["name"])
+    is_new = payload["name"].lower() != instance["protector"]["name"].lower()
     return _Switch(ring, state.databases(tx, key), target, is_new)
 
 
 def _check_partner(
-    tx: Tx, key: str, doc: state.Doc, target: state.Doc, *, rotates: bool
+    tx: Tx, key: str, instance: state.Doc, target: state.Doc, *, rotates: bool
 ) -> Refusal | None:
     """Return why a geo-primary may not use a key yet, None when it may."""
-    group = state.group_of(tx, doc)
+    group = state.group_of(tx, instance)
     if group is None or group[1]["primary"] != key:
         return None
     partner = state.instance(tx, group[1]["secondary"])
-    rows = [row for _, row in state.linked_keys(tx, group[1]["secondary"])]
-    if rotates and not any(row["uri"].lower() == target["uri"].lower() for row in rows):
+    partner_keys = [linked_key for _, linked_key in state.linked_keys(tx, group[1]["secondary"])]
+    if rotates and not any(
+        linked_key["uri"].lower() == target["uri"].lower() for linked_key in partner_keys
+    ):
         return refusal(
             "SameKeyUriNotFoundOnRemoteServer", uri=target["uri"], server=partner["name"]
         )
-    if not any(row["thumbprint"] == target["thumbprint"] for row in rows):
+    if not any(linked_key["thumbprint"] == target["thumbprint"] for linked_key in partner_keys):
         return refusal(
             "SameKeyMaterialNotFoundOnRemoteServer", uri=target["uri"], server=partner["name"]
         )
@@ -158,68 +168,75 @@ def _check_partner(
 
 
 def _rewrap(lab: Lab, switch: _Switch) -> dict[str, str]:
-    """Return the newly wrapped key of each database, by document key."""
+    """Check the target key and return the newly wrapped DEK of each database, by document key.
+
+    Raise `KeyRefused` if the target can't be used or a DEK can't be unwrapped.
+    """
     if switch.target is not None:
         facts = keycalls.check_key(lab, switch.ring.caller, switch.target["uri"], is_new=False)
         if facts.thumbprint != switch.target["thumbprint"]:
-            found = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=switch.target["uri"])
-            raise KeyRefused(found)
+            reason = refusal("AzureKeyVaultKeyThumbprintIsDifferent", uri=switch.target["uri"])
+            raise KeyRefused(reason)
         if switch.is_new:
             keycalls.require_newest(lab, switch.ring.caller, facts.resolved_uri)
     rewrapped = {}
-    for key, doc in switch.databases:
+    for database_key, database in switch.databases:
         try:
-            dek, _ = switch.ring.open_dek(doc, spares=True)
+            dek, _ = switch.ring.open_dek(database, spares=True)
         except KeyRefused:
-            # The code says to restore access first, which is what is missing.
-            found = refusal("CMKOperationNotAllowed", server=switch.ring.caller.server)
-            raise KeyRefused(found) from None
-        rewrapped[key] = database_keys.wrap_dek(switch.ring, dek, switch.uri)
+            # This error code tells the client to restore access to the current key first.
+            reason = refusal("CMKOperationNotAllowed", server=switch.ring.caller.server)
+            raise KeyRefused(reason) from None
+        rewrapped[database_key] = database_keys.wrap_dek(switch.ring, dek, switch.uri)
     return rewrapped
 
 
-def _write(lab: Lab, payload: dict[str, Any], switch: _Switch, rewrapped: dict[str, str]) -> None:
+def _complete_switch(
+    lab: Lab, payload: dict[str, Any], switch: _Switch, rewrapped: dict[str, str]
+) -> None:
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = _apply(lab, tx, payload, switch, rewrapped)
-        body = arm_documents.protector_body(tx, payload["instance"], doc)
+        instance = _apply_switch(lab, tx, payload, switch, rewrapped)
+        body = arm_documents.protector_body(tx, payload["instance"], instance)
         operations.finish(tx, payload, result=body)
 
 
-def _apply(
+def _apply_switch(
     lab: Lab, tx: Tx, payload: dict[str, Any], switch: _Switch, rewrapped: dict[str, str]
 ) -> state.Doc:
     """Write the wrapped keys of all databases and the protector; return the instance."""
     key = payload["instance"]
     thumbprint = switch.target["thumbprint"] if switch.target else ""
-    for database, wrapped in rewrapped.items():
-        row = tx.get(state.DATABASES, database)
-        if row is None:
+    for database_key, wrapped in rewrapped.items():
+        database = tx.get(state.DATABASES, database_key)
+        if database is None:
             continue
-        row |= {"wrapped": wrapped, "key_uri": switch.uri, "thumbprint": thumbprint}
-        waits = lab.settings.reevaluate_needed_after_protector or activity.is_cut_off(row)
-        if row["status"] == "Inaccessible" and not waits:
-            activity.make_accessible(tx, key, row, "protector")
-        tx.put(state.DATABASES, database, row)
-    doc = state.instance(tx, key)
-    doc["protector"] = {part: payload[part] for part in ("name", "type", "auto_rotation")}
-    doc["busy"] = False
-    state.store(tx, key, doc)
-    resource = f"{doc['id']}/encryptionProtector/current"
+        database |= {"wrapped": wrapped, "key_uri": switch.uri, "thumbprint": thumbprint}
+        stays_inaccessible = lab.settings.reevaluate_needed_after_protector or activity.is_cut_off(
+            database
+        )
+        if database["status"] == "Inaccessible" and not stays_inaccessible:
+            activity.make_accessible(tx, key, database, "protector")
+        tx.put(state.DATABASES, database_key, database)
+    instance = state.instance(tx, key)
+    instance["protector"] = {part: payload[part] for part in ("name", "type", "auto_rotation")}
+    instance["busy"] = False
+    state.store(tx, key, instance)
+    resource = f"{instance['id']}/encryptionProtector/current"
     operation = f"{type_of(resource)}/write"
     activity_log.record(tx, resource, operation, "Succeeded")
-    return doc
+    return instance
 
 
 def rotate(lab: Lab, key: str, name: str) -> Refusal | None:
-    """Switch an instance to a linked key by itself; return why it stays.
+    """Switch an instance to the linked key `name` for auto-rotation; return a refusal or None.
 
-    None after the switch, and if a client changed the protector meanwhile: that change is kept.
+    None is also returned if a client changed the protector meanwhile: that change is kept.
     """
     payload = {"instance": key, "name": name, "type": state.VAULT_KEY, "auto_rotation": True}
     with lab.store.transaction() as tx:
-        was = state.instance(tx, key)["protector"]
+        previous_protector = state.instance(tx, key)["protector"]
         switch = _read_switch(lab, tx, payload)
     if not isinstance(switch, _Switch):
         return switch
@@ -228,44 +245,46 @@ def rotate(lab: Lab, key: str, name: str) -> Refusal | None:
     except KeyRefused as refused:
         return refused.refusal
     with lab.store.transaction() as tx:
-        now = state.instance(tx, key)
-        if now.get("busy") or now["protector"] != was:
+        instance = state.instance(tx, key)
+        if instance.get("busy") or instance["protector"] != previous_protector:
             return None
-        doc = _apply(lab, tx, payload, switch, rewrapped)
-        tx.log_effect("sql.protector.rotated", doc["name"], {"key": name})
+        updated_instance = _apply_switch(lab, tx, payload, switch, rewrapped)
+        tx.log_effect("sql.protector.rotated", updated_instance["name"], {"key": name})
     return None
 
 
-def _end_failed(lab: Lab, payload: dict[str, Any], found: Refusal) -> None:
+def _fail_switch(lab: Lab, payload: dict[str, Any], reason: Refusal) -> None:
     key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = state.instance(tx, key)
-        doc["busy"] = False
-        state.store(tx, key, doc)
-        operations.finish(tx, payload, refusal=found)
+        instance = state.instance(tx, key)
+        instance["busy"] = False
+        state.store(tx, key, instance)
+        operations.finish(tx, payload, refusal=reason)
 
 
 def revalidate(call: Call) -> Response:
-    """Answer `revalidate`: is the protector still usable?"""
-    key, doc = state.called_instance(call)
-    call.effect, call.target = "sql.protector.revalidate", doc["name"]
-    operation, seconds = "RevalidateManagedServerEncryptionProtector", call.lab.settings.revalidate
+    """Handle `revalidate`, which checks that the protector is still usable."""
+    key, instance = state.called_instance(call)
+    call.effect, call.target = "sql.protector.revalidate", instance["name"]
+    operation = "RevalidateManagedServerEncryptionProtector"
+    seconds = call.lab.settings.revalidate
     return _accept(call, key, operation, "sql.protector.revalidate", {}, seconds)
 
 
 def revalidate_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Check the protector on the HSM; that of a server brings its databases back, too."""
+    """Check the protector on the HSM. On a server, also bring inaccessible databases online."""
     key = payload["instance"]
     with lab.store.transaction() as tx:
         if not operations.is_running(tx, payload):
             return
-        doc = state.instance(tx, key)
-        caller, linked = state.caller_of(tx, doc), state.protector_key(tx, key, doc)
+        instance = state.instance(tx, key)
+        caller = state.caller_of(tx, instance)
+        protector_key = state.protector_key(tx, key, instance)
     with operations.failing(lab, payload):
-        if linked is not None:
-            keycalls.check_key(lab, caller, linked["uri"], is_new=False)
+        if protector_key is not None:
+            keycalls.check_key(lab, caller, protector_key["uri"], is_new=False)
         if state.is_server(key):
             databases.reevaluate_job(lab, {**payload, "database": None})
             return

@@ -15,30 +15,38 @@ from drengine.lab.sql.names import parse_key_uri
 
 
 def follow(lab: Lab, instance_key: str) -> None:
-    """Switch an instance to the newest version of its key, where it wants that."""
+    """Switch an instance with auto-rotation to the newest version of its protector's key.
+
+    The HSM is asked at most once in `auto_rotation_check`. In a failover group the secondary has
+    to be first: unless it has linked the same URI, the primary keeps its protector and retries.
+    """
     with lab.store.transaction() as tx:
-        doc = state.instance(tx, instance_key)
-        linked = state.protector_key(tx, instance_key, doc)
-        caller = state.caller_of(tx, doc)
-        early = tx.now_ms < doc.get("rotation_check_ms", 0)
-        if not doc["protector"].get("auto_rotation") or linked is None or not caller.principal_id:
+        instance = state.instance(tx, instance_key)
+        protector_key = state.protector_key(tx, instance_key, instance)
+        caller = state.caller_of(tx, instance)
+        if not instance["protector"].get("auto_rotation"):
             return
-        if early or doc.get("busy"):
+        if protector_key is None or not caller.principal_id:
             return
-        doc["rotation_check_ms"] = tx.now_ms + int(lab.settings.auto_rotation_check * 1000)
-        state.store(tx, instance_key, doc)
+        is_due = tx.now_ms >= instance.get("rotation_check_ms", 0)
+        if not is_due or instance.get("busy"):
+            return
+        instance["rotation_check_ms"] = tx.now_ms + int(lab.settings.auto_rotation_check * 1000)
+        state.store(tx, instance_key, instance)
     try:
-        newest = keycalls.newest_version(lab, caller, linked["resolved_uri"])
-        if newest.lower() == linked["resolved_uri"].lower():
+        newest = keycalls.newest_version(lab, caller, protector_key["resolved_uri"])
+        if newest.lower() == protector_key["resolved_uri"].lower():
             return
-        found = _switch(lab, instance_key, keycalls.check_key(lab, caller, newest, is_new=False))
+        reason = _link_and_switch(
+            lab, instance_key, keycalls.check_key(lab, caller, newest, is_new=False)
+        )
     except KeyRefused as refused:
-        found = refused.refusal
-    if found is not None:
-        _stay(lab, instance_key, found)
+        reason = refused.refusal
+    if reason is not None:
+        _record_failed_rotation(lab, instance_key, reason)
 
 
-def _switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> Refusal | None:
+def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> Refusal | None:
     parsed = parse_key_uri(facts.resolved_uri)
     if parsed is None:
         raise ValueError(f"the HSM named no key: {facts.resolved_uri}")
@@ -47,10 +55,10 @@ def _switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> Refusal | 
     return protector.rotate(lab, instance_key, parsed.server_key_name)
 
 
-def _stay(lab: Lab, instance_key: str, found: Refusal) -> None:
+def _record_failed_rotation(lab: Lab, instance_key: str, reason: Refusal) -> None:
     """Record why the protector stays, and try again at the next check."""
     with lab.store.transaction() as tx:
-        doc = state.instance(tx, instance_key)
-        doc["rotation_check_ms"] = 0
-        state.store(tx, instance_key, doc)
-        tx.log_effect("sql.protector.stays", doc["name"], {"code": found.code})
+        instance = state.instance(tx, instance_key)
+        instance["rotation_check_ms"] = 0
+        state.store(tx, instance_key, instance)
+        tx.log_effect("sql.protector.stays", instance["name"], {"code": reason.code})

@@ -75,7 +75,10 @@ status Stopped (terraform-provider-azurerm, issue 24094). `operations.accept` re
 
 ROUTES: Final = (
     *arm_routes(
-        *((verb, path, instances.if_running(do)) for verb, path, do in _NEED_RUNNING_INSTANCE),
+        *(
+            (method, path, instances.if_running(handler))
+            for method, path, handler in _NEED_RUNNING_INSTANCE
+        ),
         ("GET", _POLLS + "AzureAsyncOperation/" + _GUID, operations.poll),
         ("GET", _POLLS + "OperationResults/" + _GUID, operations.results),
         ("GET", _SUB + _SQL + "/(managedInstances|servers)", instances.list_all),

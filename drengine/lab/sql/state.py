@@ -1,6 +1,6 @@
-"""The documents of SQL Managed Instances and of SQL Database servers, and how to reach them.
+"""The stored documents of SQL Managed Instances and SQL Database servers, and their lookup.
 
-An "instance" is either: both link keys, have a protector and lose databases in the same way.
+"Instance" means either: both link keys, have a protector and lose databases in the same way.
 
 Kinds: `arm.mi`, `arm.sql-server`, `arm.mi.key`, `arm.mi.database` by lower-case resource id,
 `arm.fog` by lower-case id of the view that created it, `sql.fqdn` from host name to instance.
@@ -69,22 +69,25 @@ def store(tx: Tx, key: str, doc: Doc) -> None:
 
 
 def called_instance(call: Call) -> tuple[str, Doc]:
-    """Return key and document of the instance that a request's path names."""
-    part = call.match
+    """Return key and document of the instance that a request's path names.
+
+    Raise a 404 if it doesn't exist, and a 503 for a change while its region is down.
+    """
+    path_parts = call.match
     key = (
-        f"/subscriptions/{part['sub']}/resourceGroups/{part['rg']}"
-        f"{PROVIDER}/{part['type']}/{part['mi']}"
+        f"/subscriptions/{path_parts['sub']}/resourceGroups/{path_parts['rg']}"
+        f"{PROVIDER}/{path_parts['type']}/{path_parts['mi']}"
     ).lower()
     doc = find(call.tx, key)
     if doc is None:
-        raise not_found(part["type"], part["mi"])
+        raise not_found(path_parts["type"], path_parts["mi"])
     if call.request.method != "GET":
         regions.require_up(call.tx, doc["location"])
     return key, doc
 
 
 def instance(tx: Tx, key: str) -> Doc:
-    """Return the document of an instance that must exist."""
+    """Return the document of an instance, or raise a 404."""
     doc = find(tx, key)
     if doc is None:
         raise not_found("managedInstances", key.rsplit("/", 1)[-1])
@@ -92,7 +95,7 @@ def instance(tx: Tx, key: str) -> Doc:
 
 
 def state_of(doc: Doc) -> str:
-    """Return whether an instance is ready, stopped, or on its way."""
+    """Return an instance's state: Ready, Stopping, Stopped or Starting."""
     return str(doc.get("state", READY))
 
 
@@ -151,7 +154,7 @@ def protector_key(tx: Tx, instance_key: str, doc: Doc) -> Doc | None:
 
 
 def service_key(tx: Tx, instance_key: str) -> str:
-    """Return the instance's own key, making it when it is first needed."""
+    """Return an instance's service-managed key, creating it on first use."""
     stored = tx.get(SERVICE_KEYS, instance_key)
     if stored is None:
         stored = {"value": base64.b64encode(secrets.token_bytes(32)).decode()}
@@ -160,30 +163,35 @@ def service_key(tx: Tx, instance_key: str) -> str:
 
 
 def group_of(tx: Tx, doc: Doc) -> tuple[str, Doc] | None:
-    """Return the failover group of an instance, None if it has none."""
+    """Return key and document of an instance's failover group, None if it has none."""
     key = doc.get("group")
-    found = tx.get(GROUPS, key) if key else None
-    return None if key is None or found is None else (key, found)
+    if not key:
+        return None
+    group = tx.get(GROUPS, key)
+    return None if group is None else (key, group)
 
 
 def groups_near(tx: Tx, resource_group: str) -> list[tuple[str, Doc]]:
-    """Return the failover groups that may have a member in a resource group; there may be 1,000."""
-    part = f"/resourcegroups/{resource_group.lower()}/"
-    return list(tx.find(GROUPS, having=part if part.isascii() else ""))
+    """Return the failover groups that may have a member in a resource group.
+
+    This text search avoids parsing every group, of which there may be 1,000.
+    """
+    id_fragment = f"/resourcegroups/{resource_group.lower()}/"
+    return list(tx.find(GROUPS, having=id_fragment if id_fragment.isascii() else ""))
 
 
 def find_group(
     tx: Tx, subscription: str, resource_group: str, location: str, name: str
 ) -> tuple[str, Doc, str] | None:
-    """Return a failover group as one region sees it: key, document, member's key.
+    """Return key, document and local member's key of a region's failover group, or None.
 
     A group exists in two regions, and in each under the resource group of its member.
     """
-    for key, doc in groups_near(tx, resource_group):
-        if doc["name"].lower() == name.lower():
-            member = member_in(tx, doc, subscription, resource_group, location)
+    for key, group in groups_near(tx, resource_group):
+        if group["name"].lower() == name.lower():
+            member = member_in(tx, group, subscription, resource_group, location)
             if member is not None:
-                return key, doc, member
+                return key, group, member
     return None
 
 
@@ -195,8 +203,8 @@ def member_in(
     for member in (group["primary"], group["secondary"]):
         stored = instance(tx, member)
         scope = scope_of(stored["id"])
-        found = (scope.subscription.lower(), scope.resource_group.lower())
-        if (*found, region_key(stored["location"])) == expected:
+        member_scope = (scope.subscription.lower(), scope.resource_group.lower())
+        if (*member_scope, region_key(stored["location"])) == expected:
             return str(member)
     return None
 
