@@ -26,7 +26,7 @@ from drengine.lab.arm import subscription as arm_subscription
 from drengine.lab.arm import vault_estate
 from drengine.lab.arm.regions import set_extended_regions
 from drengine.lab.blob import domain as blob
-from drengine.lab.blob.reach import paired_region
+from drengine.lab.blob.access import paired_region
 from drengine.lab.consumers import estate as consumers
 from drengine.lab.home import LabHome, LabIdentity, write_private
 from drengine.lab.hsm import keystore, operations, roles, state

@@ -25,7 +25,7 @@ from drengine.lab import faults, governance, spec
 from drengine.lab.arm.regions import NOT_EXTENDED_TO
 from drengine.lab.arm.resource import NAME
 from drengine.lab.azure_regions import NAMED_REGIONS, region_key
-from drengine.lab.blob.reach import SKUS
+from drengine.lab.blob.access import SKUS
 from drengine.lab.disasters import KINDS
 from drengine.lab.hsm.keystore import CURVES, OCT_SIZES, RSA_SIZES
 from drengine.lab.settings import misfit as settings_misfit

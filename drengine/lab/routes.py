@@ -17,9 +17,9 @@ from drengine.lab.arm import (
     subscription,
     vaults,
 )
-from drengine.lab.blob import immutability
+from drengine.lab.blob import containers
 from drengine.lab.blob.routes import ROUTES as BLOB_ROUTES
-from drengine.lab.consumers import accounts, disk_sets, lifecycle, resource_graph, scopes
+from drengine.lab.consumers import accounts, disk_sets, resource_graph
 from drengine.lab.hsm.routes import JOBS as HSM_JOBS
 from drengine.lab.hsm.routes import ROUTES as HSM_ROUTES
 from drengine.lab.service import Route
@@ -39,12 +39,10 @@ ROUTES: Final[tuple[Route, ...]] = (
     *vaults.ROUTES,
     *SQL_ROUTES,
     *BLOB_ROUTES,
-    *immutability.ROUTES,
+    *containers.ROUTES,
     *accounts.ROUTES,
-    *lifecycle.ROUTES,
     *disk_sets.ROUTES,
     *resource_graph.ROUTES,
-    *scopes.ROUTES,
     *resource_groups.ROUTES,
     *subscription.ROUTES,
     *entra.ROUTES,

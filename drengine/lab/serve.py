@@ -25,7 +25,7 @@ from drengine.lab.clock import LabClock
 from drengine.lab.dispatch import Dispatcher
 from drengine.lab.faults import FaultBook
 from drengine.lab.home import LabHome
-from drengine.lab.hsm.exchange import EXCHANGE_BITS
+from drengine.lab.hsm.domain import EXCHANGE_BITS
 from drengine.lab.jobs import JobRunner
 from drengine.lab.keypool import KeyPool
 from drengine.lab.routes import JOBS, ROUTES

@@ -13,7 +13,7 @@ from typing import Any, Final
 from drengine.lab.arm import addresses, connections, policies, providers, regions, rights, scope
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.tags import TAGS_PATH, merge_requested_tags, respond_with_tags
-from drengine.lab.hsm import exchange, network, state
+from drengine.lab.hsm import domain, network, state
 from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
@@ -100,7 +100,7 @@ def _put(call: Call) -> Response:
     _check_quota(call, resource["location"])
     settings, now = call.lab.settings, call.tx.now_ms
     # the exchange key takes seconds to make, and is needed soon
-    call.lab.keys.fill_in_background(exchange.EXCHANGE_BITS)
+    call.lab.keys.fill_in_background(domain.EXCHANGE_BITS)
     document = hsms.create(
         call.tx,
         resource,

@@ -1,13 +1,20 @@
-"""Who may do what in blob storage: Shared Key, SAS and bearer with a data role.
+"""Who can reach a storage account, and what they may do there.
 
-All three end in the same currency, a set of SAS letters, so that a handler asks for
-letters and does not care how they were earned. The framework has already checked a
-bearer's form and audience; whether its principal holds a role is checked here.
+Endpoints and firewall:
+- the primary endpoint is down while the account's region is down;
+- a read-access geo-redundant account also responds as `ACCOUNT-secondary`, from the paired region.
+  It has every blob at once and refuses writes. Signatures name the account without the suffix;
+- a private account accepts an operator who is inside the network, and an HSM's managed identity as
+  a trusted service, but not an HSM with a SAS.
 
-Rules:
-- a lacking right is 403 AuthorizationPermissionMismatch, a bad signature 403
+Shared Key, SAS and a bearer token with a data role all result in a set of SAS permission letters,
+so a handler checks letters regardless of the credential. The server has already checked a bearer
+token's form and audience; this module checks its principal's roles.
+
+Permissions:
+- a missing permission is 403 AuthorizationPermissionMismatch, a bad signature 403
   AuthenticationFailed, no credentials at all 401 NoAuthenticationInformation;
-- a user-delegation token never allows more than the role of the one who made its key.
+- a user-delegation token never allows more than the roles of the principal that got its key.
 """
 
 from __future__ import annotations
@@ -16,6 +23,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import unquote
 
+from drengine.lab.azure_regions import region_key
 from drengine.lab.blob import sas
 from drengine.lab.blob.faults import fault
 from drengine.lab.http_messages import LabFault, Request
@@ -35,11 +43,68 @@ _SIGNED_HEADERS: Final = (
     *("date", "if-modified-since", "if-match", "if-none-match", "if-unmodified-since", "range"),
 )
 
+READ_ACCESS: Final = "Standard_RAGRS"
+SKUS: Final = ("Standard_LRS", "Standard_ZRS", "Standard_GRS", READ_ACCESS, "Standard_RAGZRS")
+
 
 def account_document(tx: Tx, account: str) -> dict[str, Any]:
     """Return an account's document by the name of either of its endpoints, or raise a 404."""
     missing = LabFault(404, "ResourceNotFound", "The specified resource does not exist.")
     return tx.require("storage.account", account.lower().removesuffix(SECONDARY), missing)
+
+
+def paired_region(region: str) -> str:
+    """Return the region of an account's secondary. The lab has only one real pair."""
+    return "westeurope" if region == "northeurope" else "northeurope"
+
+
+def has_secondary(account: dict[str, Any]) -> bool:
+    """Return whether an account has a readable secondary endpoint."""
+    return str(account.get("sku", READ_ACCESS)).startswith("Standard_RA")
+
+
+def _is_region_down(tx: Tx, region: str) -> bool:
+    # `hsm.regions` owns this record, but the HSM service depends on this package.
+    return tx.get("lab.outage", region_key(region)) is not None
+
+
+def responds(tx: Tx, endpoint: str) -> bool:
+    """Return whether an endpoint, named by the first label of its host, exists and is up."""
+    account = account_document(tx, endpoint)
+    region = account.get("location", "")
+    if not endpoint.endswith(SECONDARY):
+        return not _is_region_down(tx, region)
+    return has_secondary(account) and not _is_region_down(tx, paired_region(region))
+
+
+def require_allowed(tx: Tx, endpoint: str, *, writes: bool, passes_firewall: bool) -> None:
+    """Raise a 403 if the account's firewall blocks the caller, or on a write to the secondary."""
+    if account_document(tx, endpoint).get("private") and not passes_firewall:
+        raise fault("AuthorizationFailure")
+    if writes and endpoint.endswith(SECONDARY):
+        raise fault("InsufficientAccountPermissions")
+
+
+def is_operator_inside(tx: Tx) -> bool:
+    """Return whether the operator's network has private endpoints for the private accounts."""
+    return bool((tx.get("lab.meta", "private-network") or {}).get("network"))
+
+
+def request_rights(
+    tx: Tx, request: Request, account: str, container: str | None, blob: str | None
+) -> frozenset[str]:
+    """Authenticate a request and return the SAS letters that its sender has on a resource."""
+    account_doc = account_document(tx, account)
+    scheme = request.headers.get("authorization", "").split(" ", 1)[0].lower()
+    if scheme == "sharedkey":
+        _check_shared_key(request, account, account_doc)
+        return ALL_RIGHTS
+    if "sig" in request.query:
+        query = request.raw_target.partition("?")[2]
+        return token_rights(tx, account, container, blob, query)
+    if request.principal is not None:
+        return role_rights(tx, account, request.principal.object_id, container)
+    raise fault("NoAuthenticationInformation")
 
 
 def role_rights(
@@ -131,23 +196,6 @@ def _signed_resource(token: sas.SasToken, container: str, blob: str | None) -> s
 def _require_signature(token: sas.SasToken, keys: list[str], texts: tuple[str, ...]) -> None:
     if not any(sas.is_signed_by(token, key, text) for key in keys for text in texts):
         raise sas.failed_authentication("Signature did not match.")
-
-
-def request_rights(
-    tx: Tx, request: Request, account: str, container: str | None, blob: str | None
-) -> frozenset[str]:
-    """Authenticate a request and return the SAS letters that its sender has on a resource."""
-    account_doc = account_document(tx, account)
-    scheme = request.headers.get("authorization", "").split(" ", 1)[0].lower()
-    if scheme == "sharedkey":
-        _check_shared_key(request, account, account_doc)
-        return ALL_RIGHTS
-    if "sig" in request.query:
-        query = request.raw_target.partition("?")[2]
-        return token_rights(tx, account, container, blob, query)
-    if request.principal is not None:
-        return role_rights(tx, account, request.principal.object_id, container)
-    raise fault("NoAuthenticationInformation")
 
 
 def _check_shared_key(request: Request, account: str, account_doc: dict[str, Any]) -> None:

@@ -18,12 +18,14 @@ from xml.etree import ElementTree as ET
 
 from drengine.lab.blob import access, content
 from drengine.lab.blob.faults import fault
-from drengine.lab.blob.leases import change_lease, check_lease, lease_headers
 from drengine.lab.blob.target import (
     Target,
+    change_lease,
+    check_lease,
     check_read_conditions,
     check_write_conditions,
     http_date,
+    lease_headers,
     metadata_of,
     parse_http_date,
     read_xml,

@@ -6,7 +6,7 @@ rewriting its content: small appends are merged into the last part until that pa
 Rules:
 - a blob's document and its parts change in the same transaction;
 - a part is never changed in place: a new key is written and the old one deleted, so a
-document always points to bytes that belong to it.
+  document always points to bytes that belong to it.
 """
 
 from __future__ import annotations

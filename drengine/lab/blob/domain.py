@@ -6,7 +6,7 @@ the account through them. HTTP requests are handled in `routes`.
 Rules:
 - account and container names are lower-case; blob names keep their case;
 - every function takes the caller's transaction, so that an effect of the HSM and the
-blobs it wrote commit together;
+  blobs it wrote commit together;
 - an account key or a signature never appears in a message.
 """
 
@@ -16,7 +16,7 @@ import base64
 import secrets
 from typing import Final, Literal
 
-from drengine.lab.blob import access, content, reach
+from drengine.lab.blob import access, content
 from drengine.lab.blob import sas as tokens
 from drengine.lab.blob.faults import fault
 from drengine.lab.http_messages import LabFault
@@ -35,7 +35,7 @@ RoleName = Literal[
 
 
 def create_account(
-    tx: Tx, arm_id: str, location: str, *, sku: str = reach.READ_ACCESS, private: bool = False
+    tx: Tx, arm_id: str, location: str, *, sku: str = access.READ_ACCESS, private: bool = False
 ) -> None:
     """Create a storage account with two fresh keys; a private one has public access disabled."""
     name = arm_id.rpartition("/")[2]
@@ -94,9 +94,9 @@ def authorize_hsm_storage(
     `need` has the required SAS letters, such as `crdw`. Raise a `LabFault` with the storage
     service's error code if access is refused.
     """
-    if not reach.responds(tx, account):
+    if not access.responds(tx, account):
         raise fault("ServerBusy")
-    reach.require_allowed(tx, account, writes="w" in need, passes_firewall=sas is None)
+    access.require_allowed(tx, account, writes="w" in need, passes_firewall=sas is None)
     account = account.removesuffix(access.SECONDARY)
     if sas is not None:
         granted = access.token_rights(tx, account, container, None, sas)

@@ -1,11 +1,11 @@
-"""Storage accounts as Azure resources: read, create, and change the key that encrypts them.
+"""Storage accounts as Azure resources, with their keys, encryption scopes and lifecycle policy.
 
-Blobs are in `lab.blob`. An account without a key of its own uses one of Microsoft's.
+Blobs are in `lab.blob`. An account without a customer-managed key uses a Microsoft-managed key.
 
 Rules:
-- a key without a version means the newest one, which the answer names;
-- the service opens the account with the old key when it gets a new one; what it does without the
-  old key is a setting.
+- a key without a version means the newest version, which the response names;
+- on a switch, the service unwraps the account's data key with the old key; a setting decides
+  what happens if the old key can't be used.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from typing import Final
 
 from drengine.lab.azure_regions import region_key
+from drengine.lab.blob import access
 from drengine.lab.blob import domain as blob
-from drengine.lab.blob import reach
 from drengine.lab.consumers import key_use
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, json_response
@@ -23,8 +23,10 @@ from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes, resource
 from drengine.lab.store import Tx
 
 PROVIDER: Final = "Microsoft.Storage/storageAccounts"
+_LIFECYCLE_POLICIES: Final = "storage.management-policy"
 OWN_KEY: Final = "Microsoft.Keyvault"
 _MICROSOFTS_KEY: Final = "Microsoft.Storage"
+_SCOPE_KEY_SOURCE: Final = "Microsoft.KeyVault"
 _PRIVATE_NETWORK_PROPERTIES: Final = {
     "publicNetworkAccess": "Disabled",
     "networkAcls": {"bypass": "AzureServices", "defaultAction": "Deny"},
@@ -47,20 +49,20 @@ _REFUSALS: Final = {
 }
 
 
-def iso(at_ms: int) -> str:
+def _format_time(at_ms: int) -> str:
     """Format epoch milliseconds as the storage resource provider does."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f0Z")
 
 
-def shown(tx: Tx, account: key_use.Doc) -> key_use.Doc:
+def account_body(tx: Tx, account: key_use.Doc) -> key_use.Doc:
     """Return the Resource Manager body of a storage account."""
-    created, name = iso(account["created_ms"]), account["name"]
+    created, name = _format_time(account["created_ms"]), account["name"]
     service = {"keyType": "Account", "enabled": True, "lastEnabledTime": created}
     identity = {"identity": account["identity"]} if account.get("identity") else {}
     network_properties = _PRIVATE_NETWORK_PROPERTIES if account.get("private") else {}
     return resource(
         account["id"],
-        sku={"name": account.get("sku", reach.READ_ACCESS), "tier": "Standard"},
+        sku={"name": account.get("sku", access.READ_ACCESS), "tier": "Standard"},
         kind="StorageV2",
         location=account["location"],
         tags=account.get("tags", {}),
@@ -69,7 +71,7 @@ def shown(tx: Tx, account: key_use.Doc) -> key_use.Doc:
             "creationTime": created,
             **_primary_endpoint_properties(account),
             "primaryLocation": account["location"],
-            "statusOfPrimary": "available" if reach.responds(tx, name) else "unavailable",
+            "statusOfPrimary": "available" if access.responds(tx, name) else "unavailable",
             **_secondary_endpoint_properties(account),
             **network_properties,
             "provisioningState": "Succeeded",
@@ -94,16 +96,16 @@ def _primary_endpoint_properties(account: key_use.Doc) -> key_use.Doc:
 
 
 def _secondary_endpoint_properties(account: key_use.Doc) -> key_use.Doc:
-    if not reach.has_secondary(account):
+    if not access.has_secondary(account):
         return {}
     address = f"https://{account['name']}-secondary.blob.core.windows.net/"
-    region = reach.paired_region(account["location"])
+    region = access.paired_region(account["location"])
     return {"secondaryEndpoints": {"blob": address}, "secondaryLocation": region}
 
 
 def all_accounts(tx: Tx, prefix: str = "") -> list[key_use.Doc]:
     """Return the Resource Manager bodies of the accounts whose ids begin with `prefix`."""
-    return [shown(tx, account) for _, account in tx.find(blob.ARM_ACCOUNTS, prefix)]
+    return [account_body(tx, account) for _, account in tx.find(blob.ARM_ACCOUNTS, prefix)]
 
 
 def encryption(vault: str, name: str, version: str, held: key_use.Doc, now_ms: int) -> key_use.Doc:
@@ -115,7 +117,7 @@ def encryption(vault: str, name: str, version: str, held: key_use.Doc, now_ms: i
     key = {"keyvaulturi": vault, "keyname": name, "keyversion": version}
     version_in_use = {
         "currentVersionedKeyIdentifier": held["uri"],
-        "lastKeyRotationTimestamp": iso(now_ms),
+        "lastKeyRotationTimestamp": _format_time(now_ms),
     }
     return {"keySource": OWN_KEY, "keyvaultproperties": {**key, **version_in_use}}
 
@@ -125,7 +127,7 @@ def _write_account(call: Call) -> Response:
     key, body = call.request.path.lower(), call.request.json_object()
     if call.request.method == "PUT" and call.tx.get(blob.ARM_ACCOUNTS, key) is None:
         _create_account(call, region_key(str(body.get("location") or "")))
-    account = called(call)
+    account = _requested_account(call)
     regions.require_up(call.tx, account["location"])
     key_use.set_tags_and_identity(call, account, body)
     requested = (body.get("properties") or {}).get("encryption") or {}
@@ -135,7 +137,7 @@ def _write_account(call: Call) -> Response:
         account |= {"encryption": {"keySource": _MICROSOFTS_KEY}, "held": None}
     call.tx.put(blob.ARM_ACCOUNTS, key, account)
     call.effect, call.target = "storage.account.write", account["name"]
-    return json_response(200, shown(call.tx, account))
+    return json_response(200, account_body(call.tx, account))
 
 
 def _create_account(call: Call, location: str) -> None:
@@ -163,13 +165,13 @@ def _switch_key(call: Call, account: key_use.Doc, requested: key_use.Doc) -> Non
     uri = f"{vault}/keys/{name}"
     if version:
         uri += f"/{version}"
-    account["held"] = rewrap(call, account, account.get("held"), uri, identity_id)
+    account["held"] = _rewrap_data_key(call, account, account.get("held"), uri, identity_id)
     account["encryption"] = encryption(vault, name, version, account["held"], call.tx.now_ms)
     if identity_id:
         account["encryption"]["identity"] = {"userAssignedIdentity": identity_id}
 
 
-def rewrap(
+def _rewrap_data_key(
     call: Call, account: key_use.Doc, held: key_use.Doc | None, uri: str, identity_id: str = ""
 ) -> key_use.Doc:
     """Return the data key `held` of an account or a scope, wrapped by the key `uri`.
@@ -189,7 +191,7 @@ def rewrap(
     return call.outside(work)
 
 
-def called(call: Call) -> key_use.Doc:
+def _requested_account(call: Call) -> key_use.Doc:
     """Return the document of the account that a request's path names, or raise a 404."""
     text = f"The Resource '{PROVIDER}/{call.match['name']}' was not found."
     missing = LabFault(404, "ResourceNotFound", text)
@@ -202,9 +204,9 @@ def _list_accounts(call: Call) -> Response:
 
 
 def _list_keys(call: Call) -> Response:
-    account = called(call)
+    account = _requested_account(call)
     keys = (call.tx.get(blob.ACCOUNTS, account["name"].lower()) or {"keys": []})["keys"]
-    common_members = {"creationTime": iso(account["created_ms"]), "permissions": "FULL"}
+    common_members = {"creationTime": _format_time(account["created_ms"]), "permissions": "FULL"}
     key_bodies = [{**common_members, "keyName": key["name"], "value": key["value"]} for key in keys]
     return json_response(200, {"keys": key_bodies})
 
@@ -218,14 +220,116 @@ def _check_name_availability(call: Call) -> Response:
     return json_response(200, body)
 
 
+def _scope_body(account: key_use.Doc, scope: key_use.Doc) -> key_use.Doc:
+    arm_id = f"{account['id']}/encryptionScopes/{scope['name']}"
+    return resource(arm_id, properties=scope["properties"])
+
+
+def _write_scope(call: Call) -> Response:
+    """Handle PUT and PATCH of an encryption scope, a part of an account with its own key.
+
+    Scopes are stored in the document of their account, and use keys with its identity.
+    """
+    account = _requested_account(call)
+    name = call.match["scope"]
+    scopes = account.setdefault("scopes", {})
+    scope = scopes.get(name.lower())
+    if scope is None and call.request.method == "PATCH":
+        raise _scope_not_found(name)
+    now = _format_time(call.tx.now_ms)
+    initial_properties = {"source": "Microsoft.Storage", "creationTime": now, "state": "Enabled"}
+    scope = scope or {"name": name, "properties": initial_properties, "held": None}
+    requested = call.request.json_object().get("properties") or {}
+    changes = {part: requested[part] for part in ("source", "state") if requested.get(part)}
+    properties = scope["properties"] | changes | {"lastModifiedTime": now}
+    current_uri = (properties.get("keyVaultProperties") or {}).get("keyUri", "")
+    uri = str((requested.get("keyVaultProperties") or {}).get("keyUri") or current_uri)
+    if str(properties["source"]).lower() != _SCOPE_KEY_SOURCE.lower():
+        properties.pop("keyVaultProperties", None)
+        scope["held"] = None
+    elif uri != current_uri or not uri:
+        scope["held"] = _rewrap_data_key(call, account, scope["held"], uri)
+        version_in_use = {"currentVersionedKeyIdentifier": scope["held"]["uri"]}
+        properties["keyVaultProperties"] = {
+            "keyUri": uri,
+            **version_in_use,
+            "lastKeyRotationTimestamp": now,
+        }
+    scopes[name.lower()] = {**scope, "properties": properties}
+    call.tx.put(blob.ARM_ACCOUNTS, account["id"].lower(), account)
+    call.effect, call.target = "storage.scope.write", f"{account['name']}/{name}"
+    return json_response(200, _scope_body(account, scopes[name.lower()]))
+
+
+def _scope_not_found(name: str) -> LabFault:
+    return LabFault(404, "EncryptionScopeNotFound", f"The encryption scope '{name}' was not found.")
+
+
+def _get_scope(call: Call) -> Response:
+    account = _requested_account(call)
+    name = call.match["scope"]
+    scope = account.get("scopes", {}).get(name.lower())
+    if scope is None:
+        raise _scope_not_found(name)
+    return json_response(200, _scope_body(account, scope))
+
+
+def _list_scopes(call: Call) -> Response:
+    account = _requested_account(call)
+    bodies = [_scope_body(account, scope) for _, scope in sorted(account.get("scopes", {}).items())]
+    return json_response(200, {"value": bodies})
+
+
+def _get_lifecycle_policy(call: Call) -> Response:
+    """Return the account's lifecycle management policy, or a 404 without one, as Azure does."""
+    name = _requested_account(call)["name"]
+    text = f"No ManagementPolicy found for account {name}"
+    missing = LabFault(404, "ManagementPolicyNotFound", text)
+    return json_response(200, call.tx.require(_LIFECYCLE_POLICIES, name.lower(), missing))
+
+
+def _put_lifecycle_policy(call: Call) -> Response:
+    """Replace all rules of the account's lifecycle management policy.
+
+    The lab stores the policy but doesn't run it. Delete Blob and Set Blob Tier have the same
+    effects.
+    """
+    account = _requested_account(call)
+    policy = (call.request.json_object().get("properties") or {}).get("policy")
+    if not (isinstance(policy, dict) and policy.get("rules")):
+        raise LabFault(400, "InvalidManagementPolicyRule", "A policy needs at least one rule.")
+    document = {
+        "id": f"{account['id']}/managementPolicies/default",
+        "name": "DefaultManagementPolicy",
+        "type": f"{PROVIDER}/managementPolicies",
+        "properties": {"policy": policy, "lastModifiedTime": _format_time(call.tx.now_ms)},
+    }
+    call.tx.put(_LIFECYCLE_POLICIES, account["name"].lower(), document)
+    call.effect, call.target = "storage.management-policy", account["name"]
+    return json_response(200, document)
+
+
 _STORAGE: Final = r"/providers/Microsoft\.Storage"
-ONE: Final = GROUP + _STORAGE + "/storageAccounts/(?P<name>[^/]+)"
+_ACCOUNT_PATH: Final = GROUP + _STORAGE + "/storageAccounts/(?P<name>[^/]+)"
+_LIFECYCLE_POLICY_PATH: Final = _ACCOUNT_PATH + "/managementPolicies/default"
+_SCOPES_PATH: Final = _ACCOUNT_PATH + "/encryptionScopes"
+_SCOPE_PATH: Final = _SCOPES_PATH + "/(?P<scope>[^/]+)"
 ROUTES: Final = arm_routes(
     ("GET", SUBSCRIPTION + _STORAGE + "/storageAccounts", _list_accounts),
     ("GET", GROUP + _STORAGE + "/storageAccounts", _list_accounts),
-    ("GET", ONE, lambda call: json_response(200, shown(call.tx, called(call)))),
-    ("PUT", ONE, _write_account),
-    ("PATCH", ONE, _write_account),
-    ("POST", ONE + "/listKeys", _list_keys),
+    (
+        "GET",
+        _ACCOUNT_PATH,
+        lambda call: json_response(200, account_body(call.tx, _requested_account(call))),
+    ),
+    ("PUT", _ACCOUNT_PATH, _write_account),
+    ("PATCH", _ACCOUNT_PATH, _write_account),
+    ("POST", _ACCOUNT_PATH + "/listKeys", _list_keys),
     ("POST", SUBSCRIPTION + _STORAGE + "/checkNameAvailability", _check_name_availability),
+    ("GET", _LIFECYCLE_POLICY_PATH, _get_lifecycle_policy),
+    ("PUT", _LIFECYCLE_POLICY_PATH, _put_lifecycle_policy),
+    ("GET", _SCOPES_PATH, _list_scopes),
+    ("GET", _SCOPE_PATH, _get_scope),
+    ("PUT", _SCOPE_PATH, _write_scope),
+    ("PATCH", _SCOPE_PATH, _write_scope),
 )

@@ -5,7 +5,7 @@ The bodies follow recorded responses: a 202 with the resource, and an operation 
 
 Rules:
 - a new set with a system-assigned identity doesn't use its key yet, because that identity
-can't have a role yet;
+  can't have a role yet;
 - the key's HSM has to be in the region of the set;
 - while a change runs, the old key is listed in `previousKeys`.
 """

@@ -9,7 +9,7 @@ Managed instances count as trusted services unless the settings say otherwise.
 Rules:
 - requests through a private endpoint pass the firewall;
 - `publicNetworkAccess: Disabled` blocks public access except for trusted services with
-the bypass, as Key Vault documents it;
+  the bypass, as Key Vault documents it;
 - rules for virtual networks apply to vaults only: HSMs have no service endpoints;
 - the authentication challenge comes before the firewall.
 """

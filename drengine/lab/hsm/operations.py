@@ -1,23 +1,38 @@
-"""Full backups, full restores and restores of one key: requests and jobs.
+"""Full backups, full restores and restores of one key: requests, jobs and the backup format.
 
 Rules:
 - An HSM runs one of these operations at a time.
 - An error after the 202 (storage, permissions on it, a foreign or damaged backup) ends the job
-as Failed; it is not an HTTP error.
+  as Failed; it is not an HTTP error.
 - During a restore the data plane refuses every request except for the status of that restore.
 - A full restore replaces all keys and all role assignments: the person who ran it may have no
-permissions afterwards.
+  permissions afterwards.
+
+A backup is a folder of blobs: `manifest.json` (plain text, lists the other blobs),
+`keys-NNNN.bin` and `roles.bin` (AES-256-GCM under a key derived from the security domain,
+so that only an HSM of the same domain can decrypt them) and, written last, `complete` with the
+digest of the manifest. A folder without a matching `complete` is not a backup.
 """
 
 from __future__ import annotations
 
 import datetime as dt
+import hashlib
+import hmac
+import json
 import re
+import secrets
 import uuid
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from drengine.lab.blob import domain as blob
-from drengine.lab.hsm import backup_blobs, keystore, regions, roles, rotation, state
+from drengine.lab.hsm import keystore, regions, roles, rotation, state
+from drengine.lab.hsm.domain import protection_key
 from drengine.lab.http_messages import LabFault, Response
 from drengine.lab.service import Call, Lab, hsm_routes
 from drengine.lab.settings import Settings
@@ -42,6 +57,30 @@ _CONTENTS: Final = {
 """The kind of the documents in each field of a backup's contents."""
 _BACKUP_PERMISSIONS: Final = "crdw"
 _RESTORE_PERMISSIONS: Final = "rl"
+_BACKUP_AGE_MS: Final = 30 * 60 * 1000
+_NO_BACKUP_TEXT: Final = "A full backup of this Managed HSM is required before a restore."
+_API_VERSIONS_WITHOUT_PRECHECKS: Final = ("7.2", "7.3", "7.4", "7.5")
+
+FORMAT: Final = "drengine-lab-hsm-backup/1"
+MANIFEST: Final = "manifest.json"
+COMPLETE: Final = "complete"
+KEYS_PER_BLOB: Final = 200
+_NONCE_BYTES: Final = 12
+_GCM_KEY_BYTES: Final = 32
+
+
+class BackupError(ValueError):
+    """A folder is not a backup that this HSM can restore."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupContents:
+    """The documents in a backup, each by its document key without the HSM's name."""
+
+    keys: dict[str, dict[str, Any]]
+    deleted_keys: dict[str, dict[str, Any]]
+    roles: dict[str, dict[str, Any]]
+    definitions: dict[str, dict[str, Any]]
 
 
 def storage_of(parameters: dict[str, Any]) -> dict[str, Any]:
@@ -152,9 +191,6 @@ def _require_precheck_support(call: Call) -> None:
         raise LabFault(404, "NotFound", f"The version {version} has no such operation.")
 
 
-_API_VERSIONS_WITHOUT_PRECHECKS: Final = ("7.2", "7.3", "7.4", "7.5")
-
-
 def _start_prebackup(call: Call) -> Response:
     _require_precheck_support(call)
     hsm = state.load_active(call, "/backup/start/action")
@@ -240,10 +276,6 @@ def check_backup_prerequisite(settings: Settings, hsm: dict[str, Any], now_ms: i
     return None
 
 
-_BACKUP_AGE_MS: Final = 30 * 60 * 1000
-_NO_BACKUP_TEXT: Final = "A full backup of this Managed HSM is required before a restore."
-
-
 def run(lab: Lab, payload: dict[str, Any]) -> None:
     """Run a scheduled backup or restore job and store its outcome."""
     with lab.store.transaction() as tx:
@@ -255,7 +287,7 @@ def run(lab: Lab, payload: dict[str, Any]) -> None:
         try:
             _perform(lab, tx, hsm, job, payload)
             job["status"] = "Succeeded"
-        except (LabFault, backup_blobs.BackupError) as error:
+        except (LabFault, BackupError) as error:
             _mark_failed(lab, job, error)
         job["endTime"] = tx.now_ms // 1000
         hsm["busy"] = None
@@ -273,13 +305,13 @@ def _perform(
     verb = payload["verb"]
     injected = tx.get(INJECTED, payload["job"])
     if injected is not None:
-        raise backup_blobs.BackupError(injected["message"])
+        raise BackupError(injected["message"])
     storage = payload["storage"]
     refuses_immutable = (
         payload["kind"] == "restore" and lab.settings.restore_from_immutable == "refuse"
     )
     if refuses_immutable and blob.is_immutable(tx, storage["account"], storage["container"]):
-        raise backup_blobs.BackupError("The container has an immutability policy.")
+        raise BackupError("The container has an immutability policy.")
     _VERBS[verb](lab, tx, hsm, job, payload)
 
 
@@ -318,7 +350,7 @@ def _do_backup(
 ) -> None:
     _authorize_storage(tx, hsm, payload, _BACKUP_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
-    blobs = backup_blobs.seal(
+    blobs = seal_backup(
         snapshot(tx, hsm["name"]),
         state.domain_of(tx, hsm),
         hsm=hsm["display_name"],
@@ -330,23 +362,23 @@ def _do_backup(
     job["azureStorageBlobContainerUri"] = f"{storage['uri']}/{folder}"
 
 
-def snapshot(tx: Tx, hsm: str) -> backup_blobs.Contents:
+def snapshot(tx: Tx, hsm: str) -> BackupContents:
     """Return everything that a full backup holds."""
     documents_by_field = {
         name: {key.removeprefix(f"{hsm}/"): document for key, document in tx.find(kind, f"{hsm}/")}
         for name, kind in _CONTENTS.items()
     }
-    return backup_blobs.Contents(**documents_by_field)
+    return BackupContents(**documents_by_field)
 
 
-def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> backup_blobs.Contents:
+def _read_backup(tx: Tx, hsm: dict[str, Any], payload: dict[str, Any]) -> BackupContents:
     _authorize_storage(tx, hsm, payload, _RESTORE_PERMISSIONS)
     storage, folder = payload["storage"], payload["folder"]
 
     def read(name: str) -> bytes | None:
         return blob.read_blob(tx, storage["account"], storage["container"], f"{folder}/{name}")
 
-    return backup_blobs.unseal(read, state.domain_of(tx, hsm))
+    return unseal_backup(read, state.domain_of(tx, hsm))
 
 
 def _do_restore(
@@ -355,7 +387,7 @@ def _do_restore(
     """Replace all keys, deleted keys, role assignments and custom roles with the backup's."""
     reason = check_backup_prerequisite(lab.settings, hsm, tx.now_ms)
     if reason is not None:
-        raise backup_blobs.BackupError(reason)
+        raise BackupError(reason)
     contents = _read_backup(tx, hsm, payload)
     tx = regions.seen_from(tx, hsm, regions.writing_region(tx, hsm), lab.settings)
     for name, kind in _CONTENTS.items():
@@ -377,10 +409,10 @@ def _do_selective_restore(
     name = payload["key"].lower()
     backed_up = contents.keys.get(name)
     if backed_up is None:
-        raise backup_blobs.BackupError(f"The backup holds no key named {payload['key']}.")
+        raise BackupError(f"The backup holds no key named {payload['key']}.")
     key = keystore.key_id(hsm["name"], name)
     if tx.get(keystore.DELETED_KEY, key) is not None:
-        raise backup_blobs.BackupError(f"The key {payload['key']} is deleted; purge it first.")
+        raise BackupError(f"The key {payload['key']} is deleted; purge it first.")
     existing_key = tx.get(keystore.KEY, key)
     existing_versions = (
         {version["version"] for version in existing_key["versions"]} if existing_key else set()
@@ -414,6 +446,105 @@ def _check_restore(
 ) -> None:
     _read_backup(tx, hsm, payload)
     job["statusDetails"] = None
+
+
+def seal_backup(
+    contents: BackupContents, domain: Mapping[str, bytes], *, hsm: str, created_ms: int
+) -> dict[str, bytes]:
+    """Return the blobs of a backup by name, in the order in which to write them."""
+    backup_id = secrets.token_hex(16)
+    parts: dict[str, Any] = {
+        f"keys-{number:04}.bin": dict(chunk)
+        for number, chunk in enumerate(_chunk_keys(list(contents.keys.items())))
+    }
+    parts["deleted-keys.bin"] = contents.deleted_keys
+    parts["roles.bin"] = {"assignments": contents.roles, "definitions": contents.definitions}
+    blobs = {name: _encrypt_part(part, domain, backup_id, name) for name, part in parts.items()}
+    manifest = {
+        "format": FORMAT,
+        "id": backup_id,
+        "hsm": hsm,
+        "created_ms": created_ms,
+        "domain": domain_mark(domain),
+        "blobs": {name: hashlib.sha256(blob).hexdigest() for name, blob in blobs.items()},
+    }
+    manifest_bytes = json.dumps(manifest, indent=1).encode()
+    complete = hashlib.sha256(manifest_bytes).hexdigest().encode()
+    return {**blobs, MANIFEST: manifest_bytes, COMPLETE: complete}
+
+
+def unseal_backup(
+    read: Callable[[str], bytes | None], domain: Mapping[str, bytes]
+) -> BackupContents:
+    """Decrypt a backup for an HSM with the security domain `domain`.
+
+    `read` returns a blob of the folder by name. Raise `BackupError` if the backup is incomplete,
+    damaged or of another security domain.
+    """
+    manifest = _read_manifest(read)
+    if not hmac.compare_digest(str(manifest.get("domain")), domain_mark(domain)):
+        raise BackupError("The backup was taken from an HSM with another security domain.")
+    parts = {
+        name: _decrypt_part(read(name), digest, domain, str(manifest["id"]), name)
+        for name, digest in manifest["blobs"].items()
+    }
+    keys = {}
+    for name, part in parts.items():
+        if name.startswith("keys-"):
+            keys.update(part)
+    roles = parts["roles.bin"]
+    return BackupContents(
+        keys, parts["deleted-keys.bin"], roles["assignments"], roles["definitions"]
+    )
+
+
+def domain_mark(domain: Mapping[str, bytes]) -> str:
+    """Return a digest that differs between security domains and hides their contents."""
+    return hashlib.sha256(protection_key(domain, "full-backup-mark")).hexdigest()
+
+
+def _read_manifest(read: Callable[[str], bytes | None]) -> dict[str, Any]:
+    manifest_bytes, complete = read(MANIFEST), read(COMPLETE)
+    if manifest_bytes is None and complete is None:
+        raise BackupError("The folder holds no backup.")
+    if manifest_bytes is None or complete is None:
+        raise BackupError("The backup is incomplete.")
+    if not hmac.compare_digest(hashlib.sha256(manifest_bytes).hexdigest().encode(), complete):
+        raise BackupError("The backup is damaged: its manifest is not the one it ended with.")
+    manifest = json.loads(manifest_bytes)
+    if manifest.get("format") != FORMAT:
+        raise BackupError("The folder holds a backup of an unknown format.")
+    return dict(manifest)
+
+
+def _chunk_keys(items: list[tuple[str, dict[str, Any]]]) -> list[list[tuple[str, dict[str, Any]]]]:
+    starts = range(0, len(items), KEYS_PER_BLOB)
+    return [items[start : start + KEYS_PER_BLOB] for start in starts]
+
+
+def _backup_cipher(domain: Mapping[str, bytes], backup_id: str) -> AESGCM:
+    return AESGCM(protection_key(domain, f"full-backup-{backup_id}")[:_GCM_KEY_BYTES])
+
+
+def _encrypt_part(part: object, domain: Mapping[str, bytes], backup_id: str, name: str) -> bytes:
+    nonce = secrets.token_bytes(_NONCE_BYTES)
+    plain = json.dumps(part, separators=(",", ":")).encode()
+    return nonce + _backup_cipher(domain, backup_id).encrypt(nonce, plain, name.encode())
+
+
+def _decrypt_part(
+    blob: bytes | None, digest: str, domain: Mapping[str, bytes], backup_id: str, name: str
+) -> dict[str, Any]:
+    if blob is None:
+        raise BackupError(f"The backup is incomplete: {name} is missing.")
+    if not hmac.compare_digest(hashlib.sha256(blob).hexdigest(), digest):
+        raise BackupError(f"The backup is damaged: {name} is not what was written.")
+    try:
+        cipher = _backup_cipher(domain, backup_id)
+        plain = cipher.decrypt(blob[:_NONCE_BYTES], blob[_NONCE_BYTES:], name.encode())
+    except InvalidTag:
+        raise BackupError(f"The backup does not open: {name} fails its check.") from None
+    return dict(json.loads(plain))
 
 
 _VERBS: Final = {

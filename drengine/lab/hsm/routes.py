@@ -4,16 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.lab.hsm import (
-    keyops,
-    keysapi,
-    operations,
-    rolesapi,
-    rotation,
-    securitydomain,
-    settingsapi,
-    state,
-)
+from drengine.lab.hsm import adminapi, keyops, keysapi, operations, rotation, securitydomain, state
 from drengine.lab.http_messages import Response
 from drengine.lab.service import Call, Route, hsm_routes
 
@@ -26,10 +17,9 @@ def _get_root(call: Call) -> Response:
 ROUTES: Final[tuple[Route, ...]] = (
     *keyops.ROUTES,
     *keysapi.ROUTES,
-    *rolesapi.ROUTES,
+    *adminapi.ROUTES,
     *securitydomain.ROUTES,
     *operations.ROUTES,
-    *settingsapi.ROUTES,
     *hsm_routes(("GET", "/", _get_root)),
 )
 JOBS: Final = {

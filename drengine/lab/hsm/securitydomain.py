@@ -14,8 +14,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from drengine.lab.hsm import network, roles, state
-from drengine.lab.hsm.domain import UploadError, new_domain, open_upload, wrap_domain
-from drengine.lab.hsm.exchange import EXCHANGE_BITS, new_exchange, open_exchange, transfer_jwk
+from drengine.lab.hsm.domain import (
+    EXCHANGE_BITS,
+    UploadError,
+    new_domain,
+    new_exchange,
+    open_exchange,
+    open_upload,
+    transfer_jwk,
+    wrap_domain,
+)
 from drengine.lab.hsm.jose import JoseError, unb64
 from drengine.lab.http_messages import LabFault, Response
 from drengine.lab.service import Call, Lab, hsm_routes

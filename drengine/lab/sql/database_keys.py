@@ -7,7 +7,7 @@ unwrapped DEK is verified by decrypting the database's rows.
 Rules:
 - no transaction is open here: each attempt is an HTTPS call;
 - a key that was refused once is not tried again in the same `Ring`, so that a lost HSM costs
-one failed call and not one for each database.
+  one failed call and not one for each database.
 """
 
 from __future__ import annotations

@@ -1,19 +1,18 @@
-"""The check that every instance makes of its own keys, again and again.
+"""The periodic check that every instance makes of its keys, and the auto-rotation after it.
 
-Each cycle asks the HSM, over HTTPS, whether each key that protects databases still
-unwraps. A refusal turns those databases inaccessible. When access returns within the
-window they heal by themselves; later they wait for a re-evaluation.
+Each check asks the HSM, over HTTPS, whether each key that protects databases still unwraps. If
+a key is refused, its databases become inaccessible. If access returns within the auto-heal
+window they heal by themselves; after that they need a re-evaluation.
 
 Rules:
-- one read and one unwrap for each distinct key, not for each database: an identity that may
-  unwrap one key wrapped with a version may unwrap all of them. A database that heals is opened;
-- a key that does not answer (an outage) may be replaced by another linked key of the same
-  material; one that is refused may not. An outage turns databases inaccessible after
-  `outage_buffer`;
-- once the window is over, a secondary's database is cut off from its primary for good: no full
-  backups are taken of secondaries, so it is dropped and seeded again;
-- while a database is inaccessible the next check comes within the time of healing;
-- an instance's cycle is one chain: a repeat of an old link of it does nothing.
+- there is one read and one unwrap for each distinct key, not for each database: an identity that
+  can unwrap one DEK with a key version can unwrap all. A healing database's own DEK is unwrapped;
+- during an outage of a key's host, another linked key of the same material may be used instead,
+  but not if the key is refused. An outage makes databases inaccessible after `outage_buffer`;
+- after the window, a secondary's database is permanently cut off from its primary: secondaries
+  have no full backups, so it has to be dropped and seeded again;
+- while a database is inaccessible, the next check is due within `heal_within`;
+- an instance has one scheduled check at a time: a job with an outdated due time does nothing.
 """
 
 from __future__ import annotations
@@ -23,9 +22,10 @@ from typing import Any
 
 from drengine.lab.hsm import regions
 from drengine.lab.service import Lab
-from drengine.lab.sql import activity, database_keys, keycalls, rotation, state
+from drengine.lab.sql import activity, database_keys, keycalls, keys, protector, state
 from drengine.lab.sql.faults import Refusal
 from drengine.lab.sql.keycalls import KeyRefused
+from drengine.lab.sql.names import parse_key_uri
 from drengine.lab.store import Tx
 
 Databases = list[tuple[str, state.Doc]]
@@ -67,7 +67,7 @@ def check_job(lab: Lab, payload: dict[str, Any]) -> None:
     healed = _find_healed_databases(lab, ring, databases_by_key, findings)
     with lab.store.transaction() as tx:
         _store_findings(lab, tx, key, databases_by_key, findings, healed)
-    rotation.follow(lab, key)
+    _follow_newest_version(lab, key)
 
 
 def lost_job(lab: Lab, payload: dict[str, Any]) -> None:
@@ -171,3 +171,53 @@ def _store_findings(
         seconds = min(seconds, lab.settings.heal_within)
     start(tx, key, instance, tx.now_ms + int(seconds * 1000))
     state.store(tx, key, instance)
+
+
+def _follow_newest_version(lab: Lab, instance_key: str) -> None:
+    """Switch an instance with auto-rotation to the newest version of its protector's key.
+
+    The HSM is asked at most once in `auto_rotation_check`. In a failover group the secondary has
+    to be first: unless it has linked the same URI, the primary keeps its protector and retries.
+    """
+    with lab.store.transaction() as tx:
+        instance = state.instance(tx, instance_key)
+        protector_key = state.protector_key(tx, instance_key, instance)
+        caller = state.caller_of(tx, instance)
+        if not instance["protector"].get("auto_rotation"):
+            return
+        if protector_key is None or not caller.principal_id:
+            return
+        is_due = tx.now_ms >= instance.get("rotation_check_ms", 0)
+        if not is_due or instance.get("busy"):
+            return
+        instance["rotation_check_ms"] = tx.now_ms + int(lab.settings.auto_rotation_check * 1000)
+        state.store(tx, instance_key, instance)
+    try:
+        newest = keycalls.newest_version(lab, caller, protector_key["resolved_uri"])
+        if newest.lower() == protector_key["resolved_uri"].lower():
+            return
+        reason = _link_and_switch(
+            lab, instance_key, keycalls.check_key(lab, caller, newest, is_new=False)
+        )
+    except KeyRefused as refused:
+        reason = refused.refusal
+    if reason is not None:
+        _record_failed_rotation(lab, instance_key, reason)
+
+
+def _link_and_switch(lab: Lab, instance_key: str, facts: keycalls.KeyFacts) -> Refusal | None:
+    parsed = parse_key_uri(facts.resolved_uri)
+    if parsed is None:
+        raise ValueError(f"the HSM named no key: {facts.resolved_uri}")
+    with lab.store.transaction() as tx:
+        keys.store_key(tx, instance_key, parsed.server_key_name, facts)
+    return protector.rotate(lab, instance_key, parsed.server_key_name)
+
+
+def _record_failed_rotation(lab: Lab, instance_key: str, reason: Refusal) -> None:
+    """Record why the protector stays, and try again at the next check."""
+    with lab.store.transaction() as tx:
+        instance = state.instance(tx, instance_key)
+        instance["rotation_check_ms"] = 0
+        state.store(tx, instance_key, instance)
+        tx.log_effect("sql.protector.stays", instance["name"], {"code": reason.code})

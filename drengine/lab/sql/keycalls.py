@@ -7,7 +7,7 @@ HSM shows exactly where it would in Azure.
 Rules:
 - never call these functions while a transaction is open: the HSM needs one to respond;
 - an error response raises `KeyRefused`; no response, or an unreadable one, raises `KeyRefused`
-with `outage`, because SQL treats the two differently.
+  with `outage`, because SQL treats the two differently.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ if the operation failed.
 Rules:
 - the URLs repeat the api-version of the request;
 - an operation ends once: `finish` doesn't change an ended operation, so that a job which
-runs a second time after a kill does no harm.
+  runs a second time after a kill does no harm.
 """
 
 from __future__ import annotations

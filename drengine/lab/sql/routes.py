@@ -16,7 +16,6 @@ from drengine.lab.sql import (
     keys,
     operations,
     protector,
-    retention,
 )
 
 DATABASE_HOST: Final = r"[a-z0-9-]+(\.[a-z0-9]+)?\.database\.windows\.net"
@@ -64,8 +63,8 @@ _NEED_RUNNING_INSTANCE: Final = (
     ("PUT", _BOTH + "/encryptionProtector/current", protector.set_protector),
     ("POST", _BOTH + "/encryptionProtector/current/revalidate", protector.revalidate),
     ("PATCH", _MI + "/databases/(?P<db>[^/]+)", databases.change),
-    ("GET", _DB + _RETENTION, retention.show),
-    ("PUT", _MI + "/databases/(?P<db>[^/]+)" + _RETENTION, retention.put),
+    ("GET", _DB + _RETENTION, databases.show_retention),
+    ("PUT", _MI + "/databases/(?P<db>[^/]+)" + _RETENTION, databases.set_retention),
 )
 """The REST specification lists `ManagedInstanceStoppingOrStopped` for these kinds of request.
 
@@ -133,5 +132,5 @@ JOBS: Final = {
     "sql.protector.revalidate": protector.revalidate_job,
     "sql.protector.set": protector.set_job,
     "sql.reevaluate": databases.reevaluate_job,
-    "sql.retention.set": retention.set_job,
+    "sql.retention.set": databases.set_retention_job,
 }

@@ -125,7 +125,7 @@ def lab(home: str, key: str) -> int:
     """Be the lab's server of a home; exchange keys are all the one in the file `key`."""
     from drengine.lab import jobs, serve
     from drengine.lab.home import LabHome
-    from drengine.lab.hsm.exchange import EXCHANGE_BITS
+    from drengine.lab.hsm.domain import EXCHANGE_BITS
     from drengine.lab.keypool import KeyPool
 
     fixed, real = base64.b64decode(Path(key).read_bytes()), KeyPool.take

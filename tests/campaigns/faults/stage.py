@@ -18,7 +18,7 @@ from drengine.drills.drill import TARGET, DrillRequest, Watching, _Stage
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS
 from drengine.lab import commands
-from drengine.lab.hsm.exchange import EXCHANGE_BITS
+from drengine.lab.hsm.domain import EXCHANGE_BITS
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
 from drengine.model.ids import RunId, run_id_of
 from drengine.runbook.plan_file import read_plan

@@ -1,4 +1,4 @@
-"""The requests about role definitions and role assignments."""
+"""The requests that administer an HSM: role definitions, role assignments and settings."""
 
 from __future__ import annotations
 
@@ -13,6 +13,10 @@ from drengine.lab.service import Call, hsm_routes
 _PRINCIPAL_FILTER: Final = re.compile(r"(?i)principalId\s+eq\s+'?([0-9a-f-]{36})'?")
 _GUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _UNKNOWN_ROLE: Final = "Unkown role definition"  # the service writes it so
+
+SETTING: Final = "AllowKeyManagementOperationsThroughARM"
+"""The only setting that the service has. Its value is a boolean, written as a string."""
+SETTING_VALUES: Final = ("true", "false")
 
 
 def _requested_scope(call: Call) -> str:
@@ -194,17 +198,53 @@ def _delete_assignment(call: Call) -> Response:
     return state.answer(call, 200, _assignment_body(assignment))
 
 
+def _setting_body(value: str) -> dict[str, str]:
+    return {"name": SETTING, "type": "boolean", "value": value}
+
+
+def _list_settings(call: Call) -> Response:
+    hsm = state.load_active(call, "/settings/read/action")
+    return state.answer(call, 200, {"settings": [_setting_body(hsm["setting"])]})
+
+
+def _require_known_setting(call: Call) -> None:
+    if call.match["name"].lower() != SETTING.lower():
+        raise LabFault(404, "SettingNotFound", f"The setting {call.match['name']} does not exist.")
+
+
+def _get_setting(call: Call) -> Response:
+    hsm = state.load_active(call, "/settings/read/action")
+    _require_known_setting(call)
+    return state.answer(call, 200, _setting_body(hsm["setting"]))
+
+
+def _update_setting(call: Call) -> Response:
+    hsm = state.load_active(call, "/settings/write/action")
+    _require_known_setting(call)
+    value = str(call.request.json_object().get("value")).lower()
+    if value not in SETTING_VALUES:
+        raise LabFault(400, "BadParameter", "value must be true or false.")
+    hsm["setting"] = value
+    state.store(call.tx, hsm)
+    call.effect, call.target = "hsm.setting", f"{hsm['name']}/{SETTING}"
+    return state.answer(call, 200, _setting_body(value))
+
+
 _AUTHORIZATION: Final = "(?P<scope>/keys(/[0-9a-z-]+)?)?/providers/Microsoft\\.Authorization"
 _DEFINITIONS: Final = _AUTHORIZATION + "/roleDefinitions"
 _ASSIGNMENTS: Final = _AUTHORIZATION + "/roleAssignments"
-_NAME: Final = "/(?P<name>[0-9a-z-]+)"
+_ROLE_NAME: Final = "/(?P<name>[0-9a-z-]+)"
+_SETTING_PATH: Final = "/settings/(?P<name>[A-Za-z]+)"
 ROUTES: Final = hsm_routes(
     ("GET", _DEFINITIONS, _list_definitions),
-    ("GET", _DEFINITIONS + _NAME, _get_definition),
-    ("PUT", _DEFINITIONS + _NAME, _put_definition),
-    ("DELETE", _DEFINITIONS + _NAME, _delete_definition),
+    ("GET", _DEFINITIONS + _ROLE_NAME, _get_definition),
+    ("PUT", _DEFINITIONS + _ROLE_NAME, _put_definition),
+    ("DELETE", _DEFINITIONS + _ROLE_NAME, _delete_definition),
     ("GET", _ASSIGNMENTS, _list_assignments),
-    ("GET", _ASSIGNMENTS + _NAME, _get_assignment),
-    ("PUT", _ASSIGNMENTS + _NAME, _put_assignment),
-    ("DELETE", _ASSIGNMENTS + _NAME, _delete_assignment),
+    ("GET", _ASSIGNMENTS + _ROLE_NAME, _get_assignment),
+    ("PUT", _ASSIGNMENTS + _ROLE_NAME, _put_assignment),
+    ("DELETE", _ASSIGNMENTS + _ROLE_NAME, _delete_assignment),
+    ("GET", "/settings", _list_settings),
+    ("GET", _SETTING_PATH, _get_setting),
+    ("PATCH", _SETTING_PATH, _update_setting),
 )
