@@ -65,9 +65,8 @@ def build(lab: Lab, spec: EstateSpec) -> None:
     """Create the instances, keys, databases and groups of an estate."""
     with lab.store.transaction() as tx:
         missing = LookupError(f"the source HSM {spec.source_hsm} does not exist")
-        main_subscription = tx.require("hsm", spec.source_hsm.lower(), missing)["arm_id"].split(
-            "/"
-        )[2]
+        source_hsm = tx.require("hsm", spec.source_hsm.lower(), missing)
+        main_subscription = source_hsm["arm_id"].split("/")[2]
 
         def id_of(instance_spec: InstanceSpec) -> str:
             return scope_for(main_subscription, spec, instance_spec).instance_id(instance_spec.name)
