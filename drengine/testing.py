@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine import failpoints
 from drengine.actions.action import Action, Registry, StepContext
@@ -35,6 +35,7 @@ from drengine.model.cloud import Exchange
 from drengine.model.findings import ok
 from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
+from drengine.model.plan_summary import PlanSummary
 from drengine.model.records import Signal
 from drengine.model.run import RunState, StepState, StepStatus, UndoStatus
 from drengine.model.runbook import Runbook, RunClass
@@ -143,7 +144,8 @@ class _Run:
         used = {name: f"${{plan.given.{name}}}" for name in values}
         text = _TEXT.format(action=spec.name, values=json.dumps(used))
         part = PlanPart("crashes", text, sha256_hex(text.encode()), {}, {"given": dict(values)})
-        self._plan = Plan(RunClass.DRILL, "", "0", _LAB, part, {})
+        no_summary = cast("PlanSummary", {})  # nobody approves this plan
+        self._plan = Plan(RunClass.DRILL, "", "0", _LAB, part, no_summary)
         rule = Rule("holds", "It is done", (), "", "", lambda *_: (ok("holds", "it is done"),))
         self._registry = Registry({spec.name: self._counted(action)}, {"holds": rule}, {}, {}, {})
         self._catalogue = Catalogue(

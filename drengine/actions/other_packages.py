@@ -11,6 +11,7 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
 from drengine.actions.action import Action, FactSpec
+from drengine.model.first_record import ToolFacts
 from drengine.rules.contract import Rule
 
 ACTIONS: Final = "drengine.actions"
@@ -34,7 +35,7 @@ class Others:
     unusable: dict[str, str] = field(default_factory=dict)
     packages: dict[str, str] = field(default_factory=dict)
 
-    def tool_facts(self) -> dict[str, str]:
+    def tool_facts(self) -> ToolFacts:
         """Return what record 0 says of these packages; nothing where there are none."""
         named = (f"{name} {version}" for name, version in sorted(self.packages.items()))
         return {"other_packages": ", ".join(named)} if self.packages else {}

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from drengine.app.add_approvers import how_to_add_approvers
 from drengine.app.run_versions import first_record_of, versions_of
@@ -222,7 +222,7 @@ def _unfilled_gates(
 
 def _gates_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple[str, Gate]]:
     """Yield every gate that the plan's run can reach, with the path of its step."""
-    gates: Any = plan.summary.get("gates", ())
+    gates = plan.summary.get("gates", ())
     for each in gates:
         step_path = str(each["step"])
         *path, step = step_path.split("/")

@@ -18,6 +18,7 @@ from drengine.app.secrets import SecretResolver
 from drengine.errors import DrError, GuardError, Waiting
 from drengine.model.findings import Findings, block, warn
 from drengine.model.plan import Plan, PlanPart
+from drengine.model.plan_summary import PlannedCommand
 from drengine.model.runbook import Runbook, RunClass
 from drengine.model.secret import Secret
 
@@ -108,7 +109,7 @@ def _is_offered(reference: str) -> bool:
 def command_findings(plan: Plan, load: Callable[[PlanPart], Runbook]) -> dict[str, Findings]:
     """Return the missing programs and secrets of a new plan, by step."""
     found: dict[str, Findings] = {}
-    commands: Any = plan.summary.get("commands", ())
+    commands = plan.summary.get("commands", ())
     for entry in commands:
         *path, name = entry["step"].split("/")
         is_optional = load(plan.part(path)).step(name).optional
@@ -126,7 +127,7 @@ def missing_programs(values: Mapping[str, Any], path: str | None) -> Iterator[st
             yield program
 
 
-def _lacks(entry: Mapping[str, Any], secrets: CommandSecrets) -> Iterator[tuple[str, str]]:
+def _lacks(entry: PlannedCommand, secrets: CommandSecrets) -> Iterator[tuple[str, str]]:
     variables = entry.get("environment", ())
     path = next((str(one.get("value")) for one in variables if one["name"] == "PATH"), None)
     for program in missing_programs(entry, path):

@@ -267,7 +267,7 @@ def check_identity(plan: CloudIdentity, found: CloudIdentity, reporter: Reporter
         GuardError: names everything that differs.
     """
     check_lab(plan, lab=found.lab, reporter=reporter)
-    wanted, have = plan.to_json(), found.to_json()
+    wanted, have = dict(plan.to_json()), dict(found.to_json())
     wrong = [
         f"{name}: the plan has {wanted[name]}, this session has {have[name] or 'none'}"
         for name in wanted

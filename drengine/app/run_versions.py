@@ -11,14 +11,15 @@ from drengine.kit.chain import Chain, why_not_after
 from drengine.kit.people import share_holders
 from drengine.kit.run_versions import why_not_next
 from drengine.kit.version import Version, read_version
-from drengine.model.canonical import JsonObject, canonical
+from drengine.model.canonical import canonical
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.kit_version import KIT_VERSION
 
 
-def first_record_of(store: JournalStore, run: RunId) -> JsonObject:
-    """Return the body of a run's record 0; empty if the run hasn't been created."""
-    return next(iter(store.read(run))).body if store.exists(run) else {}
+def first_record_of(store: JournalStore, run: RunId) -> FirstRecord | None:
+    """Return the body of a run's record 0; None if the run hasn't been created."""
+    return as_first_record(next(iter(store.read(run)))) if store.exists(run) else None
 
 
 def versions_of(store: JournalStore, run: RunId) -> Chain:
@@ -29,6 +30,8 @@ def versions_of(store: JournalStore, run: RunId) -> Chain:
     """
     root = root_of(run)
     first_record = first_record_of(store, root)
+    if first_record is None:
+        return ()
     versions: Chain = ()
     for number in version_numbers(store, root, first_record):
         try:

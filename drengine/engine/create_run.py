@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import cast
 
 from drengine.actions.action import Action
 from drengine.engine.chain import draft
 from drengine.engine.environment import RunSetup
 from drengine.model.canonical import JsonObject, digest
+from drengine.model.first_record import FirstRecord, ToolFacts
 from drengine.model.ids import RunId
 from drengine.model.kit_version import KIT_VERSION
 from drengine.model.known import KIT
@@ -59,7 +60,7 @@ def create_run(
     part: PlanPart,
     inputs: JsonObject,
     initiator: str,
-    tool: JsonObject,
+    tool: ToolFacts,
     path: Sequence[str] = (),
     item: JsonObject | None = None,
     parent: RunId | None = None,
@@ -79,12 +80,11 @@ def create_run(
         return
     objectives = runbook.objectives
     if parent is None and KIT in env.plan.summary:  # those of the kit replace the runbook's
-        planned: Any = env.plan.summary["objectives"]
-        objectives = Objectives(**planned)
+        objectives = Objectives(**env.plan.summary["objectives"])
     # The gates judge the backup by this input, so the evidence must, too.
     rpo_ms = inputs.get(runbook.name_of("rpo_ms")) if parent is None else None
     rpo_ms = rpo_ms if isinstance(rpo_ms, int) else objectives.rpo_ms
-    body = {
+    body: FirstRecord = {
         "class": str(env.plan.run_class),
         "title": runbook.title,
         "plan": env.plan.digest,
@@ -99,18 +99,20 @@ def create_run(
         "parent": parent,
         "cloud": env.plan.cloud.to_json(),
         "initiator": initiator,
-        "tool": dict(tool),
+        "tool": cast("ToolFacts", dict(tool)),
     }
     if steps := {step.id: step.action for step in runbook.steps if step.clean_up}:
         body["clean_up"] = steps
     if until := next((step.clean_up_until for step in runbook.steps if step.clean_up_until), ""):
         body["clean_up_until"] = until
-    if parent is None:
-        body |= {k: v for k, v in env.plan.summary.items() if k in ("origin", "child_actions")}
+    if parent is None and "origin" in env.plan.summary:
+        body["origin"] = env.plan.summary["origin"]
+    if parent is None and "child_actions" in env.plan.summary:
+        body["child_actions"] = env.plan.summary["child_actions"]
     if env.approvers:
         body["approvers"] = env.approvers
     if env.kit_version:
-        body[KIT_VERSION] = dict(env.kit_version)
+        body[KIT_VERSION] = env.kit_version.copy()
     if unverified:
         body[UNVERIFIED] = unverified.to_json()
     record = draft(env.clock, RecordType.RUN_CREATED, body, actor=initiator)

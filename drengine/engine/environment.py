@@ -15,6 +15,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import Exchange
+from drengine.model.first_record import KitVersionLabel
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import Record
 from drengine.model.run import RunState
@@ -61,7 +62,7 @@ class RunSetup:
     load: Callable[[PlanPart], Runbook]
     judge: Judge | None = None
     approvers: str = ""
-    kit_version: JsonObject | None = None
+    kit_version: KitVersionLabel | None = None
     standing: JsonObject | None = None
 
 

@@ -32,6 +32,7 @@ from drengine.errors import InputError, JournalDamaged, Unwritable
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.findings import Findings, all_hold, block, warn
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED
 from drengine.model.records import RecordType as R
@@ -207,7 +208,7 @@ def judge_note(
 def note_request_of(store: JournalStore, note: Signal) -> Asked:
     """Return what the signature of a note is bound to."""
     first, text = next(iter(store.read(note.run))), str(note.body.get("text", ""))
-    return asked_to_note(str(note.run), first.body, first.sha256, text, note.body)
+    return asked_to_note(str(note.run), as_first_record(first), first.sha256, text, note.body)
 
 
 def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> Checked:

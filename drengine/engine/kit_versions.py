@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
+from drengine.model.first_record import FirstRecord
 from drengine.model.ids import RunId, root_of
 from drengine.model.kit_version import KIT_VERSION, register_in, signed_payload
 from drengine.model.run import RunState
@@ -25,7 +26,7 @@ def add_version(store: JournalStore, run: RunId, number: int, envelope: JsonObje
         store.put_document(run, _name(number), envelope)
 
 
-def version_numbers(store: JournalStore, run: RunId, first_record: Any) -> list[int]:
+def version_numbers(store: JournalStore, run: RunId, first_record: FirstRecord) -> list[int]:
     """Return the numbers of a run's versions in order; none if it doesn't follow a kit."""
     if KIT_VERSION not in first_record:
         return []
@@ -40,7 +41,7 @@ def stored_version(store: JournalStore, run: RunId, number: int) -> JsonObject:
     return store.get_document(root_of(run), _name(number))
 
 
-def current_register(store: JournalStore, run: RunId, first_record: JsonObject) -> Any:
+def current_register(store: JournalStore, run: RunId, first_record: FirstRecord) -> Any:
     """Return a run's register of approvers as JSON, for display: it is not verified again."""
     if numbers := version_numbers(store, run, first_record):
         return register_in(stored_version(store, run, numbers[-1]))

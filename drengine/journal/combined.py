@@ -13,6 +13,7 @@ from drengine.journal.codec import records_of
 from drengine.journal.sqlite import SqliteStore
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, parse_canonical
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of, run_of_file
 from drengine.model.records import Head, Record, Signal
 
@@ -45,7 +46,8 @@ def _read_chain(run: RunId, journal: bytes) -> ArrivingChain:
     lines = journal.splitlines(keepends=True)
     records = list(records_of(lines, run))
     first, head = records[0], Head(records[-1].seq, records[-1].sha256)
-    title, run_class = str(first.body.get("title", "")), str(first.body.get("class", ""))
+    first_record = as_first_record(first)
+    title, run_class = str(first_record.get("title", "")), str(first_record.get("class", ""))
     return ArrivingChain(run, title, run_class, first.at_ms, head, partial(iter, lines))
 
 

@@ -31,6 +31,7 @@ from drengine.journal.locks import this_process
 from drengine.journal.manifest import DocumentEntry, JournalEntry, Manifest, digests_in
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, canonical, parse_canonical, sha256_hex
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Head, RecordType
 from drengine.shell import command
@@ -297,7 +298,7 @@ def _entry_of_copy(files: ArchiveFiles, name: str) -> JournalEntry:
         first = next(records)
         last = deque(records, maxlen=1)
     end = last[0] if last else first
-    title, run_class = (str(first.body.get(name, "")) for name in ("title", "class"))
+    title, run_class = (str(as_first_record(first).get(name, "")) for name in ("title", "class"))
     head = Head(end.seq, end.sha256)
     return JournalEntry(first.run, title, run_class, first.at_ms, head)
 

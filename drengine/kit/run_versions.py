@@ -6,22 +6,22 @@ The engine and `drengine verify` both use these rules. `templates/verify.py` has
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 from drengine.kit.chain import Chain, why_not_after
 from drengine.kit.version import Version
+from drengine.model.first_record import FirstRecord, KitVersionLabel
 from drengine.model.kit_version import KIT_VERSION
 from drengine.trust.approval import Judged, Terms
 from drengine.trust.check_approval import judge
 from drengine.trust.register import Register
 
 
-def version_label(version: Version) -> dict[str, Any]:
+def version_label(version: Version) -> KitVersionLabel:
     """Return how a record names a version."""
     return {"number": version.number, "digest": version.digest}
 
 
-def why_not_next(first_record: Any, earlier: Chain, version: Version) -> str:
+def why_not_next(first_record: FirstRecord, earlier: Chain, version: Version) -> str:
     """Return why a run can't follow a version next; empty if it can.
 
     Parameters:

@@ -13,6 +13,7 @@ from typing import Any
 
 from drengine.kit.chain import Chain
 from drengine.kit.version import OPERATOR
+from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import follow_recoveries
 from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.records import Record, RecordType
@@ -51,7 +52,7 @@ def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> S
     Raises:
         ValueError: says why it proves nothing.
     """
-    first: Any = records[0].body
+    first = as_first_record(records[0])
     if first["class"] != RunClass.INCIDENT or first["cloud"]["lab"] != chain[-1].content.is_lab:
         raise ValueError("its run isn't an incident of this estate")
     if all(one.type is not RecordType.RUN_FINISHED for one in records):
@@ -86,7 +87,7 @@ def _approvals(
     records: Sequence[Record], then: Register, chain: Chain
 ) -> Iterator[tuple[str, int]]:
     """Yield the signer and time of each valid approval by someone who is more than an operator."""
-    first: Any = records[0].body
+    first = as_first_record(records[0])
     registers = {version.digest: version.content.people.register for version in chain}
     now = chain[-1].content.people.register
     for record in records:

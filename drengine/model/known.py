@@ -10,6 +10,7 @@ from typing import Any, Final
 from drengine.model.endpoints import Endpoint
 from drengine.model.extensions import AzureRole, DiagnosticSetting
 from drengine.model.ids import region_key
+from drengine.model.plan_summary import PlannedKit, PlanSummary
 from drengine.model.resources import Change
 
 KIT: Final = "kit"
@@ -65,9 +66,19 @@ class SignedEstate:
     address: str = ""
 
     @classmethod
-    def of_plan(cls, summary: Mapping[str, Any]) -> SignedEstate:
+    def of_plan(cls, summary: PlanSummary) -> SignedEstate:
         """Return what a plan has frozen."""
         return cls(**summary.get(KIT, {}))
+
+    def to_json(self) -> PlannedKit:
+        """Return the estate as a plan freezes it."""
+        return {
+            "id": self.id,
+            "version": self.version,
+            "known": list(self.known),
+            "consumers": dict(self.consumers),
+            "address": self.address,
+        }
 
     def signed_id(self, hsm: str) -> str:
         """Return the resource id that an owner signed for an HSM; empty if there is none."""

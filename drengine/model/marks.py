@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
+from drengine.model.plan_summary import PlannedMark
+
 UNSIGNED: Final = "unsigned"
 """The member of a plan's summary, and of a gate's context, that lists the marks.
 
@@ -50,11 +52,11 @@ class Mark:
     value: str
 
     @classmethod
-    def from_json(cls, doc: Mapping[str, Any]) -> Mark:
+    def from_json(cls, doc: PlannedMark) -> Mark:
         """Return what `to_json` wrote."""
         return cls(MarkKind(doc["kind"]), str(doc["name"]), str(doc["value"]))
 
-    def to_json(self) -> dict[str, str]:
+    def to_json(self) -> PlannedMark:
         """Return it as a plan freezes it."""
         return {"kind": str(self.kind), "name": self.name, "value": self.value}
 

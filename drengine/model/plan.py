@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 
 from drengine.model.canonical import Json, JsonObject, digest
+from drengine.model.first_record import RecordedCloud
 from drengine.model.ids import RunId, run_id_of
+from drengine.model.plan_summary import PlanSummary
 from drengine.model.runbook import Runbook, RunClass, Step
 
 PLAN_SCHEMA = "drengine/plan/v1"
@@ -39,7 +41,7 @@ class CloudIdentity:
     storage_suffix: str = "core.windows.net"
     lab: bool = False
 
-    def to_json(self) -> dict[str, Json]:
+    def to_json(self) -> RecordedCloud:
         """Return the identity as it is stored in the plan and in the first record."""
         return {
             "name": self.name,
@@ -202,7 +204,7 @@ class Plan:
     tool_version: str
     cloud: CloudIdentity
     root: PlanPart
-    summary: JsonObject
+    summary: PlanSummary
 
     def part(self, path: Sequence[str]) -> PlanPart:
         """Return the part of the sub-runbook at `path` (step ids from the root).
@@ -220,7 +222,7 @@ class Plan:
         doc = self._body()
         return {**doc, "digest": digest(doc)}
 
-    def _body(self) -> dict[str, Json]:
+    def _body(self) -> JsonObject:
         return {
             "schema": PLAN_SCHEMA,
             "class": str(self.run_class),
@@ -257,7 +259,7 @@ class Plan:
             tool_version=doc["tool_version"],
             cloud=CloudIdentity.from_json(doc["cloud"]),
             root=PlanPart.from_json(doc["root"]),
-            summary=doc["summary"],
+            summary=cast("PlanSummary", doc["summary"]),
         )
         if plan.digest != doc["digest"] or plan.to_json() != doc:
             raise ValueError(

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Operation
+from drengine.model.first_record import FirstRecord
 from drengine.model.ids import RunId
 from drengine.model.records import Head
 from drengine.model.runbook import RunClass
@@ -425,7 +426,7 @@ class RunState:
 
     run: RunId
     run_class: RunClass
-    first_record: JsonObject
+    first_record: FirstRecord
     head: Head
     status: RunStatus
     steps: Mapping[str, StepState]

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.model.first_record import RecordedOperator
 from drengine.shell import command
 
 UNVERIFIED: Final = "unverified_operator"
@@ -33,7 +34,7 @@ class UnverifiedOperator:
     name: str
     keyid: str = ""
 
-    def to_json(self) -> dict[str, str]:
+    def to_json(self) -> RecordedOperator:
         """Return it as it is recorded."""
         return {"name": self.name, "keyid": self.keyid}
 

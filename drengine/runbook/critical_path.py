@@ -12,6 +12,7 @@ from typing import Any
 from drengine.model.canonical import Json
 from drengine.model.catalogue import ActionSpec, Catalogue
 from drengine.model.people_times import ceremony_ms
+from drengine.model.plan_summary import PlannedLeg
 from drengine.model.runbook import Step, leading
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.graph import in_order
@@ -33,9 +34,9 @@ class Leg:
     times: int
     who: str = ""
 
-    def to_json(self) -> dict[str, Json]:
+    def to_json(self) -> PlannedLeg:
         """Return it as a plan has it."""
-        found: dict[str, Json] = {
+        found: PlannedLeg = {
             "step": self.path,
             "expected_ms": self.expected_ms,
             "source": self.source,

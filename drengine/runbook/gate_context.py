@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject, plain
@@ -27,7 +27,7 @@ def gate_context(
         acts_as: the principal of the workers, if it isn't the plan's. Every gate then names it.
         facts: the names of the facts that the gate shows.
     """
-    summary: Mapping[str, Any] = plan.summary
+    summary = plan.summary
     workers = {"principal": acts_as, "planned_as": plan.cloud.principal} if acts_as else {}
     if EFFECTS not in summary:
         return workers

@@ -71,16 +71,20 @@ async def make_plan(
     """
     planner = _Planner(run_class, created_at, load, discover, read_file, allow_lab_names, catalogue)
     root = await planner.branch(runbook, given, frozenset(), given.keys(), ())
-    summary: dict[str, Json] = {"recovers": recovers(runbook, catalogue, planner.child_runbook)}
+    is_recovery = recovers(runbook, catalogue, planner.child_runbook)
     derive_steps(root, catalogue)
-    summary |= inherit_from_recovery(root, catalogue)
+    origin = inherit_from_recovery(root, catalogue)
     return Plan(
         run_class=run_class,
         created_at=created_at,
         tool_version=tool_version,
         cloud=cloud,
         root=root.to_part(),
-        summary={**summarize(root, catalogue, run_class=run_class, is_lab=cloud.lab), **summary},
+        summary={
+            **summarize(root, catalogue, run_class=run_class, is_lab=cloud.lab),
+            "recovers": is_recovery,
+            **origin,
+        },
     )
 
 

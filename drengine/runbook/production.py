@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 from drengine.model.catalogue import Catalogue
+from drengine.model.plan_summary import PlanSummary
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.extension_gates import with_children
 
@@ -40,15 +41,19 @@ def listed_changes(changes: Iterable[str]) -> str:
     return f"it {', '.join(first)} and {last}" if first else f"it {last}"
 
 
-def production_warning(summary: Mapping[str, Any], *, is_lab: bool) -> str:
+def production_warning(summary: PlanSummary, *, is_lab: bool) -> str:
     """Return what people must know first about a plan; empty if it is no such drill."""
     if PRODUCTION not in summary:
         return ""
+    return _format_warning(summary[PRODUCTION]["changes"], is_lab=is_lab)
+
+
+def _format_warning(changes: Iterable[str], *, is_lab: bool) -> str:
     begins = "Outside the lab, this drill would change" if is_lab else "This drill changes"
-    return f"{begins} production: {listed_changes(summary[PRODUCTION]['changes'])}."
+    return f"{begins} production: {listed_changes(changes)}."
 
 
-def question_at(gate: Sequence[str], ask: str, summary: Mapping[str, Any], *, is_lab: bool) -> str:
+def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: bool) -> str:
     """Return the question of a gate; the first gate of such a drill begins with the warning.
 
     It is part of the question and not a finding: every approver sees it, wherever they decide, and
@@ -62,7 +67,7 @@ def question_at(gate: Sequence[str], ask: str, summary: Mapping[str, Any], *, is
     known = summary[PRODUCTION]
     if not (changes := known.get("by_gate", {}).get("/".join(gate), known["changes"])):
         return ask
-    warning = production_warning({PRODUCTION: {"changes": changes}}, is_lab=is_lab)
+    warning = _format_warning(changes, is_lab=is_lab)
     return f"{warning}{_NO_RETURN}{ask}"
 
 

@@ -9,11 +9,24 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from drengine.errors import InputError
-from drengine.model.canonical import Json, JsonObject
+from drengine.model.canonical import Json
 from drengine.model.catalogue import COMMANDS, Catalogue, Repeat
+from drengine.model.plan_summary import (
+    CommandLine,
+    CommandVariable,
+    GateEffect,
+    PlannedCommand,
+    PlannedDelivery,
+    PlannedFanOut,
+    PlannedGate,
+    PlannedPoint,
+    PlanSummary,
+    ProductionChanges,
+    StepEffects,
+)
 from drengine.model.runbook import Foreach, RunClass, Step, StepKind, leading
 from drengine.runbook.critical_path import Leg, critical_path, key_path, length_ms, rounds
 from drengine.runbook.draft_plan import Branch
@@ -48,7 +61,7 @@ class _Entry:
 
 def summarize(
     root: Branch, catalogue: Catalogue, *, run_class: RunClass, is_lab: bool
-) -> JsonObject:
+) -> PlanSummary:
     """Return the summary of a plan.
 
     Raises:
@@ -61,9 +74,7 @@ def summarize(
     objectives = root.runbook.objectives
     commands = [_command(entry) for entry in running if entry.step.action in COMMANDS]
     changes = _production_changes(running, catalogue) if run_class is RunClass.DRILL else {}
-    return {
-        **({PRODUCTION: _production(running, [*changes], catalogue)} if changes else {}),
-        **({"commands": commands} if commands else {}),
+    summary: PlanSummary = {
         "title": root.runbook.title,
         "objectives": {"rto_ms": objectives.rto_ms, "rpo_ms": objectives.rpo_ms},
         "steps": sum(entry.times for entry in entries),
@@ -92,6 +103,11 @@ def summarize(
             *_time_warnings(root, entries, legs),
         ],
     }
+    if changes:
+        summary[PRODUCTION] = _production(running, [*changes], catalogue)
+    if commands:
+        summary["commands"] = commands
+    return summary
 
 
 def _entries(branch: Branch, parent: _Entry | None) -> Iterator[_Entry]:
@@ -130,15 +146,20 @@ def _production_changes(entries: list[_Entry], catalogue: Catalogue) -> dict[str
     return found
 
 
-def _production(entries: list[_Entry], changes: list[str], catalogue: Catalogue) -> JsonObject:
+def _production(
+    entries: list[_Entry], changes: list[str], catalogue: Catalogue
+) -> ProductionChanges:
     """Return a drill's changes to production, and the gates that must name them."""
     gates = {entry.path: entry for entry in entries if _is_first_gate(entry)}
-    by_gate: dict[str, Json] = {}
+    by_gate: dict[str, list[str]] = {}
     for gate in gates:
         approved = [entry for entry in entries if _is_named_at(gate, entry, gates)]
         if (own := _production_changes(approved, catalogue)).keys() != set(changes):
             by_gate[gate] = [*own]
-    return {"changes": [*changes], "gates": [*gates], **({"by_gate": by_gate} if by_gate else {})}
+    production: ProductionChanges = {"changes": [*changes], "gates": [*gates]}
+    if by_gate:
+        production["by_gate"] = by_gate
+    return production
 
 
 def _is_named_at(gate: str, entry: _Entry, first_gates: dict[str, _Entry]) -> bool:
@@ -166,7 +187,7 @@ def _is_added(entry: _Entry) -> bool:
     return is_own or (entry.parent is not None and _is_added(entry.parent))
 
 
-def _points(entries: list[_Entry], changes: dict[str, _Entry]) -> Iterator[dict[str, Json]]:
+def _points(entries: list[_Entry], changes: dict[str, _Entry]) -> Iterator[PlannedPoint]:
     """Yield the points of no return: irreversible steps, and changes to production."""
     in_production = {entry.path: change for change, entry in changes.items()}
     for entry in entries:
@@ -186,7 +207,7 @@ def _skipped(branch: Branch, prefix: str) -> Iterator[tuple[str, str]]:
             yield from _skipped(child, f"{prefix}{step.id}/")
 
 
-def _point(entry: _Entry) -> dict[str, Json] | None:
+def _point(entry: _Entry) -> PlannedPoint | None:
     step, branch, conditions = entry.step, entry.branch, entry.conditions
     if step.irreversible is None:
         return None
@@ -215,7 +236,7 @@ def _gate_warnings(entries: list[_Entry]) -> Iterator[str]:
             yield missing_gate(entry.path, entry.branch.irreversible[entry.step.id])
 
 
-def _described(entry: _Entry, gate: str | None, conditions: tuple[str, ...]) -> dict[str, Json]:
+def _described(entry: _Entry, gate: str | None, conditions: tuple[str, ...]) -> PlannedPoint:
     return {
         "step": entry.path,
         "title": entry.step.title,
@@ -225,7 +246,7 @@ def _described(entry: _Entry, gate: str | None, conditions: tuple[str, ...]) -> 
     }
 
 
-def _gate(entry: _Entry) -> dict[str, Json]:
+def _gate(entry: _Entry) -> PlannedGate:
     gate = entry.step.gate
     assert gate is not None  # noqa: S101 - asked for by the caller
     return {
@@ -241,26 +262,25 @@ def _gate(entry: _Entry) -> dict[str, Json]:
     }
 
 
-def _effects(
-    gate: _Entry, entries: list[_Entry], catalogue: Catalogue
-) -> Iterator[dict[str, Json]]:
+def _effects(gate: _Entry, entries: list[_Entry], catalogue: Catalogue) -> Iterator[GateEffect]:
     """Yield the steps that a gate's approver must be told about."""
     for entry in entries:
         step = entry.step
         if step.clean_up or not _is_last_gate(gate, entry):
             continue
-        found = _command(entry) if step.action in COMMANDS else {}
-        found.pop("step", None)
+        command = _command_line(entry) if step.action in COMMANDS else {}
+        found: StepEffects = {}
         spec = catalogue.actions.get(step.action)
         if spec and any(one.name == "admins" for one in spec.parameters):
             admins, branch = step.with_.get("admins"), entry.branch
-            found["admins"] = admins if branch.is_late(admins) else branch.value(admins, entry.path)
+            admins = admins if branch.is_late(admins) else branch.value(admins, entry.path)
+            found["admins"] = cast("list[str] | str | None", admins)
         if ".grant" in step.action or (spec and spec.changes_roles):
             found["grants"] = True
         if _point(entry):
             found["irreversible"] = True
-        if found:
-            yield {"action": step.action, "title": step.title or step.id, **found}
+        if command or found:
+            yield {"action": step.action, "title": step.title or step.id, **command, **found}
 
 
 def _is_last_gate(gate: _Entry, entry: _Entry) -> bool:
@@ -272,9 +292,13 @@ def _is_last_gate(gate: _Entry, entry: _Entry) -> bool:
     return gate.path in {one.path for one in gates} - earlier
 
 
-def _command(entry: _Entry) -> dict[str, Json]:
+def _command(entry: _Entry) -> PlannedCommand:
+    return {"step": entry.path, **_command_line(entry)}
+
+
+def _command_line(entry: _Entry) -> CommandLine:
     """Show a command and its check as far as they are known."""
-    found: dict[str, Json] = {"step": entry.path}
+    found: CommandLine = {}
     for name in ("run", "check"):
         arguments = entry.step.with_.get(name)
         if isinstance(arguments, (list, tuple)):
@@ -288,7 +312,7 @@ def _command(entry: _Entry) -> dict[str, Json]:
     return found
 
 
-def _variable(entry: _Entry, name: str, value: Json) -> Json:
+def _variable(entry: _Entry, name: str, value: Json) -> CommandVariable:
     """Show a variable of a command: its value, or the reference to its secret."""
     is_secret = name in entry.step.secrets
     if not entry.branch.is_late(value):
@@ -299,10 +323,12 @@ def _variable(entry: _Entry, name: str, value: Json) -> Json:
             f"the secret for {name} of step '{entry.path}' must be chosen when the plan is made",
             hint="Pass a secret input of the parent runbook, not an output or a loop variable.",
         )
-    return {"name": name, "secret" if is_secret else "value": value}
+    if is_secret:  # the value of a secret input is a reference, or None
+        return {"name": name, "secret": cast("str | None", value)}
+    return {"name": name, "value": value}
 
 
-def _delivery(entry: _Entry) -> dict[str, Json]:
+def _delivery(entry: _Entry) -> PlannedDelivery:
     delivery = entry.step.delivery
     assert delivery is not None  # noqa: S101 - asked for by the caller
     return {
@@ -322,7 +348,7 @@ def _ask(entry: _Entry, ask: str) -> Json:
     return entry.branch.value(ask, f"`ask` of step '{entry.step.id}'")
 
 
-def _fan_out(branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue) -> dict[str, Json]:
+def _fan_out(branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue) -> PlannedFanOut:
     child = branch.children.get(step.id)
     if step.expected_ms is not None:  # the runbook's author knows better
         one_ms = step.expected_ms + step.then_ms
@@ -331,11 +357,10 @@ def _fan_out(branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue)
     items = branch.items[step.id]
     parallel = branch.count(foreach.parallel, f"`foreach.parallel` of step '{step.id}'")
     more = min(_MORE * parallel, len(items))
-    return {
+    fan_out: PlannedFanOut = {
         "expected_ms": one_ms * rounds(items, foreach.canary, parallel),
         "runbook": step.runbook,
         "items": [item["name"] for item in items],
-        **({"found_by": foreach.found_by._asdict()} if foreach.found_by else {}),
         "first": [*leading(items)],
         "parallel": parallel,
         "faster": {"parallel": more, "expected_ms": one_ms * rounds(items, foreach.canary, more)}
@@ -346,6 +371,9 @@ def _fan_out(branch: Branch, step: Step, foreach: Foreach, catalogue: Catalogue)
             foreach.stop_after_failures, f"`foreach.stop_after_failures` of step '{step.id}'"
         ),
     }
+    if foreach.found_by:
+        fan_out["found_by"] = {"step": foreach.found_by.step, "output": foreach.found_by.output}
+    return fan_out
 
 
 def _digests(branch: Branch) -> Iterator[tuple[str, str]]:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from drengine.model.canonical import Json
 from drengine.model.catalogue import Catalogue
+from drengine.model.plan_summary import RecoveryOrigin
 from drengine.runbook.draft_plan import Branch
 
 
-def inherit_from_recovery(root: Branch, catalogue: Catalogue) -> dict[str, Json]:
+def inherit_from_recovery(root: Branch, catalogue: Catalogue) -> RecoveryOrigin:
     """Give such a root its child's inputs and discoveries, and return the summary's additions.
 
     The auto-heal clock, the report and the follow-up read these from the root of a plan.
     """
-    origin, found = root.runbook.origin, dict[str, Json]()
+    origin, found = root.runbook.origin, RecoveryOrigin()
     specs = (catalogue.actions.get(step.action) for step in root.runbook.steps)
     single = (one for step, one in root.children.items() if step not in root.items)
     children = [one for one in single if "incident_at" in one.inputs]

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.model.canonical import Json, JsonObject, canonical, digest
+from drengine.model.first_record import FirstRecord
 from drengine.model.times import utc_ms, utc_text
 from drengine.trust.approvers import Approver
 from drengine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_envelope
@@ -92,7 +93,7 @@ class Asked:
 
 def asked_to_deliver(
     run: str,
-    first_record: JsonObject,
+    first_record: FirstRecord,
     request: JsonObject,
     place: tuple[int, str],
     file: JsonObject,
@@ -118,7 +119,7 @@ def asked_to_deliver(
 
 
 def asked_to_note(
-    run: str, first_record: JsonObject, first: str, text: str, said: JsonObject
+    run: str, first_record: FirstRecord, first: str, text: str, said: JsonObject
 ) -> Asked:
     """Return what people sign who note something: no one asked, so record 0 is its request.
 
@@ -203,7 +204,7 @@ class Terms:
     asked: Asked
     roles: Sequence[str]
     break_glass: bool
-    first_record: JsonObject
+    first_record: FirstRecord
     at_ms: int
     warnings: Sequence[str] = ()
     begun_by: frozenset[str] = frozenset()

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from drengine.errors import DrError
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import warnings_of
+from drengine.model.first_record import FirstRecord
 from drengine.model.times import SKEW_MS, describe_clock_ahead, utc_text
 from drengine.text import spell_ms
 from drengine.trust import passkeys
@@ -202,7 +203,7 @@ def _not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
     return key.refuses(approval.issued_ms) or key.refuses(terms.at_ms)
 
 
-def terms_of(asked: Asked, request: JsonObject, first_record: JsonObject, at_ms: int) -> Terms:
+def terms_of(asked: Asked, request: JsonObject, first_record: FirstRecord, at_ms: int) -> Terms:
     """Return what the record of a gate's request requires."""
     return Terms(
         asked=asked,

@@ -86,7 +86,8 @@ class Standing:
         """Return why it says nothing about a gate request; empty if it does."""
         name, run = self.runbook["name"], terms.first_record
         if run.get("runbook") != self.runbook:
-            found = run.get("runbook") or {}
+            # A journal from someone else may name no runbook.
+            found = run.get("runbook") or {}  # type: ignore[unreachable]
             same = found.get("name") == name
             other = "another version of it" if same else str(found.get("name"))
             return f"the standing approval is for {name}, and the run follows {other}"
@@ -99,8 +100,8 @@ class Standing:
             if str(given.get(each)).lower() != str(value).lower():
                 return f"the standing approval is for {each} {value}, not {given.get(each)}"
         if terms.warnings:
-            found = "; ".join(terms.warnings)
-            return f"a standing approval does not count where the gate finds something: {found}"
+            warnings = "; ".join(terms.warnings)
+            return f"a standing approval does not count where the gate finds something: {warnings}"
         return ""
 
 

@@ -152,7 +152,7 @@ def _with_children(ctx: StepContext, run: str) -> Iterator[PastRun]:
 
 
 def _inputs(run: PastRun) -> Mapping[str, Any]:
-    inputs: Any = run.state.first_record["inputs"]
+    inputs = run.state.first_record["inputs"]
     return dict(inputs)
 
 

@@ -35,7 +35,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
         InputError: it recovered another HSM, or that HSM is gone again.
     """
     past, name = ctx.past_run(str(ctx.values["run"])), str(ctx.values["hsm"])
-    given: Any = past.state.first_record["inputs"]
+    given = past.state.first_record["inputs"]
     run = past.state.run
     if str(given["target_hsm"]).lower() != name.lower():
         raise InputError(
@@ -70,7 +70,7 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     if region := given_object(recovery.plan, "lost").get("region"):
         return str(region)
     # A rebuild or a takeover names no region. It writes off its source, or the instances there.
-    inputs: Any = recovery.state.first_record["inputs"]
+    inputs = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
     if source is None:
         return ""
@@ -84,7 +84,7 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
 
 
 def _loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
-    inputs: Any = ctx.past_run(recovery).state.first_record["inputs"]
+    inputs = ctx.past_run(recovery).state.first_record["inputs"]
     lost = inputs.get("source_hsm") or inputs["target_hsm"]
     return {"hsm": lost, "inventory": inputs.get("inventory")}
 

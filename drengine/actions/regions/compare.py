@@ -107,7 +107,7 @@ async def discover_second_region(ctx: StepContext) -> dict[str, Any]:
         return {"region": "", "lost": []}
     past = ctx.past_run(str(values["run"]))
     failover: Any = past.plan.get("lost") or {}
-    given: Any = past.state.first_record["inputs"]
+    given = past.state.first_record["inputs"]
     # An HSM in two regions is written off only if neither of them responds.
     lost = _recorded(here) if given.get("written_off") else [failover.get("region")]
     lost = sorted(filter(None, lost))

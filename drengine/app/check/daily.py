@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from typing import Any
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.check import findings
@@ -42,6 +41,7 @@ from drengine.kit.edits import without_secrets
 from drengine.kit.succession import Serving
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.key_users import CONSUMER_KEY
 from drengine.model.protected import Protected
@@ -167,7 +167,7 @@ def _with_tasks(kit: Kit, check: Check) -> Check:
 def _administrator_remarks(store: JournalStore, check: Check) -> list[str]:
     if not check.inventory:
         return []
-    first_record: Any = next(store.read(RunId(check.run))).body
+    first_record = as_first_record(next(store.read(RunId(check.run))))
     inventory = parse_inventory(store.get_object(check.inventory), check.inventory)
     return list(findings.administrator_remarks(inventory, first_record["cloud"]["principal"]))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from drengine.app.decisions.note import record_note
 from drengine.app.decisions.submit import Person, Sent, new_signal
@@ -61,7 +62,7 @@ def _known_times(store: JournalStore, view: RunView) -> dict[str, str]:
     created_at = store.get_document(run, "plan")["created_at"]
     # If no one gave the start of the incident, the plan has its creation time instead.
     is_given = planned and instant_ms(planned) != instant_ms(created_at)
-    start = {"incident_at": planned} if is_given else {}
+    start: dict[str, Any] = {"incident_at": planned} if is_given else {}
     bodies = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
     bodies += [signal.body for signal in view.inbox if signal.kind == "incident"]
     return start | {name: str(body[name]) for body in bodies for name in TIMES if name in body}

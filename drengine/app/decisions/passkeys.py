@@ -37,6 +37,7 @@ from drengine.engine.inbox import note_request_of
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Signal
 from drengine.shell import command
@@ -88,7 +89,7 @@ def open_question(home: Home, store: JournalStore, run: str, step: str) -> Quest
 
 def why_no_passkeys(store: JournalStore, root: RunId, address: str) -> str:
     """Return why a run accepts no passkey signatures from pages at an address; empty if it does."""
-    first_record = next(iter(store.read(root))).body
+    first_record = as_first_record(next(iter(store.read(root))))
     run_class, lab = str(first_record["class"]), first_record["cloud"]["lab"] is True
     return why_not_at(
         address, current_approvers(store, root).addresses, run_class=run_class, lab=lab

@@ -65,6 +65,7 @@ from drengine.files import replace_file
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import parse_strict
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
 from drengine.model.protected import Protected
 from drengine.model.run import RunStatus, StepStatus
@@ -371,12 +372,13 @@ def _refreshes(store: JournalStore) -> dict[str, int]:
     for row in store.runs():
         with suppress(DrError):  # as above
             first = next(iter(store.read(row.run)))
-            if purpose_of(first.body) is not Purpose.REFRESH:
+            first_record = as_first_record(first)
+            if purpose_of(first_record) is not Purpose.REFRESH:
                 continue
             steps = fold(store.read(row.run)).steps
-            marks = steps_that(first.body, MARKS_STANDBY)
+            marks = steps_that(first_record, MARKS_STANDBY)
             if any(steps[step].status is StepStatus.SUCCEEDED for step in marks):
-                name = str(first.body["inputs"]["target_hsm"]).lower()
+                name = str(first_record["inputs"]["target_hsm"]).lower()
                 found[name] = max(first.at_ms, found.get(name, 0))
     return found
 

@@ -35,6 +35,7 @@ from drengine.evidence.report.outcome import (
 from drengine.journal.codec import MAX_LINE_BYTES, records_of
 from drengine.journal.verify import Problem
 from drengine.model.facts import EvidenceFacts
+from drengine.model.first_record import as_first_record
 from drengine.model.outcome import KeyCount, ProtectionFacts
 from drengine.shell import command
 from drengine.trust.register import TRUST_FILE, Trust, read_trust
@@ -228,7 +229,7 @@ def _hsm_of_bundle(folder: Path) -> str:
             if not journal.is_file():  # a pipe would block
                 continue
             with journal.open("rb") as lines:
-                first: Any = next(records_of([lines.readline(MAX_LINE_BYTES + 1)])).body
+                first = as_first_record(next(records_of([lines.readline(MAX_LINE_BYTES + 1)])))
             for name in ("source_hsm", "hsm", "target_hsm"):
                 if name in first["inputs"]:
                     return str(first["inputs"][name])

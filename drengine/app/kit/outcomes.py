@@ -16,6 +16,7 @@ from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.journal.store import JournalStore
 from drengine.kit.records import KitRecord
 from drengine.model.facts import EvidenceFacts
+from drengine.model.first_record import as_first_record
 from drengine.model.known_inputs import as_names
 from drengine.model.run import RunState, RunStatus
 from drengine.model.runbook import RunClass
@@ -86,7 +87,11 @@ def outcome_of(store: JournalStore, state: RunState) -> Outcome:
     if not recovery:
         return found
     found = replace(found, inventory=closing_inventory(store, state.run))
-    first = next(store.read(recovery)).body if store.exists(recovery) else state.first_record
+    first = (
+        as_first_record(next(store.read(recovery)))
+        if store.exists(recovery)
+        else state.first_record
+    )
     if first["class"] != RunClass.INCIDENT:  # a drill's source may still be in production
         return found
     now = protection_of(store, recovery, with_daily_check=False)  # the check knows that itself

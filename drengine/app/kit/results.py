@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from drengine.app.kit.durations import record_durations
 from drengine.app.kit.inventories import put_inventory
@@ -27,6 +27,7 @@ from drengine.kit.succession import (
     serving_after,
 )
 from drengine.kit.version import OPERATOR
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.runbook import RunClass
 from drengine.trust.signatures import Signer
@@ -134,7 +135,7 @@ def verified_succession(kit: Kit, journal: bytes, operator: str) -> Succession:
     """
     with untrusted():
         records = list(records_of(journal.splitlines(keepends=True)))
-        first: Any = records[0].body
+        first = as_first_record(records[0])
         if not needs_protection(actions_of(first), first["inputs"], first["class"]):
             raise ValueError("its run isn't a recovery")
         return read_succession(records, kit.chain, operator)

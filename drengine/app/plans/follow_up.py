@@ -21,8 +21,9 @@ from drengine.evidence.facts.protection import protection_in
 from drengine.evidence.facts.purpose import steps_that
 from drengine.files import read_file
 from drengine.journal.store import JournalStore
-from drengine.model.canonical import Json
+from drengine.model.canonical import Json, JsonObject
 from drengine.model.catalogue import READ_ACCESS
+from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
 from drengine.model.known_inputs import as_names
@@ -177,8 +178,8 @@ def follows_recovery(runbook: Runbook) -> bool:
     return bool(runbook.name_of("recovery")) and "recovery.inspect" in sources
 
 
-def _inputs_of(store: JournalStore, run: RunId) -> Any:
-    return next(store.read(run)).body["inputs"]
+def _inputs_of(store: JournalStore, run: RunId) -> JsonObject:
+    return as_first_record(next(store.read(run)))["inputs"]
 
 
 def _has_proved_keys(store: JournalStore, run: RunId) -> bool:

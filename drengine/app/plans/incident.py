@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from typing import Any, Final
+from typing import Final
 
 from drengine.errors import InputError
 from drengine.evidence.text import duration
@@ -79,7 +79,7 @@ def check_incident(plan: Plan, now_ms: int) -> None:
 
 def passed_ms(plan: Plan, now_ms: int) -> int:
     """Return how long ago the RTO of a plan passed; 0 if it has not."""
-    objectives: Any = plan.summary.get("objectives", {})
+    objectives = plan.summary.get("objectives", {})
     incident_ms, rto_ms = instant_ms(plan.root.inputs.get("incident_at")), objectives.get("rto_ms")
     if incident_ms is None or rto_ms is None or plan.run_class is RunClass.TABLETOP:
         return 0

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from drengine import __version__
 from drengine.actions.action import StepContext
@@ -43,6 +43,7 @@ from drengine.model.ids import RunId
 from drengine.model.known import KIT, SignedEstate
 from drengine.model.marks import UNSIGNED, Mark
 from drengine.model.plan import Plan
+from drengine.model.plan_summary import ComparedOption, RequestSummary
 from drengine.model.runbook import Objectives, Runbook, RunClass
 from drengine.model.times import utc_text
 from drengine.runbook import planner
@@ -85,7 +86,7 @@ class PlanRequest:
     about: Mapping[str, str] = field(default_factory=dict)
     find_run: Callable[[JournalStore, str], RunId] = find_run
     kit: FromKit | None = None
-    ways: tuple[JsonObject, ...] = ()
+    ways: tuple[ComparedOption, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,12 +194,16 @@ def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator
         raise
 
 
-def _summary_of(request: PlanRequest, home: Home) -> JsonObject:
-    frozen = {KIT: plain(asdict(request.kit.signed))} if request.kit else {}
+def _summary_of(request: PlanRequest, home: Home) -> RequestSummary:
+    summary = cast("RequestSummary", checked_about(request.about))  # keyed by the options of `plan`
+    if request.kit:
+        summary[KIT] = request.kit.signed.to_json()
     if request.kit and request.kit.marks:
-        frozen[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
-    ways = {"ways": [*request.ways]} if request.ways else {}
-    return {**checked_about(request.about), **frozen, **ways, "planned_by": home.user}
+        summary[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
+    if request.ways:
+        summary["ways"] = [*request.ways]
+    summary["planned_by"] = home.user
+    return summary
 
 
 def _with_more(found: dict[str, Findings], more: list[tuple[str, Findings]]) -> dict[str, Findings]:

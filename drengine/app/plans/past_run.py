@@ -13,6 +13,7 @@ from drengine.engine.context import by_action
 from drengine.engine.core.fold import fold
 from drengine.errors import DrError, InputError
 from drengine.journal.store import JournalStore
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import Lineage
@@ -70,7 +71,7 @@ def _with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]
         if row.run == root_of(row.run) and row.run not in with_target:
             continue  # such as years of daily checks
         with suppress(DrError):
-            inputs: Any = next(iter(store.read(row.run))).body["inputs"]
+            inputs = as_first_record(next(iter(store.read(row.run))))["inputs"]
             if inputs.keys().isdisjoint(("group", "consumer")):
                 yield row.run, inputs
 
@@ -83,5 +84,5 @@ def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
     # A step that was repeated has taken several backups, and its state has only the last one.
     outputs: list[Any] = [record.body.get("outputs") or {} for record in records]
     taken = {str(one["folder"]) for one in outputs if one.get("folder")}
-    inputs: Any = state.first_record["inputs"]
+    inputs = state.first_record["inputs"]
     return lineage_of_run(inputs, by_action(runbook, state), taken)

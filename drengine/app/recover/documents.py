@@ -30,6 +30,7 @@ from drengine.model.backup_folders import (
     primary_url,
 )
 from drengine.model.canonical import Json, sha256_hex
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.lineage import Lineage, backups_for, lineage_of
 from drengine.model.run import NEW_INVENTORY
@@ -187,7 +188,7 @@ class Documents:
         roots = [row for row in rows if root_of(row.run) == row.run]
         for row in roots[:_MAX_RUNS]:
             with suppress(DrError):  # `drengine journal verify` names a damaged run
-                given: Any = next(store.read(row.run)).body["inputs"]
+                given = as_first_record(next(store.read(row.run)))["inputs"]
                 hsms = ("source_hsm", "target_hsm", "hsm")
                 if name in {str(given.get(one)).lower() for one in hsms}:
                     self._add_run(store, row.run, given)
@@ -212,7 +213,7 @@ class Documents:
     def _add_closing_inventory(self, store: JournalStore, runs: Iterable[RunId]) -> None:
         """Add the closing inventory and the backups that a recovery or a child run of it took."""
         for run in runs:
-            inputs: Any = next(iter(store.read(run))).body["inputs"]
+            inputs = as_first_record(next(iter(store.read(run))))["inputs"]
             if not inputs.keys().isdisjoint(("group", "consumer")):
                 continue  # there can be hundreds of these, and none takes an inventory
             for step in fold(store.read(run)).steps.values():

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from drengine import __version__
 from drengine.app.kit.runbooks import InUse, Runbooks
@@ -19,6 +19,8 @@ from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.runbook import InputType, Runbook, RunClass, Step
 from drengine.model.times import utc_text
 from drengine.runbook.planner import make_plan
+
+_PathName = Literal["critical_path", "key_path"]
 
 _NOTICED_MS: Final = 600_000
 """An instance notices within ten minutes that its key is gone; the window begins only then."""
@@ -140,7 +142,7 @@ def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeT
     slow = _with_durations(used, lambda spec: spec.longest_ms)
     quick_plan = _sample_plan(quick, conditions)
     slow_plan = _sample_plan(slow, conditions, is_worst_case=True)
-    path = "critical_path" if used.name in (CATCH_UP, FAIL_OVER) else "key_path"
+    path: _PathName = "critical_path" if used.name in (CATCH_UP, FAIL_OVER) else "key_path"
     takes_ms = _length_ms(plan, path)
     quick_ms = min(_length_ms(quick_plan, path), takes_ms)
     slow_ms = max(_length_ms(slow_plan, path), takes_ms)
@@ -158,8 +160,8 @@ def _estimate(runbook: str, conditions: Conditions, runbooks: Runbooks) -> TimeT
     return TimeToKey(takes_ms, window, quick_ms, slow_ms)
 
 
-def _length_ms(plan: Plan, path: str) -> int:
-    legs: Any = plan.summary[path]
+def _length_ms(plan: Plan, path: _PathName) -> int:
+    legs = plan.summary[path]
     return sum(int(leg["expected_ms"] * leg["times"]) for leg in legs)
 
 

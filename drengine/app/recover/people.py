@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
@@ -30,7 +30,7 @@ def people_for(situation: Situation, way: Way, plan: Plan | None = None) -> list
         plan: the plan of that way, if there is one. No one is needed for the steps that it skips.
     """
     kit, needed, for_late_instances = situation.kit, [], []
-    skipped: Any = plan.summary.get("skipped", ()) if plan else ()
+    skipped = plan.summary.get("skipped", ()) if plan else ()
     own_steps = situation.runbooks.usable(way.runbook).runbook.steps if plan else ()
     skipped_steps = [step for step in own_steps if step.id in skipped]
     steps = [step for step in steps_of(situation, way) if step not in skipped_steps]

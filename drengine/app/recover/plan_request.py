@@ -43,6 +43,7 @@ from drengine.app.sign_in import SignIn
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.consumers import SWITCHED
 from drengine.model.findings import named
+from drengine.model.plan_summary import ComparedOption
 from drengine.model.standby import inherited_standbys, standby_of
 from drengine.runbook.inputs import with_own_names
 
@@ -168,7 +169,7 @@ def _declared_inputs(proposal: Proposal, used: InUse, runbooks: Runbooks) -> Jso
     return inputs
 
 
-def _ways(situation: Situation) -> tuple[JsonObject, ...]:
+def _ways(situation: Situation) -> tuple[ComparedOption, ...]:
     """Return the possible ways for the plan. Without the time of the loss, none is "in time"."""
     in_time = {"yes": True if situation.proposal.began else None, "no": False}
     return tuple(

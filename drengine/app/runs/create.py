@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.registry import OTHERS, REGISTRY
 from drengine.app.approvers import (
@@ -35,6 +35,7 @@ from drengine.files import read_file
 from drengine.installation import tool_facts
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
+from drengine.model.first_record import ToolFacts
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.model.runbook import RunClass
@@ -162,7 +163,8 @@ def create_or_reserve(
             part=plan.root,
             inputs=plan.root.inputs,
             initiator=initiator,
-            tool={**tool_facts(), **OTHERS.tool_facts()},
+            # `installation` is in a layer below the model, so it can't name the type.
+            tool=cast("ToolFacts", {**tool_facts(), **OTHERS.tool_facts()}),
             targets=targets,
             unverified=start.unverified,
         )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
-from typing import Any
 
 from drengine.actions.lookup.target import was_sent
 from drengine.actions.standby.refresh import RestoreStandby
@@ -86,7 +85,7 @@ def _refuse_if_unsafe(env: RunSetup, run: RunId, *, restores_standby: bool) -> N
 
 
 def _irreversible_steps(env: RunSetup, state: RunState) -> Iterator[tuple[StepState, str]]:
-    actions: Any = state.first_record.get("actions") or {}
+    actions = state.first_record.get("actions") or {}
     for step, name in actions.items():
         action = env.registry.actions.get(name)
         if action is None or action.spec.irreversible or isinstance(action, RestoreStandby):

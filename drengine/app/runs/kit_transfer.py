@@ -41,6 +41,7 @@ from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
 from drengine.kit.chain import read_versions
 from drengine.kit.version import OPERATOR
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, run_file_name
 from drengine.model.records import RecordType
 from drengine.model.run import RunStatus, StepStatus
@@ -127,7 +128,7 @@ def import_from_kit(kit: Kit, head: CopyHead, reason: str, access: KitAccess) ->
         _follow_versions_in_copy(kit, head, Path(folder))
         with Path(folder, "journals", run_file_name(head.run)).open("rb") as lines:
             first = next(records_of(lines, head.run))
-        if not is_signed_register(kit, first.body.get("approvers")):
+        if not is_signed_register(kit, as_first_record(first).get("approvers")):
             raise _refusal(head, "its approvers are not those of any signed version of the kit")
         imported = import_journals(kit.home, Path(folder), reason, may_lag=True)
     newest_call(kit, head.run)  # keeps it here, so that this machine's calls are dated after it

@@ -46,6 +46,7 @@ from drengine.journal.store import JournalStore
 from drengine.kit.join_request import read_request
 from drengine.kit.outdated import first_loss_after
 from drengine.kit.version import OPERATOR
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan
@@ -259,7 +260,9 @@ class RunKit:
         if not self.plan.summary.get("gates"):
             return False
         if self.store.exists(run):
-            return is_signed_register(kit, next(self.store.read(run)).body.get("approvers"))
+            return is_signed_register(
+                kit, as_first_record(next(self.store.read(run))).get("approvers")
+            )
         register = read_trust(start.approvers).register if start.approvers else None
         return register is not None and is_signed_register(kit, register.digest)
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from drengine.app.status.view import RunView
 from drengine.model.canonical import JsonObject
+from drengine.model.plan_summary import OutageSummary, PlannedLeg, PlannedOutage, PlanSummary
 from drengine.model.run import RunStatus
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 from drengine.rules.sql import KEY_LOST, KEY_LOST_BY, window_start_ms
@@ -61,7 +62,7 @@ class KeyBack:
 
 
 def planned(
-    summary: JsonObject, inputs: JsonObject, found: Any, now_ms: int, *, is_assumed: bool = False
+    summary: PlanSummary, inputs: JsonObject, found: Any, now_ms: int, *, is_assumed: bool = False
 ) -> KeyBack | None:
     """Return the estimate for a plan that is run now; None if no database waits for its key.
 
@@ -69,7 +70,7 @@ def planned(
         found: findings as JSON, one of which may show when SQL lost the key.
         is_assumed: nobody gave the time of the incident, so the plan has its own.
     """
-    outage: Any = summary.get(_OUTAGE, {})
+    outage = summary.get(_OUTAGE, {})
     if outage.get(_NO_DATABASE):
         return None
     legs = tuple(_planned_legs(summary.get("key_path")))
@@ -78,9 +79,9 @@ def planned(
 
 def outage_summary(
     findings: Sequence[Mapping[str, Any]], discovery: Mapping[str, Any], *, is_assumed: bool
-) -> dict[str, JsonObject]:
+) -> OutageSummary:
     """Return what a plan's summary needs, so that its run shows the same deadline as the plan."""
-    outage: dict[str, Any] = {"is_assumed": True} if is_assumed else {}
+    outage: PlannedOutage = {"is_assumed": True} if is_assumed else {}
     if _has_no_database(discovery):
         outage[_NO_DATABASE] = True
     for fact in (KEY_LOST, KEY_LOST_BY):
@@ -109,7 +110,7 @@ def expected(view: RunView, now_ms: int) -> KeyBack | None:
         return None
     found = [one for asked in view.requests.values() for one in asked.get("findings", ())]
     inputs = {**view.root.first_record["inputs"]}
-    outage: Any = view.plan.summary.get(_OUTAGE, {}) if view.plan else {}
+    outage: PlannedOutage = view.plan.summary.get(_OUTAGE, {}) if view.plan else {}
     if outage.get(_NO_DATABASE) and not _has_found_instances(view):
         return None
     found.append({"facts": outage})  # last, because a gate has read the log since
@@ -146,7 +147,7 @@ def _logged_ms(findings: Iterable[Mapping[str, Any]], fact: str) -> int | None:
     return next(filter(None, times), None)
 
 
-def _planned_legs(legs: Any) -> Iterator[tuple[str, int, str]]:
+def _planned_legs(legs: Sequence[PlannedLeg] | None) -> Iterator[tuple[str, int, str]]:
     for leg in legs or ():
         yield str(leg["step"]), int(leg["expected_ms"]) * int(leg["times"]), leg.get("who", "")
 

@@ -26,6 +26,7 @@ from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.known import SignedEstate
 from drengine.model.plan import Plan
+from drengine.model.plan_summary import PlannedDelivery, PlannedGate
 from drengine.model.run import TO_KIT
 from drengine.model.runbook import RunClass
 from drengine.runbook.in_words import role_in_words
@@ -222,7 +223,7 @@ def _facts(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
     yield "Subscription", plan.cloud.subscription
     if address := SignedEstate.of_plan(plan.summary).address:
         yield "Kit", address
-    summary: Mapping[str, Any] = plan.summary
+    summary = plan.summary
     if takes_ms := summary.get("expected_ms"):
         yield "Takes", f"about {spell_ms(takes_ms)}, if people answer at once"
     rto_ms = summary.get("objectives", {}).get("rto_ms")
@@ -234,13 +235,17 @@ def _facts(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
 
 def _rows(plan: Plan, view: RunView | None, names: Names) -> Iterator[Row]:
     """Yield the approvals and deliveries in the order of the runbook."""
-    summary: Mapping[str, Any] = plan.summary
+    summary = plan.summary
     order = [step.id for step in runbook_in(plan, ()).steps]
     who = {leg["step"]: leg.get("who", "") for leg in summary.get("critical_path", ())}
-    asked = [*summary.get("gates", ()), *summary.get("deliveries", ())]
+    asked: list[PlannedGate | PlannedDelivery] = [
+        *summary.get("gates", ()),
+        *summary.get("deliveries", ()),
+    ]
     waits = _approvals_by_path(view) if view else {}
     for each in sorted(asked, key=lambda each: order.index(str(each["step"]).partition("/")[0])):
-        roles = [str(role) for role in each.get("roles", ())]
+        # mypy can't tell that a delivery never has `roles`.
+        roles = [str(role) for role in each.get("roles", ())]  # type: ignore[attr-defined]
         times = f" ({each['times']} times)" if each.get("times", 1) > 1 else ""
         part = " or ".join(roles) or who.get(each["step"]) or "operator"
         people = names(roles) if roles else ()

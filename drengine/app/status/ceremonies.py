@@ -74,8 +74,8 @@ def _waiting(view: RunView) -> Iterator[Ceremony]:
 
 
 def _planned(plan: Plan, view: RunView) -> Iterator[Ceremony]:
-    deliveries: Any = plan.summary.get("deliveries", ())
-    fan_outs: Any = plan.summary.get("foreach", {})
+    deliveries = plan.summary.get("deliveries", ())
+    fan_outs = plan.summary.get("foreach", {})
     for delivery in deliveries:
         *path, step = str(delivery["step"]).split("/")
         # A child run of a fan-out has no id before it starts, so it is announced when it waits.

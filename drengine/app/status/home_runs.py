@@ -11,6 +11,7 @@ from drengine.errors import DrError, JournalDamaged
 from drengine.evidence.facts.purpose import SCHEDULED, purpose_of
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.runbook import RunClass
 
@@ -18,7 +19,7 @@ from drengine.model.runbook import RunClass
 def is_scheduled(store: JournalStore, run: RunId) -> bool:
     """Whether a run is a daily check or a standby refresh, whatever its class."""
     try:
-        return purpose_of(next(store.read(run)).body) in SCHEDULED
+        return purpose_of(as_first_record(next(store.read(run)))) in SCHEDULED
     except DrError:
         return False
 

@@ -207,7 +207,8 @@ def adopting(state: RunState) -> list[NextCommand]:
 def _lost_hsm(state: RunState) -> str:
     """Return the name of the HSM that a run rebuilds or undeletes; empty for other runs."""
     names = {Purpose.REBUILD: "source_hsm", Purpose.UNDELETE: "target_hsm"}
-    return str(state.first_record["inputs"].get(names.get(purpose_of(state.first_record)), ""))
+    inputs, name = state.first_record["inputs"], names.get(purpose_of(state.first_record))
+    return str(inputs.get(name, "")) if name else ""
 
 
 def _is_own(view: RunView, state: RunState, step: str) -> bool:

@@ -17,6 +17,7 @@ from drengine.errors import JournalDamaged
 from drengine.evidence.text import hsm_names
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import OVER, RunStatus
 
@@ -115,7 +116,9 @@ class Overview:
 
     def _read(self, store: JournalStore, listed: Summary) -> Summary:
         if listed.is_over:
-            listed = replace(listed, hsm=hsm_names(next(store.read(listed.run)).body["inputs"]))
+            listed = replace(
+                listed, hsm=hsm_names(as_first_record(next(store.read(listed.run)))["inputs"])
+            )
             return self._judged(store, listed) if listed.status == RunStatus.FINISHED else listed
         follower = self._followers.setdefault(listed.run, Follower(store, listed.run, self._clock))
         follower.store = store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from drengine.errors import DrError
 from drengine.journal.store import JournalStore
@@ -108,7 +108,7 @@ def planned_steps(plan: Plan | None) -> Callable[[RunState, str], PlannedStep]:
     """Return a function that gives the `PlannedStep` for each step of a run."""
     if plan is None:
         return lambda _, step: PlannedStep(step)
-    legs: Any = plan.summary.get("critical_path", ())
+    legs = plan.summary.get("critical_path", ())
 
     @cache
     def planned(path: tuple[str, ...], name: str) -> PlannedStep:

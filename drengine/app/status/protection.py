@@ -6,7 +6,7 @@ follows it up, until a later recovery of the same HSM supersedes them both.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -26,6 +26,7 @@ from drengine.evidence.text import (
     protection_sentence,
 )
 from drengine.journal.store import JournalStore
+from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command, still_unwanted
 from drengine.model.ids import RunId
 from drengine.model.outcome import MissingFacts, ProtectionFacts
@@ -173,7 +174,7 @@ def protection_of(
     if later:
         now = replace(_according_to(store, later[-1]), first=_first_protected(store, later))
     else:
-        first_record: Mapping[str, Any] = next(store.read(recovery_run)).body
+        first_record = as_first_record(next(store.read(recovery_run)))
         again = protect_command(recovery_run, run_class or first_record["class"])
         now = Protection(recovery_run, Stage.NOT_BEGUN, again)
     now = _not_before_signature(store, now)
@@ -236,7 +237,7 @@ def _with_daily_check(store: JournalStore, now: Protection) -> Protection:
     """Return the state, which isn't protected while the kit refuses the recovery's new HSM."""
     if now.unsigned or not is_not_followed(store, now.recovery):
         return now
-    inputs: Any = next(store.read(now.recovery)).body["inputs"]
+    inputs = as_first_record(next(store.read(now.recovery)))["inputs"]
     return _waiting_for_kit(now, not_followed(inputs["target_hsm"]))
 
 

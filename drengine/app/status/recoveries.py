@@ -20,6 +20,7 @@ from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.findings import Findings, warn
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.follow_up import follow_recoveries
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
@@ -154,7 +155,7 @@ def _read_runs(store: JournalStore, naming: str) -> list[KnownRun]:
 
 
 def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
-    first: Any = next(store.read(row.run)).body
+    first = as_first_record(next(store.read(row.run)))
     if (kind := _kind_of(store, row.run, first)) is None:
         return None
     # A listing's status may be out of date, unless it says that the run has ended.
@@ -194,7 +195,7 @@ def hsms_in(inputs: Mapping[str, Any]) -> tuple[str, str]:
     return str(inputs.get("source_hsm") or target).lower(), target
 
 
-def _kind_of(store: JournalStore, run: RunId, first: Mapping[str, Any]) -> Kind | None:
+def _kind_of(store: JournalStore, run: RunId, first: FirstRecord) -> Kind | None:
     inputs, actions = first["inputs"], purpose.actions_of(first)
     # Earlier releases have the actions only in the plan.
     if "actions" not in first and (runbook := runbook_of(store, fold(store.read(run)))):

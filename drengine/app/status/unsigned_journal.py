@@ -8,6 +8,7 @@ from typing import Final
 from drengine.engine.core.fold import fold
 from drengine.errors import GuardError, JournalDamaged
 from drengine.journal.store import JournalStore
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.run import RunState
 from drengine.model.unverified import UnverifiedOperator, unverified_operator
@@ -29,7 +30,7 @@ def unsigned_starter(store: JournalStore, run: RunId) -> UnverifiedOperator | No
     try:
         return fold(store.read(run)).unverified
     except JournalDamaged:  # the damage must not hide the result of a follow-up run
-        return unverified_operator(next(store.read(run)).body)
+        return unverified_operator(as_first_record(next(store.read(run))))
 
 
 def note_signature(store: JournalStore, run: RunId, at_ms: int) -> None:

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from drengine.app.home import bundle_folder
 from drengine.app.status.checklist import (
@@ -40,6 +40,7 @@ from drengine.evidence.facts.purpose import (
 )
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical
+from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import EARLIER_RECOVERIES
 from drengine.model.ids import RunId, root_of
 from drengine.model.incident import NOTED, SEALED, done_text
@@ -52,6 +53,7 @@ from drengine.model.listeners import (
     reported_listeners,
 )
 from drengine.model.plan import Plan
+from drengine.model.plan_summary import PlannedLeg, PlanSummary
 from drengine.model.records import Record, Signal
 from drengine.model.records import RecordType as R
 from drengine.model.run import WAITS_FOR_COPY, RunState, RunStatus, StepState, manual_tasks
@@ -128,7 +130,7 @@ class RunView:
     skipped: set[tuple[RunId, str]] = field(default_factory=set)
     planned: Mapping[str, int] | None = None
     expected_ms: int | None = None
-    key_path: Sequence[Mapping[str, Any]] = ()
+    key_path: Sequence[PlannedLeg] = ()
     notes: list[Record] = field(default_factory=list)
     has_workers: bool = False
     invalid_signatures: frozenset[str] = frozenset()
@@ -171,7 +173,7 @@ class RunView:
         self.plan = plan
         self.take_summary(plan.summary)
 
-    def take_summary(self, summary: Mapping[str, Any]) -> None:
+    def take_summary(self, summary: PlanSummary) -> None:
         """Add the summary of the run's plan."""
         self.expected_ms = summary.get("expected_ms")
         self.key_path = summary.get("key_path", ())
@@ -449,7 +451,7 @@ class Follower:
         """
         comparisons = []
         for run in self.store.runs_beginning_with(canonical(recovery), with_routine=False):
-            first_record: Any = next(self.store.read(run)).body
+            first_record = as_first_record(next(self.store.read(run)))
             earlier = as_names(first_record["inputs"].get(EARLIER_RECOVERIES))
             if recovery in earlier and steps_that(first_record, PROVES_PROTECTION):
                 comparisons.append(replace(self._tasks_of(run), tasks=(), listeners=()))

@@ -157,7 +157,7 @@ def _has_ended(step: StepState, *, is_undo: bool) -> bool:
 
 
 def _is_lab(state: RunState) -> bool:
-    first_record: Mapping[str, Any] = state.first_record
+    first_record = state.first_record
     return bool(first_record["cloud"]["lab"])
 
 
@@ -166,7 +166,7 @@ def _of_class(state: RunState) -> Attributes:
 
 
 def _of_runbook(state: RunState) -> Attributes:
-    first_record: Mapping[str, Any] = state.first_record
+    first_record = state.first_record
     return {**_of_class(state), "drengine.runbook": first_record["runbook"]["name"]}
 
 

@@ -29,7 +29,7 @@ def with_plan(
     hsm: HsmResource,
 ) -> LossForecast:
     """Add the time, what is in the way, and the change that would help most."""
-    summary: Any = planned.plan.summary
+    summary = planned.plan.summary
     used, takeover = situation.runbooks.usable(row.way), time_to_key(TAKE_OVER)
     is_catch_up = row.way == CATCH_UP  # all of it is done first, and then the takeover
     legs = [

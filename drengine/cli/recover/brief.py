@@ -137,7 +137,7 @@ def _title(number: int, outcome: Outcome) -> str:
 
 
 def _irreversible(planned: Planned) -> str:
-    points: Any = planned.plan.summary["points_of_no_return"]
+    points = planned.plan.summary["points_of_no_return"]
     titles = dict.fromkeys(point["title"] for point in points)
     steps = (
         f"Can't be undone: {'; '.join(titles)}." if titles else "No step is a point of no return."

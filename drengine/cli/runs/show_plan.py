@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from drengine.app.connect import other_subscriptions
 from drengine.app.decisions.prose.context import environment_of
@@ -23,6 +23,13 @@ from drengine.model.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.model.known import KIT
 from drengine.model.marks import marks_in, summarize_marks
 from drengine.model.plan import Plan
+from drengine.model.plan_summary import (
+    PlannedCommand,
+    PlannedFanOut,
+    PlannedGate,
+    PlannedPoint,
+    PlanSummary,
+)
 from drengine.model.runbook import MOST, InputType, Runbook, RunClass
 from drengine.rules.consumers import NEW_ADDRESS
 from drengine.rules.sql import KEEP_CACHED_KEY
@@ -35,6 +42,12 @@ from drengine.text import one_line, shorten, spell_ms
 _SUMMARIZED: Final = {"name-available", NEW_ADDRESS, "pipelines", "stopped"}
 """The rules whose warnings `recover` sums up: as the name, the consumers at risk and what not
 to do. It also sums up the auto-heal deadline, and the warnings with the fact `BRIEF`."""
+
+T = TypeVar("T")
+
+
+class _FanOutOfStep(PlannedFanOut):
+    step: str
 
 
 def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[str, Any]:
@@ -60,7 +73,7 @@ def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[
 def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     """Print a plan that was written to `out`, and the command that runs it."""
     plan = planned.plan
-    summary: Mapping[str, Any] = plan.summary
+    summary = plan.summary
     cloud = plan.cloud
     say = output.say
     say(output.banner(str(plan.run_class), lab=cloud.lab) + f"  {summary['title']}")
@@ -91,7 +104,9 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     _list("Gates", summary["gates"], _gate)
     _list("Deliveries", summary["deliveries"], lambda each: f"{each['step']}: {each['ask']}")
     show_commands(plan)
-    fans = [{"step": step, **facts} for step, facts in summary["foreach"].items()]
+    fans: list[_FanOutOfStep] = [
+        {"step": step, **facts} for step, facts in summary["foreach"].items()
+    ]
     _list("Child runs", fans, fan_out_line)
     _list("Warnings", summary["warnings"], str)
     _list("Not signed by an owner", [mark.sentence for mark in marks_in(summary)], str)
@@ -108,7 +123,7 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
 
 def show_commands(plan: Plan) -> None:
     """Print the commands that a plan runs, if it has any."""
-    commands: Any = plan.summary.get("commands")
+    commands = plan.summary.get("commands")
     if commands:
         _list("Commands on this host", commands, _command)
 
@@ -119,7 +134,7 @@ def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[s
     Parameters:
         in_full: include what the summary of `recover` says in fewer words.
     """
-    summary: Mapping[str, Any] = planned.plan.summary
+    summary = planned.plan.summary
     if warning := production_warning(summary, is_lab=planned.plan.cloud.lab):
         yield f"⚠ {warning} Use --class tabletop to change nothing."
     yield from _time_warnings(planned, now_ms, in_full=in_full)
@@ -157,7 +172,9 @@ def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> It
     if planned.clock_begins_now and in_full:
         yield _clock_warning(planned.plan)
     if late_ms := passed_ms(planned.plan, now_ms):
-        rto, late = spell_ms(planned.plan.summary["objectives"]["rto_ms"]), spell_ms(late_ms)
+        rto_ms = planned.plan.summary["objectives"]["rto_ms"]
+        assert rto_ms is not None  # noqa: S101 - without an RTO, none has passed
+        rto, late = spell_ms(rto_ms), spell_ms(late_ms)
         yield f"⚠ The objective of {rto} was missed {late} ago: is the input incident_at correct?"
 
 
@@ -241,7 +258,7 @@ def _shown(value: object) -> str:
     return value if isinstance(value, str) else canonical(value).decode()
 
 
-def _list(title: str, entries: list[Any], line: Any) -> None:
+def _list(title: str, entries: Sequence[T], line: Callable[[T], str]) -> None:
     output.say()
     output.say(output.styled(title, bold=True) + ("" if entries else ": none"))
     for entry in entries:
@@ -255,7 +272,7 @@ def key_back(planned: Planned, now_ms: int) -> auto_heal.KeyBack | None:
     return auto_heal.planned(plan.summary, plan.root.inputs, found, now_ms, is_assumed=is_assumed)
 
 
-def _expected(summary: Mapping[str, Any]) -> str:
+def _expected(summary: PlanSummary) -> str:
     rto = summary["objectives"]["rto_ms"]
     legs = summary["critical_path"]
     longest = max(legs, key=lambda leg: leg["expected_ms"] * leg["times"], default=None)
@@ -269,27 +286,27 @@ def _expected(summary: Mapping[str, Any]) -> str:
     return ", ".join(parts)
 
 
-def _command(entry: Mapping[str, Any]) -> str:
+def _command(entry: PlannedCommand) -> str:
     parts = (
         json.dumps(entry[name], ensure_ascii=False) for name in ("run", "check") if name in entry
     )
     return f"{entry['step']}: {'; its check: '.join(parts)}{environment_of(entry)}"
 
 
-def _point(entry: Mapping[str, Any]) -> str:
+def _point(entry: PlannedPoint) -> str:
     when = f", if {entry['when']}" if entry["when"] else ""
     title = entry["title"] + (" (changes production)" if PRODUCTION in entry else "")
     gate = f"after gate {entry['gate']}" if entry["gate"] else "without an approval"
     return f"{entry['step']}: {title}; {gate}{when}"
 
 
-def _gate(entry: Mapping[str, Any]) -> str:
+def _gate(entry: PlannedGate) -> str:
     roles = f" of {', '.join(entry['roles'])}" if entry["roles"] else ""
     asked = "1 approval" if entry["approvals"] == 1 else f"{entry['approvals']} approvals"
     return f"{entry['step']}: {asked}{roles}: {entry['ask']}"
 
 
-def fan_out_line(entry: Mapping[str, Any]) -> str:
+def fan_out_line(entry: _FanOutOfStep) -> str:
     """Describe the child runs of a step: their items, their parallelism and their duration."""
     items = named(entry["items"]) or "no item"
     if "found_by" in entry:

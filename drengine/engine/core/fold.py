@@ -21,6 +21,7 @@ from drengine.engine.core.rollback import UNDO_ROWS, undone
 from drengine.errors import JournalDamaged
 from drengine.model.canonical import JsonObject
 from drengine.model.fast_replace import changed, overwritten
+from drengine.model.first_record import as_first_record
 from drengine.model.kit_version import KIT_VERSION
 from drengine.model.records import Draft, Head, Record
 from drengine.model.records import RecordType as R
@@ -217,7 +218,7 @@ def begin(record: Record) -> RunState:
     if record.type is not R.RUN_CREATED or record.seq != 0:
         found = f"record {record.seq} is `{record.type}`, expected `run.created`"
         raise JournalDamaged(found, hint=FOREIGN_JOURNAL_HINT)
-    body: Mapping[str, Any] = record.body
+    body = as_first_record(record)
     # Record 0 is unique to this home, so the same plan started elsewhere has another holder.
     holder = f"0.{record.sha256[:12]}"
     return RunState(

@@ -29,6 +29,7 @@ from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.facts import EvidenceFacts
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of, run_file_name
 from drengine.model.records import Record
 
@@ -153,7 +154,7 @@ TERRAFORM: Final = "terraform.md"
 
 def _instructions(store: JournalStore, run: RunId) -> dict[str, bytes]:
     """Return the run's instructions for Terraform and Bicep as a file, if it has stored any."""
-    if not (steps := steps_that(next(store.read(run)).body, WRITES_INSTRUCTIONS)):
+    if not (steps := steps_that(as_first_record(next(store.read(run))), WRITES_INSTRUCTIONS)):
         return {}
     sha256 = str(fold(store.read(run)).steps[steps[-1]].outputs.get("sha256") or "")
     return {TERRAFORM: store.get_object(sha256)} if sha256 and store.has_object(sha256) else {}

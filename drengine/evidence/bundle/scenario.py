@@ -8,6 +8,7 @@ from drengine.evidence.facts.purpose import origin_of
 from drengine.journal.chain import RunRow
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
 from drengine.model.runbook import RunClass
 
@@ -35,7 +36,7 @@ def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> 
 
 def _runbook_of(store: JournalStore, run: RunId) -> str:
     try:
-        return origin_of(next(iter(store.read(run))).body)
+        return origin_of(as_first_record(next(iter(store.read(run)))))
     except DrError:
         return ""  # a damaged run is no test; reading it says so
 

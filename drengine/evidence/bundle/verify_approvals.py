@@ -21,6 +21,7 @@ from drengine.evidence.text import duration
 from drengine.kit.run_versions import judge_in_version, version_label, why_not_next
 from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical, sha256_hex
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.incident import NOTED
 from drengine.model.kit_version import KIT_VERSION, is_version_note
 from drengine.model.plan import Plan
@@ -85,7 +86,7 @@ class _Request:
 
 @dataclass(slots=True)
 class _Chain:
-    first_record: Mapping[str, Any]
+    first_record: FirstRecord
     first: str
     runbook: Runbook | None
     records_to_check: set[int]
@@ -153,7 +154,7 @@ class BundleWatch:
         if chain is None:
             records_to_check = self.records_to_check.get(record.run, set())
             chain = self.chains[record.run] = _Chain(
-                record.body, record.sha256, self._runbook(record), records_to_check
+                as_first_record(record), record.sha256, self._runbook(record), records_to_check
             )
         if UNVERIFIED in record.body and NOT_INDEPENDENT not in self.notes:
             self.notes.append(NOT_INDEPENDENT)
@@ -248,7 +249,7 @@ class BundleWatch:
 
     def _runbook(self, record: Record) -> Runbook | None:
         try:
-            return outline_of(self.plan, texts(record.body.get("path"))).runbook
+            return outline_of(self.plan, texts(as_first_record(record).get("path"))).runbook
         except DrError:
             return None
 
@@ -360,7 +361,7 @@ class BundleWatch:
         register = signed if self.trusts_bundle else self.register.as_of(signed)
         return judge_in_version(envelope, terms, chain.version, register)
 
-    def _people(self, first_record: Mapping[str, Any]) -> Register:
+    def _people(self, first_record: FirstRecord) -> Register:
         """Return the approvers with the roles that they had when the run began."""
         if self.then is None or self.then[0] != first_record.get("approvers"):
             return self.register  # the check of the files reports that it is another one

@@ -50,6 +50,7 @@ from drengine.journal import verify as journal_verify
 from drengine.journal.verify import Problem
 from drengine.model.canonical import digest, parse_canonical, sha256_hex
 from drengine.model.facts import FACTS_SCHEMA, FIRST_MEASURE, MEASURE, EvidenceFacts
+from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, child_id, root_of, run_id_of
 from drengine.model.plan import Plan
 from drengine.model.records import Record
@@ -532,7 +533,7 @@ class Agreement:
 
 
 def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
-    body = record.body
+    body = as_first_record(record)
     if body.get("plan") != plan.digest:
         yield f"record 0 names plan {shown(body.get('plan'))}, but the plan is {plan.digest}"
     if body.get("class") != str(plan.run_class):
@@ -541,7 +542,7 @@ def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
         yield "record 0 names another cloud than the plan"
     if body.get("inputs_digest") != digest(body.get("inputs")):
         yield "record 0: the digest of the inputs is not theirs"
-    path = body.get("path")
+    path: object = body.get("path")  # a bundle can hold anything
     steps = [str(step) for step in path] if isinstance(path, list) else []
     yield from _place_problems(record, plan, steps)
     try:
@@ -558,7 +559,7 @@ def _first_record_problems(record: Record, plan: Plan) -> Iterator[str]:
 
 
 def _place_problems(record: Record, plan: Plan, steps: Sequence[str]) -> Iterator[str]:
-    body, run = record.body, record.run
+    body, run = as_first_record(record), record.run
     root = run_id_of(plan.digest)
     if root_of(run) != root:
         yield f"the plan starts run {root}"

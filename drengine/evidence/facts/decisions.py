@@ -26,6 +26,7 @@ from drengine.evidence.facts.json_fields import (
 from drengine.evidence.facts.planned import Outline
 from drengine.model.canonical import JsonObject, digest, parse_line
 from drengine.model.facts import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
+from drengine.model.first_record import FirstRecord
 from drengine.model.kit_version import register_in
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -249,7 +250,7 @@ _TAKES: Final[Mapping[R, Callable[[PeopleLog, Record], None]]] = {
 class Deciders:
     """Finds who decided in one chain."""
 
-    def __init__(self, first_record: JsonObject, register: JsonObject | None) -> None:
+    def __init__(self, first_record: FirstRecord, register: JsonObject | None) -> None:
         self.starters = {text(first_record.get("initiator"))}
         self.is_operator_unverified = False
         named = text(first_record.get("approvers"))

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, cast
 
 from drengine.evidence.facts.decisions import Deciders
 from drengine.evidence.facts.json_fields import error_text, findings, moment, text, texts
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import DeviationFacts, EvidenceFacts
 from drengine.model.findings import Severity
+from drengine.model.first_record import FirstRecord
 from drengine.model.incident import NOTED, TIMES
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
@@ -63,7 +64,8 @@ _RUN: Final = ""
 class DeviationLog:
     """The deviations of one chain, in order; each stays open until something resolves it."""
 
-    deciders: Deciders = field(default_factory=lambda: Deciders({}, None))
+    # It knows no one until `Trace` has read record 0 and replaces it.
+    deciders: Deciders = field(default_factory=lambda: Deciders(cast("FirstRecord", {}), None))
     found: list[DeviationFacts] = field(default_factory=list)
     _open: dict[str, list[int]] = field(default_factory=dict)
     _warned: set[tuple[str, str]] = field(default_factory=set)

@@ -16,6 +16,7 @@ from drengine.engine.core.scope import items_of
 from drengine.errors import DrError, InputError, RunbookError
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.text import cut
+from drengine.model.first_record import FirstRecord, as_first_record
 from drengine.model.ids import RunId, child_id, root_of
 from drengine.model.plan import DerivedStep, Plan, PlanPart, with_derived
 from drengine.model.records import Record
@@ -114,7 +115,7 @@ class _Birth:
 
 @dataclass(slots=True)
 class _Chain:
-    first_record: Mapping[str, Any]
+    first_record: FirstRecord
     outline: Outline | None
     path: tuple[str, ...]
     ended: dict[str, bool] = field(default_factory=dict)  # child -> whether it came to its end
@@ -149,8 +150,9 @@ class PlannedRuns:
         """Yield what is wrong with the next record; only those of `KIN` need be given."""
         body = record.body
         if record.seq == 0:
-            path = texts(body.get("path"))
-            self._chains[record.run] = _Chain(body, self._outline(path), path)
+            first_record = as_first_record(record)
+            path = texts(first_record.get("path"))
+            self._chains[record.run] = _Chain(first_record, self._outline(path), path)
             return
         chain, step = self._chains[record.run], text(body.get("step"))
         chain.last = record.seq

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from enum import Enum, auto
-from typing import Any, Final
+from typing import Final
 
 from drengine.evidence.facts.earlier_plans import STEP_ACTIONS
+from drengine.model.first_record import FirstRecord
 
 CREATES_HSM: Final = ("hsm.create", "hsm.adopt")
 RESTORES_BACKUP: Final = ("hsm.restore",)
@@ -38,17 +39,17 @@ SCHEDULED: Final = (Purpose.CHECK, Purpose.REFRESH)
 """The purposes of the runs that a schedule starts. Only these can have the class `routine`."""
 
 
-def purpose_of(first_record: Mapping[str, Any]) -> Purpose:
+def purpose_of(first_record: FirstRecord) -> Purpose:
     """Return what a run is for."""
     return purpose_by(actions_of(first_record), first_record.get("inputs") or ())
 
 
-def actions_of(first_record: Mapping[str, Any]) -> list[str]:
+def actions_of(first_record: FirstRecord) -> list[str]:
     """Return a run's actions, including those of a child recovery that it adds steps around."""
     return [*_step_actions(first_record).values(), *first_record.get("child_actions", ())]
 
 
-def origin_of(first_record: Mapping[str, Any]) -> str:
+def origin_of(first_record: FirstRecord) -> str:
     """Return the shipped runbook that a run's runbook extends, copies or runs; or else its name."""
     return str(first_record.get("origin") or first_record["runbook"]["name"])
 
@@ -82,15 +83,16 @@ RECOVERY_MARKS: Final = (b'"incident_at":', b'"hsm.claim"', b'"proof.protection"
 """Record 0 of a recovery or of its follow-up contains one of these."""
 
 
-def steps_that(first_record: Mapping[str, Any], actions: Collection[str]) -> list[str]:
+def steps_that(first_record: FirstRecord, actions: Collection[str]) -> list[str]:
     """Return the ids of a run's steps that have one of the actions."""
     own = first_record.get("steps", ())
     found = _step_actions(first_record)
     return [step for step in own if found.get(step) in actions]
 
 
-def _step_actions(first_record: Mapping[str, Any]) -> Mapping[str, str]:
+def _step_actions(first_record: FirstRecord) -> Mapping[str, str]:
     if "actions" in first_record:
-        listed: Mapping[str, str] = first_record["actions"]
-        return listed
-    return STEP_ACTIONS.get((first_record.get("runbook") or {}).get("name", ""), {})
+        return first_record["actions"]
+    # A journal from someone else may name no runbook.
+    runbook = first_record.get("runbook") or {}  # type: ignore[unreachable]
+    return STEP_ACTIONS.get(runbook.get("name", ""), {})

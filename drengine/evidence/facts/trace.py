@@ -45,6 +45,7 @@ from drengine.model.facts import (
     StepFacts,
     Stretch,
 )
+from drengine.model.first_record import as_first_record
 from drengine.model.incident import NOTED, TIMES, NoteFacts, TimeFacts
 from drengine.model.kit_version import is_version_note
 from drengine.model.plan import Plan
@@ -289,12 +290,13 @@ class Trace:
             ) from error
 
     def _begin(self, record: Record) -> None:
-        if not isinstance(record.body.get("inputs"), Mapping):
+        first_record = as_first_record(record)
+        if not isinstance(first_record.get("inputs"), Mapping):
             raise JournalDamaged(f"run {record.run}: record 0 has no inputs")
         self._first = record
-        self._path = texts(record.body.get("path"))
+        self._path = texts(first_record.get("path"))
         self.outline = outline_of(self._plan, self._path)
-        self.deviations.deciders = Deciders(record.body, self._register)
+        self.deviations.deciders = Deciders(first_record, self._register)
         self.people = PeopleLog(self.outline, self.deviations.deciders)
         known = {step.id for step in self.outline.runbook.steps}
         if known != set(self.state.steps):

@@ -17,6 +17,7 @@ from drengine.evidence.facts.purpose import (
 from drengine.evidence.report.readiness_gaps import Gap, gap_id, hidden_by
 from drengine.evidence.text import utc
 from drengine.model.findings import STOPS, Acceptance, counted
+from drengine.model.first_record import as_first_record
 from drengine.model.forecast import Forecast
 from drengine.model.keep_known import KEPT_RESOURCES, UNREAD, UNSEARCHED_USERS
 from drengine.model.key_users import CONSUMER_KEY, GAP, SUBJECT
@@ -359,8 +360,9 @@ class HsmReadiness:
 def is_check(records: Iterable[Record]) -> bool:
     """Whether a run has checked an HSM; its first record shows it. A tabletop checks nothing."""
     (first,) = islice(records, 1)
-    is_talk = first.body["class"] == str(RunClass.TABLETOP)
-    return purpose_of(first.body) is Purpose.CHECK and not is_talk
+    first_record = as_first_record(first)
+    is_talk = first_record["class"] == str(RunClass.TABLETOP)
+    return purpose_of(first_record) is Purpose.CHECK and not is_talk
 
 
 def read_check(records: Iterable[Record]) -> Check:
@@ -376,7 +378,7 @@ def read_check(records: Iterable[Record]) -> Check:
     again = command("drengine resume {}   # or check again", first.run)
     inventory, stopped = "", ("it has not come to its end", again)
     protected, has_unknowns = "", False
-    ended_ms, inventories = first.at_ms, steps_that(first.body, TAKES_INVENTORY)
+    ended_ms, inventories = first.at_ms, steps_that(as_first_record(first), TAKES_INVENTORY)
     for record in others:
         ended_ms = record.at_ms
         if record.type is R.STEP_SUCCEEDED:
@@ -404,7 +406,7 @@ def read_check(records: Iterable[Record]) -> Check:
             stopped = str(error["message"]), str(error.get("hint") or again)
     if stopped[0]:
         todo.append(stopped_check(*stopped))
-    created = first.body
+    created = as_first_record(first)
     return Check(
         run=str(first.run),
         hsm=str(created["inputs"]["source_hsm"]),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, Literal
 
 from drengine.app.decisions.prose.wording import Wording, listed
 from drengine.model.marks import marks_in
+from drengine.model.plan_summary import CommandLine, ComparedOption, GateEffect
 
 _ADMINS: Final = "Administrators of the new HSM: {admins}."
 _GRANTS: Final[Mapping[str, str]] = {
@@ -17,11 +18,14 @@ _GRANTS: Final[Mapping[str, str]] = {
     "hsm.grant_identities": "Each switched resource's managed identity gets any missing permission"
     " to use its keys.",
 }
-_COMMANDS: Final = {"run": "Runs", "check": "Checks the result with"}
+_COMMANDS: Final[Mapping[Literal["run", "check"], str]] = {
+    "run": "Runs",
+    "check": "Checks the result with",
+}
 
 
 def _effects(context: Any) -> Iterator[str]:
-    effects = context.get("effects", ())
+    effects: Sequence[GateEffect] = context.get("effects", ())
     operator = f"the operator ({context.get('principal', 'principal unknown')})"
     if planner := context.get("planned_as"):
         operator = f"the workers' principal ({context['principal']})"
@@ -40,7 +44,7 @@ def _effects(context: Any) -> Iterator[str]:
         yield f"Can't be undone: {'; '.join(dict.fromkeys(titles))}."
 
 
-def environment_of(command: Mapping[str, Any]) -> str:
+def environment_of(command: CommandLine) -> str:
     """Return the variables of a planned command, as text that follows the command."""
     variables = ", ".join(
         f"{one['name']}=<secret from {_argument(one['secret'] or 'nowhere')}>"
@@ -56,7 +60,7 @@ def _argument(value: Any) -> str:
     return shlex.quote(str(value)) if str(value).isprintable() else json.dumps(value)
 
 
-def _way(way: Any) -> str:
+def _way(way: ComparedOption) -> str:
     ms = way["keys_back_ms"]
     took = "after an unknown time" if ms is None else f"in about {-(-ms // 60_000)} min"
     verdict = {True: ", in time for auto-heal", False: ", too late for auto-heal", None: ""}
@@ -66,11 +70,12 @@ def _way(way: Any) -> str:
 def _sentences(context: Any) -> Iterator[str]:
     yield from dict.fromkeys(_effects(context))
     yield from (mark.sentence for mark in marks_in(context))
-    for way in context.get("ways", ()):
+    ways: Sequence[ComparedOption] = context.get("ways", ())
+    for way in ways:
         if way["chosen"]:
-            is_hopeless = all(one["in_time"] is False for one in context["ways"])
+            is_hopeless = all(one["in_time"] is False for one in ways)
             yield f"As of the plan: {_way(way)}.{' No other way is in time.' * is_hopeless}"
-    for way in context.get("ways", ()):
+    for way in ways:
         if way["in_time"] and not way["chosen"]:
             yield f"{OTHER_WAY}, as of the plan: {way['title']} ({_way({**way, 'in_time': None})})."
 
