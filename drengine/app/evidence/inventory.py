@@ -60,7 +60,7 @@ class InventoryRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Inventory:
+class TakenInventory:
     """An inventory that was written.
 
     Attributes:
@@ -102,7 +102,7 @@ def write_inventory(
     sign_in: SignIn,
     reporter: Reporter = SILENT,
     previous: dict[str, Any] | None = None,
-) -> Inventory:
+) -> TakenInventory:
     """Take the inventory of an HSM, and write it to `request.out`.
 
     Parameters:
@@ -127,7 +127,7 @@ def write_inventory(
         doc = with_reported(doc, container_url, _taken_by_runs(home, hsm, container_url))
     content = inventory_bytes(doc)
     replace_file(request.out, content, "the inventory")
-    return Inventory(doc, sha256_hex(content), notes)
+    return TakenInventory(doc, sha256_hex(content), notes)
 
 
 def _find_previous(home: Home, hsm: str, out: Path) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from drengine.model.times import instant_ms
 
 
 @dataclass(frozen=True, slots=True)
-class Inventory:
+class ChosenInventory:
     """The parts of an inventory that a recovery uses.
 
     Attributes:
@@ -46,7 +46,7 @@ class Inventory:
         return parse_inventory(data, self.path)
 
 
-def as_inventory(doc: Mapping[str, Any], path: str) -> Inventory:
+def as_inventory(doc: Mapping[str, Any], path: str) -> ChosenInventory:
     """Return an inventory.
 
     Raises:
@@ -57,7 +57,7 @@ def as_inventory(doc: Mapping[str, Any], path: str) -> Inventory:
     ]
     if missing := [*objects, *missing_members(doc)]:
         raise InputFileError(f"{path}: it lacks {', '.join(missing)}")
-    return Inventory(
+    return ChosenInventory(
         path,
         taken_ms=instant_ms(doc.get("taken_at")) or 0,
         hsm=doc.get("hsm") or {},
@@ -69,8 +69,8 @@ def as_inventory(doc: Mapping[str, Any], path: str) -> Inventory:
 
 
 def choose_inventory(
-    found: Sequence[Inventory], backup_ms: int | None, began_ms: int | None
-) -> Inventory | None:
+    found: Sequence[ChosenInventory], backup_ms: int | None, began_ms: int | None
+) -> ChosenInventory | None:
     """Return the inventory nearest to the backup, if possible one from before the loss.
 
     Parameters:
@@ -90,7 +90,7 @@ def read_back_to(
     hsm: str,
     times_ms: Sequence[int | None],
     skip: Callable[[str], None],
-) -> Iterator[Inventory]:
+) -> Iterator[ChosenInventory]:
     """Yield an HSM's inventories up to the first from before all these times: no older one fits."""
     for path in newest_first:
         name = str(path.absolute())

@@ -21,7 +21,7 @@ from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import absolute_reference, domain_file, register_folder
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import shipped
-from drengine.app.plans.choose_inventory import Inventory, choose_inventory, read_back_to
+from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory, read_back_to
 from drengine.app.plans.earlier_inventory import inventory_before_loss
 from drengine.app.plans.follow_up import (
     follows_recovery,
@@ -376,7 +376,7 @@ def storage_inputs(kit: Kit, hsm: str, container_url: str) -> dict[str, Json]:
     return {}
 
 
-def _inventory(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> Inventory | None:
+def _inventory(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> ChosenInventory | None:
     """Return the inventory that `recover` would choose for the given incident and backup."""
     name, now = runbook.name_of("incident_at"), utc_text(kit.home.clock().now_ms())
     typed = typed_inputs(runbook, {name: given[name]} if given.get(name) else {}, now=now)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
-from drengine.app.plans.choose_inventory import Inventory, as_inventory, read_back_to
+from drengine.app.plans.choose_inventory import ChosenInventory, as_inventory, read_back_to
 from drengine.app.plans.past_run import past_lineage
 from drengine.app.recover.backups import Backup
 from drengine.app.status.recoveries import KnownRun, attempts_to_recover
@@ -87,7 +87,7 @@ class Documents:
     """
 
     name: str
-    inventories: list[Inventory] = field(default_factory=list)
+    inventories: list[ChosenInventory] = field(default_factory=list)
     domains: list[Domain] = field(default_factory=list)
     container_url: str = ""
     container_source: str = "an earlier run"
@@ -97,7 +97,7 @@ class Documents:
     archives: list[str] = field(default_factory=list)
     lineage: Lineage = field(default_factory=Lineage)
     reported: list[tuple[str, str, int]] = field(default_factory=list)
-    unsigned: list[Inventory] = field(default_factory=list)
+    unsigned: list[ChosenInventory] = field(default_factory=list)
     in_kit: Callable[[], Iterable[Path]] = tuple
 
     def recorded_backups(self, container_url: str) -> list[Backup]:
@@ -314,7 +314,9 @@ def _path_of(store: JournalStore, file: Mapping[str, Any], sha256: str) -> Path:
     return store.object_path(sha256)
 
 
-def choose_domain(found: Sequence[Domain], inventory: Inventory | None, name: str) -> Domain | None:
+def choose_domain(
+    found: Sequence[Domain], inventory: ChosenInventory | None, name: str
+) -> Domain | None:
     """Return the security domain of an HSM; None if it cannot be distinguished from others.
 
     It is identified by the inventory, by Terraform's state or by its file name. The

@@ -14,7 +14,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.app.library import Document
-from drengine.app.plans.choose_inventory import Inventory, choose_inventory
+from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
 from drengine.app.plans.from_kit import kit_for_hsm
 from drengine.app.plans.incident import typed_incident
 from drengine.app.plans.newer_hsm import unsigned_recovery_warnings
@@ -288,14 +288,16 @@ def read_hsm(
     return _read_loss(reader, name, home.clock().now_ms(), kit, known)
 
 
-def _recorded_id(name: str, inventory: Inventory | None, kit: Kit | None) -> str:
+def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) -> str:
     """Return the HSM's resource id: the one that an owner signed, else the inventory's."""
     if kit and kit.config.hsm_name.lower() == name.lower():
         return kit.config.hsm
     return str(inventory.hsm.get("id") or "") if inventory else ""
 
 
-def _warn_of_unused(documents: Documents, newest: Inventory | None, resource_id: str) -> list[str]:
+def _warn_of_unused(
+    documents: Documents, newest: ChosenInventory | None, resource_id: str
+) -> list[str]:
     """Return how to use what a signature has outranked: it may be right, and merely not signed."""
     warnings = []
     recorded = str(newest.hsm.get("id") or "") if newest else ""

@@ -20,7 +20,7 @@ from drengine.cli.terminal import Terminal
 from drengine.model.findings import named
 
 if TYPE_CHECKING:
-    from drengine.app.evidence.inventory import Inventory
+    from drengine.app.evidence.inventory import TakenInventory
     from drengine.azure.ports import AuthKind
 
 _MOST_NOTES: Final = 20
@@ -66,7 +66,7 @@ def inventory_command(*, out: Path, auth: AuthKind, output_format: str, **given:
     return 0
 
 
-def _print_inventory(out: Path, taken: Inventory) -> None:
+def _print_inventory(out: Path, taken: TakenInventory) -> None:
     doc, counts, notes = taken.document, taken.counts, taken.notes
     for note in notes[:_MOST_NOTES]:
         output.talk(f"⚠ {note}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from drengine.app.plans.choose_inventory import Inventory
+from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents
 from drengine.app.recover.backups import choose_backup
 from drengine.app.recover.documents import Documents
@@ -31,7 +31,7 @@ def test_the_newest_recorded_backup_before_the_loss_is_chosen_and_no_restore_poi
     ended = {folder: (folder_time_ms(folder) or 0) + 60_000 for folder in (POINT, OLD, NEW)}
     found = Documents(
         "new",
-        inventories=[Inventory("i", ended[OLD], {}, {}, [OTHER], [OLD])],
+        inventories=[ChosenInventory("i", ended[OLD], {}, {}, [OTHER], [OLD])],
         reported=[(OTHER, folder, ended[folder]) for folder in (POINT, NEW)],
         lineage=Lineage(restore_points=frozenset([POINT])),
     )

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.plans.choose_inventory import Inventory
+from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents as documents_module
 from drengine.app.recover.documents import Documents, Domain, choose_domain
 from drengine.app.recover.fill import (
@@ -60,7 +60,7 @@ def test_damaged_documents_are_named(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 def test_the_same_custodians_do_not_tell_whose_security_domain_a_file_is():
     recorded = {"sha256": "0", "required": 2, "custodians": ["a", "b"]}
-    inventory = Inventory("i", 0, HSM, recorded, [])
+    inventory = ChosenInventory("i", 0, HSM, recorded, [])
     files = [Domain(path, path, 2, ("a", "b")) for path in ("dev.json", "test.json")]
     assert choose_domain(files, inventory, "prod") is None
     later = Domain("prod-2026.json", "1", 2, ("a", "b"))

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.app.library import Library, catalogue, find_document
-from drengine.app.plans.choose_inventory import Inventory
+from drengine.app.plans.choose_inventory import ChosenInventory
 from drengine.app.recover import documents as documents_module
 from drengine.app.recover.backups import Backup
 from drengine.app.recover.documents import Documents, Domain
@@ -47,7 +47,9 @@ def around(*backups, identity="/id/new"):
 
 
 def documents(*domains):
-    inventories = [Inventory(f"i{hours}", BEGAN_MS - hours * HOUR, HSM, {}, []) for hours in (1, 5)]
+    inventories = [
+        ChosenInventory(f"i{hours}", BEGAN_MS - hours * HOUR, HSM, {}, []) for hours in (1, 5)
+    ]
     return Documents("prod", inventories, [Domain(path, path, 2, ()) for path in domains])
 
 

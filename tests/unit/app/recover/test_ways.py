@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
-from drengine.app.plans.choose_inventory import Inventory, choose_inventory
+from drengine.app.plans.choose_inventory import ChosenInventory, choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
 from drengine.app.recover.documents import Domain, choose_domain
 from drengine.app.recover.duration import TimeToKey, time_to_key
@@ -194,7 +194,7 @@ def test_no_backup_is_taken_if_all_are_later_and_the_newest_if_no_one_knows_the_
 
 
 def inventory(minutes_before, **domain):
-    return Inventory(f"i{minutes_before}", BEGAN - minutes_before * MINUTE, {}, domain, [])
+    return ChosenInventory(f"i{minutes_before}", BEGAN - minutes_before * MINUTE, {}, domain, [])
 
 
 def test_the_inventory_nearest_to_the_backup_is_taken_unless_it_is_from_after_the_loss():
