@@ -11,7 +11,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import Present, ProbeResult, StepContext, Verified
 from drengine.actions.backups.backup import BACKUP, BackUpHsm, folders_since
@@ -35,6 +35,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter
 from drengine.model.cloud import HsmResource, Operation, OperationState, OperationStatus, find_named
 from drengine.model.findings import all_hold, named, warn
+from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.model.lineage import LINEAGE, Lineage
 from drengine.model.listeners import WORKING_GROUPS
 from drengine.model.run import NEW_INVENTORY, NOT_NEEDED, URGENT, WORK_LEFT, StepStatus
@@ -250,24 +251,26 @@ class InventoryOfServing(TakeInventory):
         except TimeoutError:
             return {"problem": f"it took longer than {_INVENTORY_SECONDS / 60:.0f} minutes"}
 
-    def previous(self, ctx: StepContext) -> dict[str, Any]:
+    def previous(self, ctx: StepContext) -> Inventory:
         """Return the inventory from before the loss."""
         return inventory_if_any(ctx)
 
-    def completed(self, ctx: StepContext, inventory: dict[str, Any]) -> dict[str, Any]:
+    def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
         """Add what only the run knows: security domain, lineage, network rules and backup."""
         earlier, hsm = inventory_if_any(ctx), inventory["hsm"]
         network = ctx.by_action.get("hsm.configure_network")
         if earlier and network is not None and not network.status.is_done:
             # The firewall is closed after this step. The next recovery must not leave it open.
-            hsm = hsm | {name: earlier["hsm"][name] for name in _NETWORK if name in earlier["hsm"]}
+            firewall = {name: earlier["hsm"][name] for name in _NETWORK if name in earlier["hsm"]}
+            hsm = hsm | cast("HsmEntry", firewall)
         backup = ctx.by_action.get(BACK_UP_SERVING.spec.name)
         folders = (
             [str(backup.outputs["folder"])] if backup and backup.outputs.get("taken_ms") else []
         )
         if recorded_container(earlier) == _container(ctx).rstrip("/"):
             folders += recorded_folders(earlier)
-        return with_reported(inventory, _container(ctx), folders) | {
+        return {
+            **with_reported(inventory, _container(ctx), folders),
             "hsm": hsm,
             "endpoints": _with_missing_endpoints(ctx, inventory.get("endpoints") or ()),
             "security_domain": inventory["security_domain"] or earlier.get("security_domain"),
@@ -305,21 +308,23 @@ class InventoryOfServing(TakeInventory):
 
 def _working_groups(ctx: StepContext, sha256: str) -> list[str]:
     """Name the failover groups of a stored inventory whose seeding has ended."""
-    views = json.loads(ctx.objects.get_object(sha256)).get("failover_groups") or ()
+    inventory: Inventory = json.loads(ctx.objects.get_object(sha256))
+    views = inventory.get("failover_groups") or ()
     seeding = {view["name"] for view in views if view["state"].upper() in ("PENDING", "SEEDING")}
     return sorted({view["name"] for view in views} - seeding)
 
 
-def _with_missing_endpoints(ctx: StepContext, own: Sequence[Any]) -> list[Any]:
+def _with_missing_endpoints(ctx: StepContext, own: Sequence[EndpointEntry]) -> list[EndpointEntry]:
     """Return the HSM's endpoints, and those that it should have: the next recovery needs both."""
     earlier, network = inventory_if_any(ctx), planned_network(ctx)
-    wanted = [
+    wanted: list[EndpointEntry] = [
         *network.get("endpoints", ()),
         *(one["endpoint"] for one in network.get("left_out", ())),
     ]
     if not network:
         named = (earlier.get("hsm") or {}).get("private_endpoints") or ()
-        unread = {"hsm": earlier.get("hsm", {}).get("name"), "unread": "only its id is recorded"}
+        name = cast("str", earlier.get("hsm", {}).get("name"))  # a plan refuses an HSM without one
+        unread: EndpointEntry = {"hsm": name, "unread": "only its id is recorded"}
         wanted = earlier.get("endpoints") or (
             [] if own else [{"id": one, **unread} for one in named]
         )

@@ -51,6 +51,7 @@ from drengine.model.backup_folders import (
 from drengine.model.catalogue import Parameter
 from drengine.model.cloud import StorageTarget, find_named
 from drengine.model.gather import gather
+from drengine.model.inventory import BackupEntry, Inventory
 from drengine.model.known_inputs import as_names
 from drengine.model.lineage import (
     LINEAGE,
@@ -132,7 +133,7 @@ async def discover_backup(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _unlisted(
-    ctx: StepContext, inventory: Mapping[str, Any], lineage: Lineage, refusal: AzureError
+    ctx: StepContext, inventory: Inventory, lineage: Lineage, refusal: AzureError
 ) -> dict[str, Any]:
     """Check a named folder by its name and the inventory alone; the HSM checks its content.
 
@@ -235,7 +236,7 @@ def _is_rollback(ctx: StepContext) -> bool:
     return bool(ctx.values.keys() & {"restored_at", "restored_by"})
 
 
-async def _relatives(ctx: StepContext, inventory: Mapping[str, Any]) -> list[Relative]:
+async def _relatives(ctx: StepContext, inventory: Inventory) -> list[Relative]:
     """Return the HSMs that share key material with the source. The plan shares the search."""
     if _is_rollback(ctx):
         return []
@@ -247,7 +248,7 @@ async def _relatives(ctx: StepContext, inventory: Mapping[str, Any]) -> list[Rel
 
 
 async def _named_relative(
-    ctx: StepContext, inventory: Mapping[str, Any], lineage: Lineage
+    ctx: StepContext, inventory: Inventory, lineage: Lineage
 ) -> Relative | None:
     """Return the relative whose folder a person has named, if the folder doesn't count anyway."""
     source, folder = str(ctx.values["source_hsm"]), str(ctx.values["folder"])
@@ -257,7 +258,7 @@ async def _named_relative(
 
 
 async def _doubt(
-    ctx: StepContext, target: StorageTarget, folder: str, inventory: Mapping[str, Any]
+    ctx: StepContext, target: StorageTarget, folder: str, inventory: Inventory
 ) -> dict[str, Any]:
     """Return what rule H04 needs to know about a folder that may be an empty restore point."""
     with suppress(TimeoutError):
@@ -269,7 +270,7 @@ async def _doubt(
     return {}
 
 
-async def _lineage(ctx: StepContext, inventory: Mapping[str, Any]) -> Lineage:
+async def _lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
     """Return what inventory, journals and tags say of the source's predecessors and backups."""
     if _is_rollback(ctx):
         return Lineage()
@@ -380,7 +381,7 @@ def _is_young(ctx: StepContext, folder: str) -> bool:
     return ctx.now_ms - (folder_time_ms(folder) or 0) <= _LONGEST_BACKUP_MS
 
 
-def _recorded(ctx: StepContext, folder: str) -> Mapping[str, Any] | None:
+def _recorded(ctx: StepContext, folder: str) -> BackupEntry | None:
     """Return what the inventory recorded of a folder, None where it is not in it."""
     given = ctx.values.get("inventory")
     if not given:
@@ -389,9 +390,7 @@ def _recorded(ctx: StepContext, folder: str) -> Mapping[str, Any] | None:
     return next((one for one in inventory.get("backups", []) if one["folder"] == folder), None)
 
 
-def _copied_from(
-    known: Mapping[str, Any], found: Mapping[str, Any], contents: str, url: str
-) -> str:
+def _copied_from(known: BackupEntry, found: Mapping[str, Any], contents: str, url: str) -> str:
     """Return the container that this folder is a copy of.
 
     A copy in another account has new ETags; its names and sizes are those of the original. What

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API
 from drengine.model.cloud import Instance, KeptBackup
 from drengine.model.gather import gather
+from drengine.model.inventory import RetentionEntry
 from drengine.model.retention import EVERY
 
 _SET: Final = "encryptionprotector/write"
@@ -76,7 +77,7 @@ _NEVER: Final = re.compile(r"|PT0S|P0[DWMY]")
 """How a policy says that it keeps no such backup."""
 
 
-async def retention_of(documents: ArmDocuments, path: str, version: str) -> Mapping[str, Any]:
+async def retention_of(documents: ArmDocuments, path: str, version: str) -> RetentionEntry:
     """Return both retention policies of a database, in the form of `model.retention`.
 
     Parameters:
@@ -99,7 +100,7 @@ async def retention_of(documents: ArmDocuments, path: str, version: str) -> Mapp
     found |= {name: one for name, one in numbers.items() if type(one) is int and one}
     if long.get("backupStorageAccessTier") == "Archive":
         found["tier"] = "Archive"
-    return found
+    return cast("RetentionEntry", found)
 
 
 def _backup_by(name: str, since: str, until: str = "") -> Callable[[Mapping[str, Any]], KeptBackup]:

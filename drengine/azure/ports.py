@@ -40,6 +40,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.findings import Findings
 from drengine.model.hsm_presence import HsmSurvey, HsmTrace
+from drengine.model.inventory import RetentionEntry
 from drengine.model.key_users import KeyUsers, ResourceListing
 from drengine.model.lifecycle import LifecycleRule
 from drengine.model.listing import Listing
@@ -443,7 +444,7 @@ class SqlInstances(SqlKeys, Protocol):
     ) -> Mapping[str, Sequence[KeptBackup]]:
         """Return a region's long-term backups by instance name, also of deleted instances."""
 
-    async def retention(self, instance: str, database: str) -> Mapping[str, Any]:
+    async def retention(self, instance: str, database: str) -> RetentionEntry:
         """Return how long a database's backups are kept, in the form of `model.retention`."""
 
     async def protector_set(self, instance: str, since: str) -> str:

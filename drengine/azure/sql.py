@@ -37,6 +37,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.gather import gather
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.model.inventory import RetentionEntry
 from drengine.model.listing import WITHOUT_RESOURCES
 
 _Placed = TypeVar("_Placed", Instance, FailoverGroup)
@@ -162,7 +163,7 @@ class ArmSqlInstances:
     ) -> Mapping[str, Sequence[KeptBackup]]:
         return await long_term_backups(self._documents, subscription, location, API_VERSION)
 
-    async def retention(self, instance: str, database: str) -> Mapping[str, Any]:
+    async def retention(self, instance: str, database: str) -> RetentionEntry:
         path = f"{self._path(instance)}/databases/{quote(database)}"
         return await retention_of(self._documents, path, API_VERSION)
 

@@ -55,6 +55,7 @@ from drengine.model.canonical import Json
 from drengine.model.facts import EvidenceFacts
 from drengine.model.findings import counted
 from drengine.model.ids import RunId
+from drengine.model.inventory import Inventory
 from drengine.model.people_times import ASSUMPTION
 from drengine.model.plan import Plan
 from drengine.model.records import Record
@@ -673,7 +674,7 @@ def _is_over(view: RunView) -> bool:
 
 def databases_of(inventory: Path) -> list[tuple[str, str]]:
     """Return host and name of every database in an inventory."""
-    doc = json.loads(inventory.read_bytes())
+    doc: Inventory = json.loads(inventory.read_bytes())
     return [
         (str(instance["fqdn"]), str(database["name"]))
         for instance in doc["instances"]

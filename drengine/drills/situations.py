@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.clock import LabClock
 from drengine.lab.spec import (
@@ -18,6 +18,7 @@ from drengine.lab.spec import (
     SubscriptionSpec,
     VaultSpec,
 )
+from drengine.model.inventory import Inventory
 from drengine.model.times import utc_text
 
 Values = Mapping[str, Any]
@@ -255,7 +256,7 @@ def _of_consumers(values: Values) -> dict[str, Any]:
 def _old_versions(values: Values) -> dict[str, Any]:
     """Return the inputs that retire all versions but the newest of the key that has most."""
     versions: dict[str, list[str]] = {}
-    for key in sorted(_inventory(values)["keys"], key=lambda one: one["created"]):
+    for key in sorted(_inventory(values)["keys"], key=lambda one: one["created"] or 0):
         versions.setdefault(key["name"], []).append(key["version"])
     name = max(versions, key=lambda one: len(versions[one]))
     return {"hsm": values["source_hsm"], "key": name, "versions": versions[name][:-1]}
@@ -270,8 +271,8 @@ def _live_logs(values: Values) -> str:
     )
 
 
-def _inventory(values: Values) -> Any:
-    return json.loads(Path(values["inventory"]).read_bytes())
+def _inventory(values: Values) -> Inventory:
+    return cast("Inventory", json.loads(Path(values["inventory"]).read_bytes()))
 
 
 def _recovered_elsewhere(scene: Scene) -> Values:

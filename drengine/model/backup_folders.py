@@ -8,8 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
+from drengine.model.inventory import BackupContainerEntry, BackupEntry, Inventory
 from drengine.shell import command
 
 FOLDER_START: Final = "mhsm-"
@@ -91,14 +92,14 @@ def secondary_url(url: str) -> str:
     return primary_url(url).replace(".", f"{_SECONDARY}.", 1)
 
 
-def recorded_container(inventory: Mapping[str, Any]) -> str:
+def recorded_container(inventory: Inventory) -> str:
     """Return the primary URL of an inventory's backup container; empty if it records none."""
     urls = [one.get("container") for one in _listed(inventory)]
     urls.append(_container_record(inventory).get("url"))
     return primary_url(str(next(filter(None, reversed(urls)), "")))
 
 
-def recorded_folders(inventory: Mapping[str, Any]) -> list[str]:
+def recorded_folders(inventory: Inventory) -> list[str]:
     """Return the folders that an inventory has listed with blobs, or that a job has reported."""
     listed = (one.get("folder") for one in _listed(inventory) if one.get("blobs") != 0)
     reported = _container_record(inventory).get("reported")
@@ -111,10 +112,10 @@ def _began_ms(folder: str) -> int:
     return folder_time_ms(folder) or 0
 
 
-def with_reported(inventory: Mapping[str, Any], url: str, folders: Iterable[str]) -> dict[str, Any]:
+def with_reported(inventory: Inventory, url: str, folders: Iterable[str]) -> Inventory:
     """Return an inventory with its container, and with these folders unless it was listed."""
     if not url or _container_record(inventory).get("listed"):
-        return dict(inventory)
+        return {**inventory}
     newest = sorted(set(folders), key=_began_ms)[-_MOST_REPORTED:]
     return {
         **inventory,
@@ -122,11 +123,15 @@ def with_reported(inventory: Mapping[str, Any], url: str, folders: Iterable[str]
     }
 
 
-def _listed(inventory: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    return [one for one in inventory.get("backups") or () if isinstance(one, Mapping)]
+def _listed(inventory: Inventory) -> list[BackupEntry]:
+    return [
+        one
+        for one in inventory.get("backups") or ()
+        if isinstance(one, Mapping)  # type: ignore[redundant-expr]  # the file may be edited
+    ]
 
 
-def _container_record(inventory: Mapping[str, Any]) -> Mapping[str, Any]:
+def _container_record(inventory: Inventory) -> BackupContainerEntry:
     found = inventory.get(BACKUP_CONTAINER)
     return found if isinstance(found, Mapping) else {}
 

@@ -10,10 +10,11 @@ from base64 import urlsafe_b64decode
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import region_key
+from drengine.model.inventory import HsmEntry, KeyEntry, RoleEntry
 from drengine.model.stopped import is_stopped
 from drengine.model.times import utc_seconds
 
@@ -134,6 +135,11 @@ class HsmResource(Fact):
     def all_regions(self) -> tuple[str, ...]:
         """The short names of its regions, the primary first."""
         return tuple(dict.fromkeys((region_key(self.location), *self.regions)))
+
+
+def hsm_entry(hsm: HsmResource) -> HsmEntry:
+    """Return an HSM as an inventory records it."""
+    return cast("HsmEntry", hsm.to_json())
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +315,11 @@ class KeyVersion(Fact):
         return self.exp - self.created
 
 
+def key_entry(key: KeyVersion) -> KeyEntry:
+    """Return a key version as an inventory records it whole."""
+    return cast("KeyEntry", key.to_json())
+
+
 DEFAULT_VALIDITY_SECONDS: Final = 365 * 86_400
 """The validity period of a new key if no earlier key shows one.
 
@@ -368,6 +379,11 @@ class RoleAssignment(Fact):
     scope: str
     role: str
     principal: str
+
+
+def role_entry(assignment: RoleAssignment) -> RoleEntry:
+    """Return a role assignment as an inventory records it."""
+    return cast("RoleEntry", assignment.to_json())
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,10 +9,11 @@ import shlex
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.model.cloud import Consumer
 from drengine.model.ids import part_of_id
+from drengine.model.inventory import ConsumerEntry
 
 AKS_CLUSTER: Final = "microsoft.containerservice/managedclusters"
 COSMOS_ACCOUNT: Final = "microsoft.documentdb/databaseaccounts"
@@ -324,10 +325,11 @@ def as_consumer(doc: Mapping[str, Any]) -> Consumer:
     return Consumer(**{**known, **lists})
 
 
-def recorded(consumer: Consumer) -> dict[str, Any]:
+def recorded(consumer: Consumer) -> ConsumerEntry:
     """Return a consumer as an inventory stores it, with whether it can be switched after a loss."""
     kind = kind_of(consumer.type)
-    return {**consumer.to_json(), "switch_after_loss": kind.switch.value, "source": kind.page}
+    entry = cast("ConsumerEntry", consumer.to_json())
+    return {**entry, "switch_after_loss": kind.switch.value, "source": kind.page}
 
 
 def is_left_behind(consumer: Consumer, regions: Collection[str]) -> bool:

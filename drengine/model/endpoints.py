@@ -10,10 +10,11 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.model.cloud import Fact
 from drengine.model.ids import group_of, name_for_hsm, part_of_id
+from drengine.model.inventory import EndpointEntry
 from drengine.shell import command
 
 GROUP_ID: Final = "managedhsm"
@@ -78,7 +79,7 @@ class Endpoint(Fact):
         return f"{part_of_id(self.subnet, 'virtualNetworks')}/{part_of_id(self.subnet, 'subnets')}"
 
     @staticmethod
-    def from_json(doc: Mapping[str, Any]) -> Endpoint:
+    def from_json(doc: EndpointEntry) -> Endpoint:
         """Return a recorded endpoint. One with an invalid field counts as unread."""
         known = Endpoint(str(doc.get("id")), str(doc.get("hsm")), unread=doc.get("unread") or "")
         try:
@@ -174,6 +175,11 @@ class Endpoint(Fact):
         return f'"$(az network nic show --ids "$({interface})" {query})"'
 
 
+def endpoint_entry(endpoint: Endpoint) -> EndpointEntry:
+    """Return an endpoint as an inventory records it."""
+    return cast("EndpointEntry", endpoint.to_json())
+
+
 def connection_in(document: Mapping[str, Any]) -> tuple[str, bool]:
     """Return the name of the connection in an endpoint's document, and whether it is manual."""
     properties = document.get("properties") or {}
@@ -217,7 +223,7 @@ def zone_name(hsm_suffix: str) -> str:
 
 
 # The ids become request paths and command lines, and an inventory is written by an unattended job.
-def _checked(known: Endpoint, doc: Mapping[str, Any]) -> Endpoint:
+def _checked(known: Endpoint, doc: EndpointEntry) -> Endpoint:
     def matching(pattern: str, value: str) -> str:
         if not re.fullmatch(pattern, value, re.IGNORECASE):
             raise ValueError(repr(value[:80]))

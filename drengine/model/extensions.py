@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
 from drengine.model.ids import part_of_id
+from drengine.model.inventory import ExtensionMember
 
 _GUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _NAME: Final = r"\w[^<>*%&:\\?+/#\x00-\x1f]{0,259}"
@@ -80,7 +81,7 @@ class DiagnosticSetting:
     """
 
     TYPE: ClassVar[str] = "Microsoft.Insights/diagnosticSettings"
-    MEMBER: ClassVar[str] = "diagnostic_settings"
+    MEMBER: ClassVar[ExtensionMember] = "diagnostic_settings"
     NOUN: ClassVar[str] = "diagnostic setting"
     LONGEST_NAME: ClassVar[int] = 260
 
@@ -168,7 +169,7 @@ class AzureRole:
     """
 
     TYPE: ClassVar[str] = "Microsoft.Authorization/roleAssignments"
-    MEMBER: ClassVar[str] = "azure_roles"
+    MEMBER: ClassVar[ExtensionMember] = "azure_roles"
     NOUN: ClassVar[str] = "Azure role assignment"
 
     role: str
@@ -221,7 +222,7 @@ class Lock:
     """A management lock."""
 
     TYPE: ClassVar[str] = "Microsoft.Authorization/locks"
-    MEMBER: ClassVar[str] = "locks"
+    MEMBER: ClassVar[ExtensionMember] = "locks"
     NOUN: ClassVar[str] = "lock"
     LONGEST_NAME: ClassVar[int] = 90
 

@@ -9,11 +9,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Final, TypeVar, cast
 
 from drengine.model.backup_folders import BACKUP_CONTAINER, recorded_container
 from drengine.model.findings import named
 from drengine.model.ids import part_of_id
+from drengine.model.inventory import (
+    CanaryEntry,
+    DatabaseEntry,
+    EndpointEntry,
+    InstanceEntry,
+    Inventory,
+    ResourceEntry,
+    RoleEntry,
+)
 from drengine.model.stopped import likely_protector
 
 KEPT: Final = "kept"
@@ -27,7 +36,7 @@ UNSEARCHED_USERS: Final = "unsearched_users"
 UNREAD: Final = "inventory"
 """The rule of the findings about what could not be read for an inventory, other than its gaps."""
 
-_Entry = Mapping[str, Any]
+_Resource = TypeVar("_Resource", bound=ResourceEntry)
 _SEPARATOR: Final = "#"
 _KEEPS: Final = "the inventory keeps values that were last read"
 _OF_THE_HSM: Final = ("locks", "diagnostic_settings", "azure_roles", "hsm_settings")
@@ -39,21 +48,19 @@ def path_of(*names: object) -> str:
     return _SEPARATOR.join(map(str, names)).lower()
 
 
-def is_kept(inventory: Mapping[str, Any], *names: object) -> bool:
+def is_kept(inventory: Inventory, *names: object) -> bool:
     """Whether a value, or a part of it, was not read when the inventory was taken."""
     return any(_contains(path_of(*names), path) for path in inventory.get(KEPT) or ())
 
 
-def last_read_at(inventory: Mapping[str, Any], *names: object) -> str:
+def last_read_at(inventory: Inventory, *names: object) -> str:
     """Return when a value was read, as UTC text. For a kept one, that is before `taken_at`."""
     path, kept = path_of(*names), inventory.get(KEPT) or {}
     dates = [str(read_at) for whole, read_at in kept.items() if _contains(whole, path)]
     return min(dates, default=str(inventory.get("taken_at") or ""))
 
 
-def keep_known(
-    inventory: Mapping[str, Any], previous: Mapping[str, Any], unread: Collection[str]
-) -> dict[str, Any]:
+def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str]) -> Inventory:
     """Return a new inventory with the previous one's values for what could not be read.
 
     Parameters:
@@ -63,17 +70,20 @@ def keep_known(
             inventory nor among these is gone.
     """
     merge = _Merge(previous, unread)
-    merged = dict(inventory)
-    for member in ("instances", "failover_groups", "consumers"):
-        merged[member] = merge.resources(member, inventory[member])
+    merged: Inventory = {**inventory}
+    merged["instances"] = merge.resources(inventory["instances"], previous.get("instances"))
+    merged["failover_groups"] = merge.resources(
+        inventory["failover_groups"], previous.get("failover_groups")
+    )
+    merged["consumers"] = merge.resources(inventory["consumers"], previous.get("consumers"))
     merged["instances"] = [merge.instance(instance) for instance in merged["instances"]]
     databases = [row for instance in merged["instances"] for row in instance["databases"]]
     merged["retention_known"] = all(row.get("retention") is not None for row in databases) or None
     if _hsm_name(previous) == _hsm_name(inventory):
         merged |= merge.members_of_hsm(inventory)
         merged |= merge.backups(inventory)
-        merged["standbys"] = merge.resources("standbys", inventory["standbys"])
-        endpoints = merge.resources("endpoints", inventory["endpoints"])
+        merged["standbys"] = merge.resources(inventory["standbys"], previous.get("standbys"))
+        endpoints = merge.resources(inventory["endpoints"], previous.get("endpoints"))
         merged["endpoints"] = [merge.endpoint(endpoint) for endpoint in endpoints]
         merged["roles"] = merge.roles(inventory)
         merged["canaries"] = merge.canaries(inventory["canaries"])
@@ -82,7 +92,7 @@ def keep_known(
     return merged
 
 
-def kept_resources(inventory: Mapping[str, Any]) -> dict[str, str]:
+def kept_resources(inventory: Inventory) -> dict[str, str]:
     """Return the ids of the resources that could not be read at all, with when each last was."""
     kept: Mapping[str, str] = inventory.get(KEPT) or {}
     return {
@@ -90,7 +100,7 @@ def kept_resources(inventory: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def unsearched_users(inventory: Mapping[str, Any]) -> list[str]:
+def unsearched_users(inventory: Inventory) -> list[str]:
     """Return the ids of the consumers in subscriptions that were not searched completely.
 
     Not all of them are kept: Resource Graph may still show one that can't be read by its id.
@@ -113,7 +123,7 @@ def declared_gone(kept: Mapping[str, str], accepted: Collection[object]) -> set[
     return {resource for resource, key in gone_keys(kept).items() if key in accepted}
 
 
-def without_gone(inventory: Mapping[str, Any], accepted: Collection[object]) -> dict[str, Any]:
+def without_gone(inventory: Inventory, accepted: Collection[object]) -> Inventory:
     """Return an inventory without the unreadable resources that are accepted as gone.
 
     Azure never answers that a resource is gone if its whole subscription is, so a person can.
@@ -121,27 +131,28 @@ def without_gone(inventory: Mapping[str, Any], accepted: Collection[object]) -> 
     return without_resources(inventory, declared_gone(kept_resources(inventory), accepted))
 
 
-def without_resources(inventory: Mapping[str, Any], ids: Collection[str]) -> dict[str, Any]:
+def without_resources(inventory: Inventory, ids: Collection[str]) -> Inventory:
     """Return an inventory without the resources that have these ids, which are in lower case."""
-    return dict(inventory) | {
+    remaining = {
         member: [entry for entry in inventory[member] if path_of(entry["id"]) not in ids]
         for member in ("instances", "failover_groups", "consumers", "standbys", "endpoints")
         if inventory.get(member)
     }
+    return cast("Inventory", {**inventory, **remaining})
 
 
-def describe_kept(inventory: Mapping[str, Any]) -> list[str]:
+def describe_kept(inventory: Inventory) -> list[str]:
     """Return one sentence for each day from which the inventory keeps values, the oldest first."""
     return [f"{_KEEPS} {day}" for day in _kept_by_day(inventory)]
 
 
-def summarize_kept(inventory: Mapping[str, Any]) -> str:
+def summarize_kept(inventory: Inventory) -> str:
     """Return `describe_kept` as one sentence; empty if every value was read when it was taken."""
     days = _kept_by_day(inventory)
     return f"{_KEEPS} {'; '.join(days)}" if days else ""
 
 
-def _kept_by_day(inventory: Mapping[str, Any]) -> list[str]:
+def _kept_by_day(inventory: Inventory) -> list[str]:
     """Return texts such as "on 2026-12-29: locks, mi-a (databases, keys)", the oldest first."""
     by_day: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     for path, read_at in (inventory.get(KEPT) or {}).items():
@@ -171,18 +182,18 @@ def _contains(whole: str, path: str) -> bool:
     return path == whole or path.startswith(whole + _SEPARATOR)
 
 
-def _hsm_name(inventory: Mapping[str, Any]) -> str:
+def _hsm_name(inventory: Inventory) -> str:
     return str((inventory.get("hsm") or {}).get("name")).lower()
 
 
-def _by_id(entries: Sequence[_Entry] | None) -> dict[str, _Entry]:
+def _by_id(entries: Sequence[_Resource] | None) -> dict[str, _Resource]:
     return {path_of(entry["id"]): entry for entry in entries or ()}
 
 
 class _Merge:
     """Takes values from the previous inventory, and notes in `kept` when each was last read."""
 
-    def __init__(self, previous: Mapping[str, Any], unread: Collection[str]) -> None:
+    def __init__(self, previous: Inventory, unread: Collection[str]) -> None:
         self._previous = previous
         self._unread = unread
         self._instances = _by_id(previous.get("instances"))
@@ -197,10 +208,12 @@ class _Merge:
             if part != path and _contains(path, part):
                 self.kept[part] = read_at
 
-    def resources(self, member: str, entries: Sequence[_Entry]) -> list[_Entry]:
+    def resources(
+        self, entries: Sequence[_Resource], previous: Sequence[_Resource] | None
+    ) -> list[_Resource]:
         """Return a list of resources in which each unread one has its recorded entry."""
         merged = _by_id(entries)
-        for resource, recorded in _by_id(self._previous.get(member)).items():
+        for resource, recorded in _by_id(previous).items():
             if resource in self._unread and not recorded.get("unread"):
                 merged[resource] = recorded
                 self._note(resource)
@@ -208,7 +221,7 @@ class _Merge:
             return list(entries)
         return [merged[resource] for resource in sorted(merged)]
 
-    def instance(self, instance: _Entry) -> _Entry:
+    def instance(self, instance: InstanceEntry) -> InstanceEntry:
         recorded = self._instances.get(path_of(instance["id"]))
         if recorded is None or path_of(instance["id"]) in self.kept:
             return instance
@@ -224,7 +237,9 @@ class _Merge:
         ]
         return {**instance, "databases": databases}
 
-    def _with_recorded_keys(self, instance: _Entry, recorded: _Entry) -> _Entry:
+    def _with_recorded_keys(
+        self, instance: InstanceEntry, recorded: InstanceEntry
+    ) -> InstanceEntry:
         """Return a stopped instance with its recorded keys. It shows only its protector's URI."""
         protector = recorded["protector"]
         uri = likely_protector(instance["protector"]["uri"], protector["uri"])
@@ -234,8 +249,10 @@ class _Merge:
         self._note(instance["id"], "protector")
         return {**instance, "keys": recorded["keys"], "protector": protector}
 
-    def _database(self, instance_id: str, database: _Entry, recorded: _Entry) -> _Entry:
-        merged = dict(database)
+    def _database(
+        self, instance_id: str, database: DatabaseEntry, recorded: DatabaseEntry
+    ) -> DatabaseEntry:
+        merged: DatabaseEntry = {**database}
         path = path_of(instance_id, "databases", database["name"])
         # Every database has a retention, so None means unread. Most have no canary row.
         if database["retention"] is None and recorded.get("retention") is not None:
@@ -246,7 +263,7 @@ class _Merge:
             self._note(path, "canary")
         return merged
 
-    def endpoint(self, endpoint: _Entry) -> _Entry:
+    def endpoint(self, endpoint: EndpointEntry) -> EndpointEntry:
         """Return an endpoint with its recorded DNS record in each zone that could not be read."""
         recorded = _by_id(self._previous.get("endpoints")).get(path_of(endpoint["id"]), {})
         if endpoint is recorded or endpoint.get("unread"):
@@ -261,8 +278,8 @@ class _Merge:
         self._note(endpoint["id"], "records")
         return {**endpoint, "records": {**endpoint["records"], **records}, "in_dns": True}
 
-    def members_of_hsm(self, inventory: Mapping[str, Any]) -> dict[str, Any]:
-        members = {}
+    def members_of_hsm(self, inventory: Inventory) -> Inventory:
+        members: Inventory = {}
         for member in _OF_THE_HSM:
             if inventory[member] is None and self._previous.get(member) is not None:
                 members[member] = self._previous[member]
@@ -271,12 +288,12 @@ class _Merge:
             members["is_locked_above"] = True
         return members
 
-    def backups(self, inventory: Mapping[str, Any]) -> dict[str, Any]:
+    def backups(self, inventory: Inventory) -> Inventory:
         """Return the recorded backups and their account, if the container is still the same."""
         container = recorded_container(inventory).lower()
         if not container or container != recorded_container(self._previous).lower():
             return {}
-        members = {}
+        members: Inventory = {}
         if not inventory[BACKUP_CONTAINER]["listed"] and self._previous.get("backups"):
             members["backups"] = self._previous["backups"]
             self._note("backups")
@@ -285,7 +302,7 @@ class _Merge:
             self._note("backup_account")
         return members
 
-    def roles(self, inventory: Mapping[str, Any]) -> list[_Entry]:
+    def roles(self, inventory: Inventory) -> list[RoleEntry]:
         """Return the role assignments, with the recorded ones of single keys if unread."""
         if inventory["key_roles_known"]:
             return list(inventory["roles"])
@@ -298,7 +315,7 @@ class _Merge:
             self._note("key_roles")
         return sorted([*inventory["roles"], *recorded], key=lambda role: str(role["name"]))
 
-    def canaries(self, canaries: Sequence[_Entry]) -> list[_Entry]:
+    def canaries(self, canaries: Sequence[CanaryEntry]) -> list[CanaryEntry]:
         merged = list(canaries)
         for recorded in self._previous.get("canaries") or ():
             path = path_of("canaries", recorded["name"], recorded["version"])

@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from drengine.model.endpoints import Endpoint
 from drengine.model.extensions import AzureRole, DiagnosticSetting
 from drengine.model.ids import region_key
+from drengine.model.inventory import Inventory
 from drengine.model.plan_summary import PlannedKit, PlanSummary
 from drengine.model.resources import Change
 
 KIT: Final = "kit"
 """The member of a plan's summary that has its `SignedEstate`."""
 
+_T = TypeVar("_T")
 _REGION: Final = "region"
 _FIREWALL_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
 _HSM_TYPE: Final = "/providers/microsoft.keyvault/managedhsms/"
@@ -98,7 +100,7 @@ class SignedEstate:
         return {"new": new} if new else {}
 
 
-def known_in(inventory: Mapping[str, Any]) -> tuple[str, ...]:
+def known_in(inventory: Inventory) -> tuple[str, ...]:
     """Return what an owner signs of an inventory: its parties, regions, firewall and roles."""
     settings = [*regions_in(inventory), *firewall_in(inventory)] if inventory.get("hsm") else []
     entries = {setting.known_as for setting in settings}
@@ -116,14 +118,14 @@ def parties_among(known: Iterable[str]) -> Iterator[str]:
     return (entry for entry in known if not entry.startswith((f"{_REGION} ", "firewall ", "role ")))
 
 
-def regions_in(inventory: Mapping[str, Any]) -> list[Setting]:
+def regions_in(inventory: Inventory) -> list[Setting]:
     """Return the regions of an inventory's HSM."""
     hsm = inventory["hsm"]
     regions = (hsm.get("location"), *_as_list(hsm.get("regions")))
     return [Setting(_REGION, region_key(str(region))) for region in regions if region]
 
 
-def firewall_in(inventory: Mapping[str, Any]) -> list[Setting]:
+def firewall_in(inventory: Inventory) -> list[Setting]:
     """Return the firewall that a rebuild would set. What isn't recorded gets Azure's default."""
     hsm = inventory["hsm"]
     network = hsm["network"] if isinstance(hsm.get("network"), Mapping) else {}
@@ -138,20 +140,20 @@ def firewall_in(inventory: Mapping[str, Any]) -> list[Setting]:
     return settings
 
 
-def role_assignments_in(inventory: Mapping[str, Any]) -> list[RecordedRole]:
+def role_assignments_in(inventory: Inventory) -> list[RecordedRole]:
     """Return the role assignments of an inventory's HSM."""
     return [
         RecordedRole(str(row.get("role")), str(row.get("scope")), str(row.get("principal")))
         for row in _as_list(inventory.get("roles"))
-        if isinstance(row, Mapping)
+        if isinstance(row, Mapping)  # type: ignore[redundant-expr]  # the file may be edited
     ]
 
 
-def _as_list(value: object) -> Sequence[Any]:
+def _as_list(value: Sequence[_T] | None) -> Sequence[_T]:
     return value if isinstance(value, (list, tuple)) else ()
 
 
-def _parties_in(inventory: Mapping[str, Any]) -> set[str]:
+def _parties_in(inventory: Inventory) -> set[str]:
     """Return an inventory's principals, identities, subnets, DNS zones and log destinations."""
     found = {str(one.get("principal") or "") for one in inventory.get("roles") or ()}
     found.update(map(str, (inventory.get("hsm") or {}).get("identities") or ()))

@@ -18,6 +18,7 @@ from math import inf
 from typing import Any, Final
 
 from drengine.model.backup_folders import folder_time_ms, is_folder_of
+from drengine.model.inventory import LineageEntry
 from drengine.model.standby import OF_TAG, REFRESHED_TAG
 from drengine.model.times import instant_ms, utc_seconds
 
@@ -112,7 +113,7 @@ class Lineage:
             name, before = began.predecessor, began.at_ms
             until = until if began.since is Since.REFRESHED else began.at_ms
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> LineageEntry:
         """Return it as an inventory and a plan store it."""
         return {
             "successions": [

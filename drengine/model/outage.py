@@ -8,11 +8,12 @@ from either, the auto-heal deadline of a new outage would seem to have passed.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from drengine.model.cloud import Database, KeyLoss
+from drengine.model.inventory import Inventory
 from drengine.model.keep_known import last_read_at
 from drengine.model.times import MINUTE_MS, instant_ms
 
@@ -67,7 +68,7 @@ def date_losses(
     instance: str,
     inaccessible: Iterable[Database],
     log: Iterable[KeyLoss],
-    inventory: Mapping[str, Any],
+    inventory: Inventory,
 ) -> list[InaccessibleDatabase]:
     """Return an instance's inaccessible databases, with what is known of when they lost their key.
 
@@ -117,7 +118,7 @@ def _last_loss(entries: Iterable[KeyLoss], online_ms: int) -> tuple[str, bool]:
     return lost_at, has_window_ended
 
 
-def _recorded_statuses(inventory: Mapping[str, Any], instance: str) -> tuple[dict[str, str], int]:
+def _recorded_statuses(inventory: Inventory, instance: str) -> tuple[dict[str, str], int]:
     """Return each database's status by its name in lower case, and when they were read."""
     for recorded in inventory.get("instances") or ():
         if str(recorded["id"]).rpartition("/")[2].lower() == instance.lower():

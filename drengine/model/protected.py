@@ -10,6 +10,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.ids import part_of_id
+from drengine.model.inventory import Inventory, OptionalMember
 from drengine.model.key_users import principal_of
 
 PROTECTED: Final = "protected_sha256"
@@ -18,7 +19,7 @@ PROTECTED: Final = "protected_sha256"
 STANDBY: Final = "standby"
 FAILOVER_GROUP: Final = "failover group"
 _ENDPOINT: Final = "private endpoint"
-_MEMBERS: Final = {
+_MEMBERS: Final[Mapping[str, OptionalMember]] = {
     Lock.NOUN: Lock.MEMBER,
     DiagnosticSetting.NOUN: DiagnosticSetting.MEMBER,
     _ENDPOINT: "endpoints",
@@ -114,9 +115,7 @@ class Protected:
         )
 
 
-def protected_in(
-    inventory: Mapping[str, Any], hsm: NamedHsm, standby_ids: Iterable[str]
-) -> Protected:
+def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]) -> Protected:
     """Return the standbys, and the consumers and safeguards of an inventory that was just taken."""
     found = {Resource(one.lower(), STANDBY) for one in standby_ids}
     moved = {}
@@ -125,8 +124,8 @@ def protected_in(
             found.add(Resource(one["id"].lower(), kind_of(MANAGED_INSTANCE).singular))
         else:
             moved[one["id"].lower()] = uri.partition("://")[2].partition("/")[0].partition(":")[0]
-    for one in inventory.get("consumers") or ():
-        found.add(Resource(one["id"].lower(), kind_of(one["type"]).singular))
+    for consumer in inventory.get("consumers") or ():
+        found.add(Resource(consumer["id"].lower(), kind_of(consumer["type"]).singular))
     return Protected(
         frozenset((*found, *_safeguards(inventory))),
         moved,
@@ -138,14 +137,14 @@ def protected_in(
     )
 
 
-def _safeguards(inventory: Mapping[str, Any]) -> Iterator[Resource]:
+def _safeguards(inventory: Inventory) -> Iterator[Resource]:
     for kind in (Lock, DiagnosticSetting):
         for one in inventory.get(kind.MEMBER) or ():
             path = f"{inventory['hsm']['id']}/providers/{kind.TYPE}/{one['name']}"
             yield Resource(path.lower(), kind.NOUN)
-    for one in inventory.get(_MEMBERS[_ENDPOINT]) or ():
-        yield Resource(one["id"].lower(), _ENDPOINT)
-    for one in inventory.get(_MEMBERS[FAILOVER_GROUP]) or ():
+    for endpoint in inventory.get("endpoints") or ():
+        yield Resource(endpoint["id"].lower(), _ENDPOINT)
+    for group in inventory.get("failover_groups") or ():
         # Each region has its own id for a group, and a failover must not look like a loss.
-        member = min(one["primary"].lower(), one["secondary"].lower()) or one["id"].lower()
-        yield Resource(f"{member}/failovergroups/{one['name'].lower()}", FAILOVER_GROUP)
+        member = min(group["primary"].lower(), group["secondary"].lower()) or group["id"].lower()
+        yield Resource(f"{member}/failovergroups/{group['name'].lower()}", FAILOVER_GROUP)

@@ -7,11 +7,12 @@ short-term policy, and the rest is the long-term policy; what isn't kept has no 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final, cast
+
+from drengine.model.inventory import RetentionEntry
 
 EVERY: Final = ("weekly", "monthly", "yearly")
-DEFAULT: Final[Mapping[str, Any]] = {"days": 7}
+DEFAULT: Final[RetentionEntry] = {"days": 7}
 """The retention of a new database."""
 
 _MOST_DAYS: Final = 35
@@ -23,7 +24,7 @@ _TWELFTHS: Final = (12 * 365, 365, 12 * 7, 12)
 """A year, a month, a week and a day in twelfths of a day, so that P12M equals P1Y."""
 
 
-def recorded_retention(recorded: object) -> dict[str, Any] | None:
+def recorded_retention(recorded: object) -> RetentionEntry | None:
     """Return the valid fields of an inventory's entry; None if it records no retention."""
     if not isinstance(recorded, dict):
         return None
@@ -33,15 +34,15 @@ def recorded_retention(recorded: object) -> dict[str, Any] | None:
     if "yearly" in found:
         week = recorded.get("week_of_year")
         found["week_of_year"] = week if _is_within(week, _WEEKS) else 1
-    return found
+    return cast("RetentionEntry", found)
 
 
-def lengthened(now: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
+def lengthened(now: RetentionEntry, before: RetentionEntry) -> RetentionEntry:
     """Return `now` with each field raised to its earlier value; nothing is ever shortened.
 
     A period that isn't understood is kept, because it may be the longer one.
     """
-    found = dict(now)
+    found: RetentionEntry = {**now}
     if before.get("days", 0) > now.get("days", 0):
         found["days"] = before["days"]
     for every in EVERY:
@@ -53,12 +54,12 @@ def lengthened(now: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, A
     return found
 
 
-def long_term(retention: Mapping[str, Any]) -> dict[str, Any]:
+def long_term(retention: RetentionEntry) -> dict[str, str]:
     """Return the periods of the long-term policy; empty if there is none."""
     return {every: retention[every] for every in EVERY if every in retention}
 
 
-def unknown_periods(retention: Mapping[str, Any]) -> list[str]:
+def unknown_periods(retention: RetentionEntry) -> list[str]:
     """Return the periods that can't be compared."""
     return [str(span) for span in long_term(retention).values() if _length(span) is None]
 

@@ -5,12 +5,13 @@ A standby has the security domain and the keys of a production HSM.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from drengine.model.cloud import HsmResource
+from drengine.model.inventory import Inventory, StandbyEntry, objects_in
 
 OF_TAG: Final = "drengine-standby-of"
 REFRESHED_TAG: Final = "drengine-standby-refreshed"
@@ -73,16 +74,13 @@ def inherited_standbys(
     return [hsm for hsm in standbys if hsm.tags.get(STATE_TAG) == StandbyState.READY]
 
 
-def recorded_standbys(inventory: Mapping[str, Any]) -> dict[str, Mapping[str, Any]]:
+def recorded_standbys(inventory: Inventory) -> dict[str, StandbyEntry]:
     """Return the standbys of an inventory, by their names in lower case."""
-    listed = inventory.get("standbys")
-    if not isinstance(listed, list):
-        return {}
-    entries = (entry for entry in listed if isinstance(entry, dict) and entry.get("name"))
+    entries = (entry for entry in objects_in(inventory.get("standbys")) if entry.get("name"))
     return {str(entry["name"]).lower(): entry for entry in entries}
 
 
-def standby_entries(source: str, hsms: Iterable[HsmResource]) -> list[dict[str, str]]:
+def standby_entries(source: str, hsms: Iterable[HsmResource]) -> list[StandbyEntry]:
     """Return what an inventory records of an HSM's standbys."""
     found = sorted(standbys_for(source, hsms), key=lambda hsm: hsm.id.lower())
     return [{"id": hsm.id, "name": hsm.name, "location": hsm.location} for hsm in found]

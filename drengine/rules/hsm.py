@@ -12,6 +12,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, Findings, Refusal, block, counted, ok, warn
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
+from drengine.model.inventory import RoleEntry, SecurityDomainEntry
 from drengine.model.lineage import SHARED_KEY, is_restorable, lineage_of
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
 from drengine.rules.backup_listing import listing_findings, unlisted_restore_point, was_compared
@@ -178,7 +179,8 @@ def recovery_level(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H01: security domain, quorum and inventory belong together, before anything is created."""
-    recorded, rule = facts["inventory"].get("security_domain"), "H01"
+    recorded: SecurityDomainEntry | None = facts["inventory"].get("security_domain")
+    rule = "H01"
     given: Mapping[str, Any] = ctx.plan["domain"]
     findings: list[Finding] = []
     if not recorded:
@@ -194,13 +196,8 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
                 " inventory with --sd-file next time.",
             )
         )
-    elif (
-        recorded
-        and recorded["sha256"] != given["sha256"]
-        and (
-            recorded["custodians"] != given["custodians"]
-            or recorded["required"] != given["required"]
-        )
+    elif recorded["sha256"] != given["sha256"] and (
+        recorded["custodians"] != given["custodians"] or recorded["required"] != given["required"]
     ):
         return (
             block(
@@ -210,7 +207,7 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
                 "Find the file that belongs to this HSM before anything is created.",
             ),
         )
-    elif recorded and recorded["sha256"] != given["sha256"]:
+    elif recorded["sha256"] != given["sha256"]:
         text = "the file's bytes differ from the inventory's record, its custodians are the same"
         findings.append(warn(rule, text, "It may be a later download of the same domain."))
     have = ctx.inputs.get("custodians")
@@ -443,7 +440,8 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The restore replaces role assignments: who keeps a way in?"""
-    roles, me, rule = facts["inventory"].get("roles"), ctx.where.principal, "LOCKOUT"
+    roles: list[RoleEntry] | None = facts["inventory"].get("roles")
+    me, rule = ctx.where.principal, "LOCKOUT"
     if roles is None:
         text = (
             "LOCK-OUT RISK: the restore replaces all role assignments, and no inventory lists those"

@@ -11,6 +11,7 @@ from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.inventory import HsmEntry
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
 
@@ -116,7 +117,8 @@ def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Names that the inventory or the operator protects are never a target."""
     target = str(ctx.inputs["target_hsm"]).lower()
     names = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
-    lost = (facts["inventory"].get("hsm") or {}).get("name") or ctx.inputs.get("source_hsm")
+    recorded: HsmEntry | None = facts["inventory"].get("hsm")
+    lost = (recorded or {}).get("name") or ctx.inputs.get("source_hsm")
     if str(lost).lower() != target or _against_old_name(facts):
         names.append(str(lost).lower())
     if target in names:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
@@ -13,6 +13,7 @@ from drengine.actions.lookup.storage_facts import backup_account
 from drengine.model.backup_folders import rehydrate_advice
 from drengine.model.cloud import StorageAccount
 from drengine.model.findings import STOPS, Finding, Severity, counted, named, warn
+from drengine.model.inventory import Inventory
 from drengine.model.storage_survival import (
     NEEDS_FAILOVER,
     REMEDY,
@@ -33,7 +34,7 @@ async def survival_findings(ctx: StepContext) -> list[Finding]:
 
 
 def storage_findings(
-    hsm: str, inventory: Mapping[str, Any], account: StorageAccount | None, hsm_suffix: str
+    hsm: str, inventory: Inventory, account: StorageAccount | None, hsm_suffix: str
 ) -> list[Finding]:
     """Return the same for an inventory and the account of its backups, if that was read."""
     if account is None:
@@ -53,7 +54,7 @@ def _name(resource_id: str) -> str:
 
 
 def _own_key(
-    hsm: str, inventory: Mapping[str, Any], account: StorageAccount, suffix: str
+    hsm: str, inventory: Inventory, account: StorageAccount, suffix: str
 ) -> Iterator[Finding]:
     """Yield whether reading the backups needs a key that is in them."""
     name = _name(account.id)
@@ -73,7 +74,7 @@ def _own_key(
         yield warn(_RULE, text, "Back up to an account that uses no key of this HSM.")
 
 
-def _archived(inventory: Mapping[str, Any]) -> Iterator[Finding]:
+def _archived(inventory: Inventory) -> Iterator[Finding]:
     """Yield which backups are archived. Older ones often are on purpose: that is only reported."""
     backups = list(inventory.get("backups") or ())
     if not (archived := [one for one in backups if one.get("archived")]):

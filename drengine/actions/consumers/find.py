@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -29,6 +29,7 @@ from drengine.model.findings import counted, named, ok
 from drengine.model.follow_up import CONSUMERS, mark_tasks
 from drengine.model.gather import each
 from drengine.model.ids import region_key
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.known_inputs import as_names
 from drengine.model.run import WORK_LEFT
@@ -120,7 +121,7 @@ class _Move:
 
 
 def _describe_move(
-    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Mapping[str, Any], users: KeyUsers
+    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
 ) -> _Move:
     name = str(ctx.values.get("target") or "")
     regions = regions_of(find_named(hsms, name))
@@ -135,7 +136,7 @@ def _describe_move(
 
 
 def _find_lost_region(
-    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Mapping[str, Any], users: KeyUsers
+    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
 ) -> str:
     """Return the region that the plan names as lost, or that was lost with an HSM; else empty."""
     written_off = str(ctx.values.get("region_lost_with") or "")
@@ -160,7 +161,7 @@ def _ids_to_switch(ctx: StepContext) -> set[str] | None:
 
 
 async def _already_on_target(
-    ctx: StepContext, move: _Move, inventory: Mapping[str, Any], users: KeyUsers
+    ctx: StepContext, move: _Move, inventory: Inventory, users: KeyUsers
 ) -> list[Consumer]:
     """Return the inventory's consumers that have moved to the target: the run still verifies them.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from drengine.model.cloud import Consumer, RoleAssignment
 from drengine.model.consumers import (
@@ -26,6 +26,7 @@ from drengine.model.hsm_roles import (
     WRAPPING,
     find_key_operations,
 )
+from drengine.model.inventory import Inventory
 from drengine.model.key_state import NO_OWN_ROLE
 from drengine.model.key_users import key_and_version, key_of_role
 
@@ -91,7 +92,7 @@ class BeforeLoss:
     no_groups: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, inventory: Mapping[str, Any]) -> BeforeLoss:
+    def of(cls, inventory: Inventory) -> BeforeLoss:
         """Return what an inventory records."""
         entries = inventory.get("consumers") or ()
         assignments = [

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.storage import sas_facts
 from drengine.actions.lookup.target import used_keys
 from drengine.model.findings import Finding, named, warn
+from drengine.model.inventory import KeyEntry
 from drengine.model.times import DAY_MS, typed_ms, utc_seconds
 from drengine.shell import command
 
@@ -37,21 +38,22 @@ def _keys(ctx: StepContext) -> Iterator[_Dated]:
     inventory = inventory_of(ctx)
     uris = [str(one["protector"]["uri"]) for one in inventory["instances"]]
     used = used_keys(ctx.source, uris)
-    newest: dict[str, Mapping[str, Any]] = {}
+    newest: dict[str, KeyEntry] = {}
     for key in sorted(inventory["keys"], key=lambda one: one.get("created") or 0):
         newest[key["name"]] = key
 
-    def is_other(key: Mapping[str, Any]) -> bool:
+    def is_other(key: KeyEntry) -> bool:
         return (key["name"], key["version"]) not in used
 
     for key in sorted(inventory["keys"], key=is_other):
         is_used = not is_other(key)
-        if not key.get("exp") or not (is_used or (key is newest[key["name"]] and key["enabled"])):
+        expires = key.get("exp")
+        if not expires or not (is_used or (key is newest[key["name"]] and key["enabled"])):
             continue
         kid = f"{ctx.source.uri}keys/{key['name']}/{key['version']}"
         what = "databases go down when it does" if is_used else _STILL_DECRYPTS
         renew = command("az keyvault key set-attributes --id {} --expires DATE", kid)
-        yield f"key {key['name']}", int(key["exp"]) * 1000, f"Rotate it ({what}), or: {renew}"
+        yield f"key {key['name']}", int(expires) * 1000, f"Rotate it ({what}), or: {renew}"
 
 
 def _sas(ctx: StepContext) -> Iterator[_Dated]:

@@ -45,6 +45,7 @@ from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, 
 from drengine.model.cloud import Operation, OperationState, OperationStatus, find_named
 from drengine.model.consumers import kind_of
 from drengine.model.findings import STOPS, Finding, Findings, Severity, counted, named, ok, warn
+from drengine.model.inventory import Inventory
 from drengine.model.keep_known import (
     KEPT_RESOURCES,
     UNREAD,
@@ -237,11 +238,11 @@ class TakeInventory(Action):
             unread["subjects"] = {note: notes[note] for note in unread["notes"]}
         return {"sha256": kept, "keys": len(inventory["keys"]), "unread": unread}
 
-    def previous(self, ctx: StepContext) -> dict[str, Any]:
+    def previous(self, ctx: StepContext) -> Inventory:
         """Return the inventory from which the new one keeps what can't be read; it may be empty."""
         return earlier_inventory(ctx, given_object(ctx.inputs, "previous_inventory"))
 
-    def completed(self, ctx: StepContext, inventory: dict[str, Any]) -> dict[str, Any]:
+    def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
         """Return the inventory as it is stored."""
         del ctx
         return inventory

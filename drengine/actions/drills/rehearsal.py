@@ -25,6 +25,7 @@ from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.model.cloud import key_entry
 from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import group_id
@@ -113,7 +114,7 @@ async def prove_key(
     try:
         canary = await make_canary(source, key, secrets.token_bytes, now_ms)
         found = replace(found, kid=kid_on(found.kid, host)) if host else found
-        outcome, why = await use_canary(copy, found, key.to_json(), canary, now_ms)
+        outcome, why = await use_canary(copy, found, key_entry(key), canary, now_ms)
     except AzureError as error:
         outcome, why = outcome_of_refusal(error, key, now_ms)
     return {**row, "outcome": outcome, **({"why": why} if why else {})}

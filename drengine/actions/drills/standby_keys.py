@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
@@ -15,6 +15,7 @@ from drengine.errors import AzureError
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import STOPS, Finding, counted, named, warn
 from drengine.model.gather import each
+from drengine.model.inventory import KeyEntry
 from drengine.model.key_users import gap_text
 from drengine.model.standby import StandbyState, standby_of
 from drengine.model.times import DAY_MS, instant_ms
@@ -26,8 +27,6 @@ READ_ADVICE: Final = (
 _REFRESH: Final = "Refresh it now: drengine explain mhsm-standby-refresh"
 _MOST_SECONDS: Final = 300.0
 """A standby that doesn't respond must not keep the daily check from ending."""
-
-_Version = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +50,8 @@ class Compared:
 
 
 def needed_versions(
-    used: Collection[tuple[str, str]], versions: Iterable[_Version]
-) -> list[_Version]:
+    used: Collection[tuple[str, str]], versions: Iterable[KeyEntry]
+) -> list[KeyEntry]:
     """Return those of the source's versions that are in use.
 
     A key without a version means its newest enabled one. Times are in whole seconds, so several
@@ -73,11 +72,11 @@ def needed_versions(
 
 
 async def compare_keys(
-    cloud: Cloud, standby: HsmResource, needed: Sequence[_Version], refreshed_ms: int
+    cloud: Cloud, standby: HsmResource, needed: Sequence[KeyEntry], refreshed_ms: int
 ) -> Compared:
     """Read the needed keys on a standby, with one listing each."""
 
-    def labels(versions: Iterable[_Version], *, is_younger: bool) -> list[str]:
+    def labels(versions: Iterable[KeyEntry], *, is_younger: bool) -> list[str]:
         some = (one for one in versions if (_created_ms(one) > refreshed_ms) is is_younger)
         return sorted(f"{one['name']}/{one['version'][:8]}" for one in some)
 
@@ -97,14 +96,14 @@ async def compare_keys(
     return Compared(labels(lacks, is_younger=True), labels(lacks, is_younger=False))
 
 
-def _created_ms(version: _Version) -> int:
+def _created_ms(version: KeyEntry) -> int:
     return 1000 * int(version.get("created") or 0)
 
 
 async def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> list[Finding]:
     """Return which keys in use each standby lacks, and whether it is refreshed at all."""
     inventory = inventory_of(ctx)
-    uris = [one["protector"]["uri"] for one in inventory["instances"]]
+    uris: list[str | None] = [one["protector"]["uri"] for one in inventory["instances"]]
     for consumer in inventory.get("consumers") or ():
         uris += [consumer.get("key_uri"), consumer.get("used_uri")]
     used = used_keys(ctx.source, map(str, filter(None, uris)))
@@ -113,7 +112,7 @@ async def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> lis
 
 
 async def _findings_of(
-    ctx: StepContext, hsm: HsmResource, needed: Sequence[_Version]
+    ctx: StepContext, hsm: HsmResource, needed: Sequence[KeyEntry]
 ) -> list[Finding]:
     standby = standby_of(hsm)
     refreshed_ms = instant_ms(standby.refreshed_at) if standby else None

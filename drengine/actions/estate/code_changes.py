@@ -12,10 +12,11 @@ from typing import Any, Final
 
 from drengine.actions.inventory.compare_endpoints import connection_of
 from drengine.ceremony.documents.terraform import Managed, hcl
-from drengine.model.cloud import FailoverGroup, HsmResource, Protector, RoleAssignment
+from drengine.model.cloud import FailoverGroup, HsmResource, Protector, RoleAssignment, hsm_entry
 from drengine.model.endpoints import Endpoint, connection_in
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.ids import is_same_id, name_for_hsm, part_of_id, region_key
+from drengine.model.inventory import HsmEntry, Inventory
 from drengine.model.lineage import PREDECESSOR_TAG
 
 HSM: Final = "azurerm_key_vault_managed_hardware_security_module"
@@ -42,7 +43,7 @@ class Before:
     name: str
     id: str
     uri: str
-    inventory: Mapping[str, Any]
+    inventory: Inventory
 
     def owns(self, resource: str) -> bool:
         """Whether an id is this HSM's, or that of something in or on it."""
@@ -135,7 +136,7 @@ def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> dict[str
     }
 
 
-def _hsm_arguments(hsm: Mapping[str, Any]) -> dict[str, object]:
+def _hsm_arguments(hsm: HsmEntry) -> dict[str, object]:
     return {
         "name": hsm.get("name"),
         "resource_group_name": part_of_id(str(hsm.get("id")), "resourceGroups"),
@@ -149,7 +150,7 @@ def _hsm_arguments(hsm: Mapping[str, Any]) -> dict[str, object]:
 
 def _hsm(before: Before, now: Now) -> Iterator[Edit]:
     old, hsm = before.inventory.get("hsm") or {}, now.hsm
-    arguments = _differing(_hsm_arguments(old) if old else {}, _hsm_arguments(hsm.to_json()))
+    arguments = _differing(_hsm_arguments(old) if old else {}, _hsm_arguments(hsm_entry(hsm)))
     edit = Edit(hsm.name, before.id, hsm.id, arguments)
     ignored: list[str] = []
     actual: dict[str, object] = {}

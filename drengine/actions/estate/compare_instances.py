@@ -20,13 +20,13 @@ from drengine.actions.sql.compare_rotation import (
 )
 from drengine.actions.sql.compare_settings import (
     TEAM,
-    Recorded,
     added_instances,
     of_each_instance,
     recorded_groups,
 )
 from drengine.actions.sql.lost_copies import link_command
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import InstanceEntry
 from drengine.model.key_state import Cause, KeyState
 from drengine.model.resources import Change, ConsumerChange, Next
 
@@ -41,7 +41,7 @@ async def serving_key_changes(ctx: StepContext) -> list[Change]:
 
 
 async def _compare_hsm(
-    reader: KeyStateReader, ctx: StepContext, recorded: Recorded
+    reader: KeyStateReader, ctx: StepContext, recorded: InstanceEntry
 ) -> list[Change]:
     before = recorded.get("protector")
     uri = str(before.get("uri")) if isinstance(before, dict) else ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from drengine.model.cloud import FailoverGroup, HsmResource, Protector
 from drengine.model.endpoints import Endpoint
 from drengine.model.findings import BRIEF, ok, warn
 from drengine.model.gather import each, gather
+from drengine.model.inventory import Inventory
 from drengine.model.run import WORK_LEFT
 from drengine.shell import command
 
@@ -66,7 +67,7 @@ class _Reader:
 
     ctx: StepContext
     hsm: HsmResource
-    inventory: Mapping[str, Any]
+    inventory: Inventory
     unread: dict[str, str] = field(default_factory=dict)
 
     async def now(self, state: Sequence[Managed]) -> code.Now:
@@ -134,7 +135,7 @@ class _Reader:
 def _lost(ctx: StepContext, hsm: HsmResource, state: Sequence[Managed]) -> list[code.Before]:
     """Return each HSM that the code may still describe, in the order of their losses."""
 
-    def before(name: str, inventory: Mapping[str, Any]) -> code.Before:
+    def before(name: str, inventory: Inventory) -> code.Before:
         uri = f"https://{name.lower()}.{ctx.where.hsm_suffix}"
         recorded = (inventory.get("hsm") or {}).get("id")
         return code.Before(name, str(recorded or _lost_id(name, hsm, state)), uri, inventory)

@@ -29,10 +29,11 @@ from drengine.actions.lookup.storage_facts import try_read
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter
-from drengine.model.cloud import find_named
+from drengine.model.cloud import find_named, hsm_entry
 from drengine.model.endpoints import (
     Endpoint,
     count_free_addresses,
+    endpoint_entry,
     is_same_network,
     subnet_in,
     zone_name,
@@ -40,6 +41,7 @@ from drengine.model.endpoints import (
 from drengine.model.first_endpoints import choose_first_endpoints
 from drengine.model.gather import each
 from drengine.model.ids import group_id, group_of, region_key
+from drengine.model.inventory import HsmEntry, InstanceEntry, Inventory
 from drengine.model.keep_known import is_kept
 from drengine.model.known_inputs import as_names
 from drengine.model.resources import Next, one_line
@@ -241,7 +243,7 @@ async def _find_resolved_endpoints(
 
 
 async def _recorded_endpoints(
-    ctx: StepContext, inventory: Mapping[str, Any], hsm: Mapping[str, Any]
+    ctx: StepContext, inventory: Inventory, hsm: HsmEntry
 ) -> list[Endpoint]:
     """Return the source's endpoints. What the inventory could not read is read from Azure."""
     name = str(hsm.get("name"))
@@ -260,7 +262,7 @@ async def _recorded_endpoints(
             for read in await read_endpoints(ctx.cloud, name, ctx.where.hsm_suffix, ids, recorded):
                 before = endpoints[read.id.lower()]
                 own = replace(read, hsm=before.hsm)  # it may be a predecessor's
-                now = Endpoint.from_json(own.to_json())
+                now = Endpoint.from_json(endpoint_entry(own))
                 is_outdated = is_kept(inventory, before.id)
                 endpoints[read.id.lower()] = _update(before, now, is_outdated=is_outdated)
     return [endpoints[key] for key in sorted(endpoints)]
@@ -281,19 +283,21 @@ def _update(before: Endpoint, now: Endpoint, *, is_outdated: bool) -> Endpoint:
     )
 
 
-async def _listed_source(ctx: StepContext) -> Mapping[str, Any]:
+async def _listed_source(ctx: StepContext) -> HsmEntry:
     """Return the source if Azure still lists it, as it does when only its region is lost."""
     if not (name := ctx.values.get("written_off")):
         return {}
     listed = find_named(await ctx.cloud.hsms.all(), str(name))
-    return listed.to_json() if listed else {}
+    return hsm_entry(listed) if listed else {}
 
 
-def _lost_regions(ctx: StepContext, inventory: Mapping[str, Any]) -> set[str]:
+def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
     """Return the regions of the HSM and the instances that are written off."""
     names = {name.lower() for name in as_names(ctx.values.get("written_off_instances"))}
     instances = inventory.get("instances") or ()
-    lost = [one for one in instances if one["name"].lower() in names]
+    lost: list[InstanceEntry | HsmEntry] = [
+        one for one in instances if one["name"].lower() in names
+    ]
     lost += [inventory["hsm"]] if inventory and ctx.values.get("written_off") else []
     living = [one for one in instances if one["name"].lower() not in names]
     regions = {region_key(str(one.get("location"))) for one in lost}
@@ -347,7 +351,7 @@ async def _is_group_gone(ctx: StepContext, resource: str) -> bool:
     return False
 
 
-def _firewall(source: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any] | None:
+def _firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str, Any] | None:
     """Return the rules of a private source; None if it was public, or a person chose others."""
     is_chosen = values.get("only_from") is not None or values.get("public_access") is False
     if not is_private_hsm(source) or is_chosen or values.get("allow_all_networks"):

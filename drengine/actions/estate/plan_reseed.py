@@ -37,6 +37,7 @@ from drengine.model.endpoints import Endpoint
 from drengine.model.follow_up import accepted_ids, item_id
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id, region_key
+from drengine.model.inventory import InstanceEntry, Inventory, objects_in
 from drengine.model.keep_known import last_read_at
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.resources import Change, Next
@@ -95,7 +96,7 @@ async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-def _dated(pairs: Mapping[_Key, Pair], inventory: Mapping[str, Any]) -> dict[_Key, Pair]:
+def _dated(pairs: Mapping[_Key, Pair], inventory: Inventory) -> dict[_Key, Pair]:
     """Return the pairs with the inventory's dates, and whether it has other roles for them."""
     dates, recorded = _creation_dates(inventory), _of_inventory(inventory)
     dated = {}
@@ -112,7 +113,7 @@ def _dated(pairs: Mapping[_Key, Pair], inventory: Mapping[str, Any]) -> dict[_Ke
     return dated
 
 
-def _last_read(inventory: Mapping[str, Any], pair: Pair) -> str:
+def _last_read(inventory: Inventory, pair: Pair) -> str:
     """Return the time of the oldest value that an inventory has of a group and its databases."""
     members = (pair.primary, pair.secondary)
     times = [last_read_at(inventory, member, "databases") for member in members]
@@ -251,12 +252,7 @@ def _as_planned(group: Mapping[str, Any], since: str) -> Pair | None:
     return Pair(name, name, primary["id"], secondary["id"], since=since, read_as_copies=copies)
 
 
-def _entries(doc: Mapping[str, Any], name: str) -> list[dict[str, Any]]:
-    listed = doc.get(name)
-    return [one for one in listed if isinstance(one, dict)] if isinstance(listed, list) else []
-
-
-def _of_inventory(inventory: Mapping[str, Any]) -> dict[_Key, Pair]:
+def _of_inventory(inventory: Inventory) -> dict[_Key, Pair]:
     """Return the groups of an inventory."""
     pairs = {}
     for view in primary_views(inventory):
@@ -266,16 +262,16 @@ def _of_inventory(inventory: Mapping[str, Any]) -> dict[_Key, Pair]:
     return pairs
 
 
-def _instances(inventory: Mapping[str, Any]) -> list[dict[str, Any]]:
-    listed = _entries(inventory, "instances")
+def _instances(inventory: Inventory) -> list[InstanceEntry]:
+    listed = objects_in(inventory.get("instances"))
     return [one for one in listed if INSTANCE_ID.fullmatch(str(one.get("id")))]
 
 
-def _creation_dates(inventory: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+def _creation_dates(inventory: Inventory) -> dict[str, dict[str, str]]:
     return {
         instance["id"].lower(): {
             str(one.get("name")).lower(): str(one.get("created") or "")
-            for one in _entries(instance, "databases")
+            for one in objects_in(instance.get("databases"))
         }
         for instance in _instances(inventory)
     }
@@ -477,7 +473,7 @@ async def group_changes(ctx: StepContext) -> list[Change]:
     return [*groups, *alone, *(one for some in databases for one in some)]
 
 
-def _lost_instance(recorded: Mapping[str, Any]) -> Change:
+def _lost_instance(recorded: InstanceEntry) -> Change:
     """Return an instance that was written off and has no partner, whatever Azure lists for it."""
     instance = str(recorded["id"])
     why = (
@@ -546,11 +542,12 @@ async def _without_secondary(
 
 
 async def _database_changes(
-    ctx: StepContext, recorded: Mapping[str, Any], written_off: Sequence[str], reseeded: set[str]
+    ctx: StepContext, recorded: InstanceEntry, written_off: Sequence[str], reseeded: set[str]
 ) -> list[Change]:
     instance, listed = str(recorded["id"]), dict[str, str]()
     names = {
-        str(one.get("name")).lower(): one.get("name") for one in _entries(recorded, "databases")
+        str(one.get("name")).lower(): one.get("name")
+        for one in objects_in(recorded.get("databases"))
     }
     why = "the recovery wrote its instance off" if is_among(instance, written_off) else ""
     try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import Any, Final, cast
+from typing import Any, Final, Literal, cast
 
 from drengine.actions.action import (
     Absent,
@@ -71,6 +71,7 @@ from drengine.model.cloud import Operation, OperationStatus, find_named
 from drengine.model.findings import block, counted, named, ok, warn
 from drengine.model.follow_up import CONSUMERS, FAILOVER_GROUPS
 from drengine.model.gather import each
+from drengine.model.inventory import OptionalMember
 from drengine.model.key_state import Cause
 from drengine.model.resources import Change, ConsumerChange, Next, one_line
 from drengine.model.restrictions import DENY_ASSIGNMENT
@@ -116,7 +117,7 @@ class Kind:
     compare: Callable[[StepContext], Awaitable[Sequence[Change]]]
     _: KW_ONLY
     left_out: Callable[[StepContext], Awaitable[Sequence[Change]]] | None = None
-    member: str = ""
+    member: OptionalMember | Literal[""] = ""
     is_often_unread: bool = False
     send: Callable[[StepContext, JsonObject], Awaitable[Operation | None]] = (
         send_to_resource_manager

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -39,6 +38,7 @@ from drengine.model.cloud import HsmResource, NewHsm, Operation, find_named
 from drengine.model.findings import Findings, block, ok
 from drengine.model.gather import each
 from drengine.model.ids import is_same_id, region_key
+from drengine.model.inventory import Inventory
 from drengine.model.lineage import predecessor_tag
 from drengine.model.tags import ChosenTags, choose_tags
 from drengine.model.times import instant_ms
@@ -90,7 +90,7 @@ def new_hsm(ctx: StepContext) -> NewHsm:
     )
 
 
-def retention_in(inventory: Mapping[str, Any]) -> int | None:
+def retention_in(inventory: Inventory) -> int | None:
     """Return the soft-delete retention that an inventory records, if Azure would accept it."""
     days = (inventory.get("hsm") or {}).get("soft_delete_days")
     return days if isinstance(days, int) and days in _RETENTION_DAYS else None

@@ -39,6 +39,7 @@ from drengine.model.cloud import Operation, OperationStatus, RoleAssignment
 from drengine.model.findings import block, counted, ok
 from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import RoleEntry
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10
@@ -267,7 +268,7 @@ def _roles_before(ctx: StepContext) -> list[RoleAssignment]:
     return [_assignment(role) for role in inventory_if_any(ctx).get("roles") or ()]
 
 
-def _assignment(role: Mapping[str, Any]) -> RoleAssignment:
+def _assignment(role: RoleEntry) -> RoleAssignment:
     return RoleAssignment(*(str(role.get(part, "")) for part in _PARTS))
 
 

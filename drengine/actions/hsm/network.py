@@ -27,9 +27,10 @@ from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.target import hsm_update_spec, our_target, target_hsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.cloud import HsmResource, Operation
+from drengine.model.cloud import HsmResource, Operation, hsm_entry
 from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_id, region_key
+from drengine.model.inventory import HsmEntry
 from drengine.model.resources import Change, Next
 from drengine.shell import command, subscription_option
 
@@ -133,7 +134,7 @@ async def _wanted(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
     """Return the rules to set now: those of before, unless an endpoint is still missing."""
     has_endpoints = await _has_endpoints(ctx, hsm)
     if planned_network(ctx).get("firewall") and needs_endpoint(ctx) and not has_endpoints:
-        return recorded_rules(hsm.to_json())  # people may have added a rule to let instances in
+        return recorded_rules(hsm_entry(hsm))  # people may have added a rule to let instances in
     return _for_now(ctx, _as_before(ctx), has_endpoint=has_endpoints)
 
 
@@ -242,13 +243,13 @@ def _further_regions(ctx: StepContext, hsm: HsmResource) -> Iterator[Finding]:
             )
 
 
-def is_private_hsm(hsm: Mapping[str, Any]) -> bool:
+def is_private_hsm(hsm: HsmEntry) -> bool:
     """Whether a recorded HSM has default Deny or no public access."""
     is_denied = str((hsm.get("network") or {}).get("defaultAction")).lower() == "deny"
     return is_denied or str(hsm.get("public_access")).lower() == "disabled"
 
 
-def recorded_rules(hsm: Mapping[str, Any]) -> dict[str, Any]:
+def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
     """Return the network properties of a recorded HSM, built from named fields."""
     before = hsm.get("network") or {}
     acls: dict[str, Any] = {name: before.get(name) or value for name, value in _DEFAULTS.items()}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from secrets import token_bytes
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.inventory.canaries import (
@@ -26,9 +26,10 @@ from drengine.actions.lookup.inventory import (
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import KeyVersion
+from drengine.model.cloud import KeyVersion, key_entry
 from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.gather import each
+from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, WORK_LEFT
 from drengine.shell import command
 
@@ -50,7 +51,7 @@ class ProveKeys(ReadAction):
         canaries = {(c["name"], c["version"]): c for c in inventory.get("canaries") or ()}
         used = used_versions(inventory["keys"], inventory.get("instances") or ())
 
-        async def prove(expected: Mapping[str, Any]) -> dict[str, Any]:
+        async def prove(expected: KeyEntry) -> dict[str, Any]:
             place = (str(expected["name"]), str(expected["version"]))
             row = _compared(expected, found.get(place))
             if (key := found.get(place)) is None:
@@ -89,15 +90,15 @@ async def _by_use_only(ctx: StepContext, data: HsmData) -> Verified:
     """Use keys of an HSM of which no inventory tells what it held."""
     keys = {(key.name, key.version): key for key in await data.keys()}
     members = [one for group in ctx.plan.get("groups") or () for one in group["members"]]
-    linked = [{"protector": one.get("protector")} for one in members]
-    used = used_versions((key.to_json() for key in keys.values()), linked) & keys.keys()
+    linked: list[InstanceEntry] = [{"protector": one.get("protector")} for one in members]
+    used = used_versions(map(key_entry, keys.values()), linked) & keys.keys()
 
     async def prove(place: tuple[str, str]) -> dict[str, Any]:
         key = keys[place]
         row = {"name": key.name, "version": key.version, "kty": key.kty, "status": "present"}
         try:
             made = await make_canary(data, key, token_bytes, ctx.now_ms)
-            outcome, why = await use_canary(data, key, key.to_json(), made, ctx.now_ms)
+            outcome, why = await use_canary(data, key, key_entry(key), made, ctx.now_ms)
         except AzureError as error:
             outcome, why = outcome_of_refusal(error, key, ctx.now_ms)
         return {**row, "public_key_equal": None, "canary": outcome, "why": why}
@@ -119,7 +120,7 @@ def _short(row: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _taken(inventory: Mapping[str, Any]) -> dict[str, Any]:
+def _taken(inventory: Inventory) -> dict[str, Any]:
     return {"taken_at": inventory.get("taken_at", "")}
 
 
@@ -129,7 +130,7 @@ def _odd_first(row: Mapping[str, Any]) -> tuple[bool, str, str]:
     return not is_odd, str(row["name"]), str(row["version"])
 
 
-def _compared(expected: Mapping[str, Any], found: KeyVersion | None) -> dict[str, Any]:
+def _compared(expected: KeyEntry, found: KeyVersion | None) -> dict[str, Any]:
     """Compare a key version with what the inventory records of it."""
     row: dict[str, Any] = {
         "name": expected["name"],
@@ -154,7 +155,7 @@ def _compared(expected: Mapping[str, Any], found: KeyVersion | None) -> dict[str
 
 _PUBLIC: Final = ("n", "e", "crv", "x", "y")
 
-_COMPARED: Final = {
+_COMPARED: Final[Mapping[Literal["enabled", "nbf", "exp", "tags", "key_ops"], str]] = {
     "enabled": "state (enabled or disabled)",
     "nbf": "activation date",
     "exp": "expiry",
@@ -164,7 +165,7 @@ _COMPARED: Final = {
 """What is compared beside the public key, as a person calls it."""
 
 
-def _changed(found: KeyVersion, expected: Mapping[str, Any]) -> list[str]:
+def _changed(found: KeyVersion, expected: KeyEntry) -> list[str]:
     """Name what is not as the inventory records it; what it does not record is not compared."""
 
     def plain(name: str, value: Any) -> Any:
@@ -203,7 +204,7 @@ def _gone_findings(
 
 
 def _work_for_gone(
-    ctx: StepContext, gone: Sequence[Mapping[str, Any]], inventory: Mapping[str, Any]
+    ctx: StepContext, gone: Sequence[Mapping[str, Any]], inventory: Inventory
 ) -> Iterator[str]:
     """Yield what people do about missing keys, and who is known to use one."""
     some = counted(

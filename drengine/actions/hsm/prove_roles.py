@@ -17,10 +17,12 @@ from drengine.actions.lookup.inventory import (
 from drengine.actions.lookup.target import keys_of
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.model.cloud import role_entry
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.findings import counted, named, ok, warn
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory, RoleEntry
 from drengine.model.known_inputs import as_names
 from drengine.model.run import WORK_LEFT
 from drengine.rules.roles import SHOWN, caution, removal, role_name
@@ -54,7 +56,7 @@ class ProveRoles(ReadAction):
         scopes = {"/", _ALL_KEYS, *(f"{_ALL_KEYS}/{key}".lower() for key in keys)}
         recorded = _by_key(inventory["roles"])
         expected = {key: role for key, role in recorded.items() if key[0] in scopes}
-        found = _by_key([assignment.to_json() for assignment in assignments])
+        found = _by_key([role_entry(assignment) for assignment in assignments])
         missing = sorted(expected[key] for key in expected.keys() - found.keys())
         extra = sorted(found[key] for key in found.keys() - expected.keys())
         evidence = {
@@ -100,7 +102,7 @@ class ProveRoles(ReadAction):
         return f"az keyvault role assignment list --hsm-name {ctx.target.name}"
 
 
-async def _find_owners(ctx: StepContext, inventory: Mapping[str, Any]) -> dict[str, str]:
+async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]:
     """Return a description of each identity of the HSM's consumers, by its lower-case id."""
     hsm = ctx.values.get("used_hsm")
     if not hsm:
@@ -142,7 +144,7 @@ def _list_tasks(
             yield f"{task} Check whether it needs that role; it must stay able to use its key"
 
 
-def _keys_compared(ctx: StepContext, inventory: Mapping[str, Any]) -> list[str]:
+def _keys_compared(ctx: StepContext, inventory: Inventory) -> list[str]:
     """Return the keys whose own role assignments are compared, those that instances use first."""
     used = _keys_in_use(ctx, inventory)
     prefix = f"{_ALL_KEYS}/"
@@ -153,7 +155,7 @@ def _keys_compared(ctx: StepContext, inventory: Mapping[str, Any]) -> list[str]:
     return [*sorted(used), *sorted(having - used), *sorted(others)][:_MOST_KEYS]
 
 
-def _keys_in_use(ctx: StepContext, inventory: Mapping[str, Any]) -> set[str]:
+def _keys_in_use(ctx: StepContext, inventory: Inventory) -> set[str]:
     """Return the keys of the inventory that instances have linked, in whatever letter case."""
     linked = {key.lower() for key in keys_of(_members(ctx))}
     return {key for key in keys_with_roles(inventory) if key.lower() in linked}
@@ -163,7 +165,7 @@ def _members(ctx: StepContext) -> list[Mapping[str, Any]]:
     return [member for group in ctx.plan.get("groups") or () for member in group["members"]]
 
 
-def _by_key(roles: Sequence[Mapping[str, Any]]) -> dict[tuple[str, str, str], list[str]]:
+def _by_key(roles: Sequence[RoleEntry]) -> dict[tuple[str, str, str], list[str]]:
     """Return each assignment (scope, role, principal) by the same in lower case.
 
     Role and principal are GUIDs and names of keys know no case: nothing else is in them.
@@ -195,7 +197,7 @@ async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
         if ctx.step and error.transient:
             raise  # a run tries again; a plan says what it knows
         return {**facts, "unread": error.message}
-    found = _by_key([one.to_json() for one in assignments])
+    found = _by_key([role_entry(one) for one in assignments])
     unknown = found.keys() - _by_key(inventory.get("roles") or ()).keys()
     facts["roles"] = _of_strangers(ctx, sorted(found[key] for key in unknown))
     return facts

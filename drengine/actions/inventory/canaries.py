@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final
 
 from drengine.actions.lookup.target import key_parts
 from drengine.actions.lookup.target_keys import why_unusable
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError, DrError
 from drengine.model.cloud import KeyVersion
+from drengine.model.inventory import CanaryEntry, CanaryTest, InstanceEntry, Inventory, KeyEntry
 from drengine.shell import command
 
 Place = tuple[str, str]
@@ -47,11 +48,9 @@ _STOPPED_BY_DATES: Final = frozenset({"wrapKey", "encrypt", "sign"})
 """A key that has expired, or is not valid yet, still unwraps and decrypts."""
 
 
-def used_versions(
-    keys: Iterable[Mapping[str, Any]], instances: Iterable[Mapping[str, Any]]
-) -> set[Place]:
+def used_versions(keys: Iterable[KeyEntry], instances: Iterable[InstanceEntry]) -> set[Place]:
     """Return which key versions of an inventory are proved by use."""
-    newest: dict[str, Mapping[str, Any]] = {}
+    newest: dict[str, KeyEntry] = {}
     names = set()
     for key in keys:
         names.add(str(key["name"]))
@@ -70,7 +69,7 @@ def used_versions(
     return used
 
 
-def needs_signing(inventory: Mapping[str, Any]) -> bool:
+def needs_signing(inventory: Inventory) -> bool:
     """Return whether making a canary takes the permission to sign, as for an HMAC-only key.
 
     The keys decide, not the canaries: an inventory taken without that permission lacks them.
@@ -94,7 +93,7 @@ def place_of(kid: str) -> Place:
 
 async def make_canary(
     data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes], now_ms: int
-) -> dict[str, Any] | None:
+) -> CanaryEntry | None:
     """Make a canary by kind and allowed operations; None where no use would prove anything."""
     if not key.enabled:
         return None
@@ -128,14 +127,14 @@ def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
 
 async def _seal(
     kind: str, call: Use, key: KeyVersion, aes: Sequence[str], secret: bytes
-) -> dict[str, str]:
+) -> CanaryTest:
     """Have the HSM wrap or encrypt a secret, and return the canary."""
     algorithms = [_OAEP] if key.kty.startswith("RSA") else aes
     algorithm, sealed = await _first_that_fits(call, key.kid, algorithms, secret)
     return _sealed_canary(kind, algorithm, sealed, secret)
 
 
-def _seal_with_public_key(key: KeyVersion, secret: bytes) -> dict[str, str]:
+def _seal_with_public_key(key: KeyVersion, secret: bytes) -> CanaryTest:
     """Encrypt a secret on this machine, for an RSA key that may only unwrap or decrypt."""
     kind = "unwrap" if "unwrapKey" in key.key_ops else "decrypt"
     from drengine.trust.jwk import encrypt_for  # noqa: PLC0415 - loads cryptography
@@ -143,7 +142,7 @@ def _seal_with_public_key(key: KeyVersion, secret: bytes) -> dict[str, str]:
     return _sealed_canary(kind, _OAEP, encrypt_for(key.to_json(), secret), secret)
 
 
-def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> dict[str, str]:
+def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> CanaryTest:
     return {
         "kind": kind,
         "algorithm": algorithm,
@@ -155,7 +154,7 @@ def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> d
 # Only the result's digest is kept: the result itself may be a MAC that an application accepts.
 async def _result_to_repeat(
     data: HsmData, key: KeyVersion, operation: str, value: bytes
-) -> dict[str, str]:
+) -> CanaryTest:
     """Use an AES key that cannot undo its own work; only the same key gives the same result."""
     call = _call_of(data, operation)
     algorithm, result = await _first_that_fits(call, key.kid, _REPEATABLE[operation], value)
@@ -189,8 +188,8 @@ async def _first_that_fits(
 async def use_canary(
     data: HsmData,
     found: KeyVersion,
-    expected: Mapping[str, Any],
-    canary: Mapping[str, Any] | None,
+    expected: KeyEntry,
+    canary: CanaryEntry | None,
     now_ms: int,
 ) -> tuple[str, str]:
     """Use a key of the target; return what came of it, and why.
@@ -236,9 +235,7 @@ def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple
     return "failed", error.message
 
 
-async def _repeat_canary(
-    data: HsmData, found: KeyVersion, canary: Mapping[str, Any]
-) -> tuple[str, str]:
+async def _repeat_canary(data: HsmData, found: KeyVersion, canary: CanaryEntry) -> tuple[str, str]:
     call = _call_of(data, canary["operation"])
     result = await call(found.kid, canary["algorithm"], unb64(canary["input"]))
     if hashlib.sha256(result).hexdigest() == canary["result_sha256"]:
@@ -247,7 +244,7 @@ async def _repeat_canary(
 
 
 async def _sign_canary(
-    data: HsmData, found: KeyVersion, expected: Mapping[str, Any], canary: Mapping[str, Any]
+    data: HsmData, found: KeyVersion, expected: KeyEntry, canary: CanaryEntry
 ) -> tuple[str, str]:
     algorithm = str(canary["algorithm"])
     message = command("drengine canary {}/{}", found.name, found.version).encode()

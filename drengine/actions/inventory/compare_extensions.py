@@ -106,7 +106,7 @@ async def _changes(
     kind: type[T],
     compare: Callable[[StepContext, _Target, T, Sequence[T]], Awaitable[Change]],
 ) -> list[Change]:
-    entries = inventory_if_any(ctx).get(kind.MEMBER)
+    entries: object = inventory_if_any(ctx).get(kind.MEMBER)  # the file may be edited
     if not entries:
         return []
     hsm, present, unread = await _read(ctx, kind)

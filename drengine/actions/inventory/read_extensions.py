@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
@@ -12,6 +12,7 @@ from drengine.model.backup_folders import account_of
 from drengine.model.canonical import encode
 from drengine.model.extensions import AzureRole, DiagnosticSetting, Lock
 from drengine.model.gather import each
+from drengine.model.inventory import BackupAccountEntry, ExtensionEntry, Inventory
 from drengine.model.key_users import Notes, note_failure
 
 _Kind = type[DiagnosticSetting] | type[AzureRole] | type[Lock]
@@ -35,11 +36,11 @@ def _own(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]
     ]
 
 
-async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> dict[str, Any]:
+async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> Inventory:
     """Return an inventory's member for each kind; it is None if the kind can't be read."""
-    inherited: dict[str, bool] = {}
+    inherited: Inventory = {}
 
-    async def member(kind: _Kind) -> list[dict[str, Any]] | None:
+    async def member(kind: _Kind) -> list[ExtensionEntry] | None:
         path = f"{hsm_id}/providers/{kind.TYPE}"
         try:
             listed = await cloud.resources.children(path)
@@ -52,18 +53,22 @@ async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> dict[str, 
         if docs and kind is AzureRole:
             temporary = await _temporary_assignments(cloud, hsm_id)
             docs = [doc for doc in docs if str(doc["id"]).lower() not in temporary]
-        entries = []
+        entries: list[ExtensionEntry] = []
         for doc in docs:
             try:
+                properties = kind.parse(doc).body()
                 # The name of a role assignment is a GUID that can't be used at another scope.
-                name = {} if kind is AzureRole else {"name": doc.get("name")}
-                entries.append({**name, "properties": kind.parse(doc).body()})
+                if kind is AzureRole:
+                    entries.append({"properties": properties})
+                else:
+                    entries.append({"name": doc["name"], "properties": properties})
             except ValueError as error:
                 notes[f"the {kind.NOUN} {doc['id']} is not recorded: {error}"] = str(doc["id"])
         return sorted(entries, key=encode)
 
     members = await each(member, _KINDS)
-    return {kind.MEMBER: found for kind, found in zip(_KINDS, members, strict=True)} | inherited
+    own = {kind.MEMBER: found for kind, found in zip(_KINDS, members, strict=True)}
+    return cast("Inventory", own) | inherited
 
 
 async def _temporary_assignments(cloud: Cloud, hsm_id: str) -> set[str]:
@@ -80,7 +85,7 @@ async def _temporary_assignments(cloud: Cloud, hsm_id: str) -> set[str]:
     return set()
 
 
-async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) -> dict[str, Any]:
+async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) -> Inventory:
     """Return an inventory's member for the storage account of the backups.
 
     It is None if the account can't be read, or is in no subscription that can be listed.
@@ -95,5 +100,11 @@ async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) ->
         found = None
     if found is None:
         return {"backup_account": None}
-    known = {"id": found.id, "location": found.location, "sku": found.sku}
-    return {"backup_account": {**known, "key_vault": found.key_vault, "key": found.key_name}}
+    account: BackupAccountEntry = {
+        "id": found.id,
+        "location": found.location,
+        "sku": found.sku,
+        "key_vault": found.key_vault,
+        "key": found.key_name,
+    }
+    return {"backup_account": account}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Database, Instance
 from drengine.model.findings import named
 from drengine.model.gather import each
+from drengine.model.inventory import RetentionEntry
 from drengine.model.keep_known import path_of
 from drengine.model.key_users import Notes, note_failure
 
@@ -19,7 +20,7 @@ _AT_ONCE: Final = 4
 
 async def read_retention(
     cloud: Cloud, instance: Instance, databases: Sequence[Database], notes: Notes
-) -> list[dict[str, Any] | None]:
+) -> list[RetentionEntry | None]:
     """Return the retention of each database; None if it can't be read or is inaccessible.
 
     After throttling, an outage or a refusal, the instance's other databases aren't requested: each
@@ -28,12 +29,12 @@ async def read_retention(
     errors: list[AzureError] = []
     unread: list[str] = []
 
-    async def read(database: Database) -> dict[str, Any] | None:
+    async def read(database: Database) -> RetentionEntry | None:
         if database.status == "Inaccessible":
             return None  # it may have lost its policies already
         if not any(error.transient or isinstance(error, NotAuthorized) for error in errors):
             try:
-                return dict(await cloud.sql.retention(instance.id, database.name))
+                return {**await cloud.sql.retention(instance.id, database.name)}
             except AzureError as error:
                 errors.append(error)
         unread.append(database.name)

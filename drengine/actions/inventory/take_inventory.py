@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final, cast
 
 from drengine.actions.inventory.canaries import make_canary, used_versions
 from drengine.actions.inventory.hsm_settings import read_settings
@@ -49,11 +49,29 @@ from drengine.model.cloud import (
     RoleAssignment,
     StorageTarget,
     find_named,
+    hsm_entry,
+    key_entry,
+    role_entry,
 )
 from drengine.model.consumers import SWITCHED, as_consumer, recorded
-from drengine.model.endpoints import GONE, Endpoint
+from drengine.model.endpoints import GONE, Endpoint, endpoint_entry
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, part_of_id, region_key
+from drengine.model.inventory import (
+    BackupEntry,
+    CanaryEntry,
+    ConsumerEntry,
+    DatabaseEntry,
+    EndpointEntry,
+    FailoverGroupEntry,
+    InstanceEntry,
+    InstanceKeyEntry,
+    Inventory,
+    KeyEntry,
+    ProtectorEntry,
+    SecurityDomainEntry,
+    StandbyEntry,
+)
 from drengine.model.keep_known import keep_known, path_of
 from drengine.model.key_users import (
     GAP_SUBJECTS,
@@ -94,14 +112,10 @@ class _Reading:
     """
 
     cloud: Cloud
-    previous: Mapping[str, Any]
+    previous: Inventory
     notes: Notes
     unread: set[str] = field(default_factory=set)
     gaps: dict[str, str] = field(default_factory=dict)
-
-    def recorded(self, member: str) -> list[Mapping[str, Any]]:
-        """Return the entries of a list in the previous inventory."""
-        return list(self.previous.get(member) or ())
 
 
 async def take_inventory(
@@ -109,15 +123,15 @@ async def take_inventory(
     where: CloudIdentity,
     *,
     hsm_name: str,
-    security_domain: Mapping[str, Any] | None,
+    security_domain: SecurityDomainEntry | None,
     taken_at: str,
     entropy: Callable[[int], bytes],
     container_url: str = "",
     notes: Notes,
     skipped: Sequence[str] = (),
     applications: Mapping[str, str] | None = None,
-    previous: Mapping[str, Any] | None = None,
-) -> dict[str, Any]:
+    previous: Inventory | None = None,
+) -> Inventory:
     """Read everything that a recovery must bring back.
 
     Parameters:
@@ -162,25 +176,25 @@ async def take_inventory(
     keys = sorted(keys, key=lambda k: (k.name, k.version))
     unread = [
         doc
-        for doc in reading.recorded("instances")
+        for doc in (reading.previous.get("instances") or ())
         if reading.unread & {path_of(doc["id"]), path_of(doc["id"], "keys")}
     ]
     used = used_versions(map(_head, keys), [*users["instances"], *unread])
     proved = [key for key in keys if (key.name, key.version) in used]
     is_large = len(keys) > MOST_WHOLE
-    inventory = {
+    inventory: Inventory = {
         "schema": INVENTORY_SCHEMA,
         "taken_at": taken_at,
-        "hsm": hsm.to_json(),
+        "hsm": hsm_entry(hsm),
         **await read_extensions(cloud, hsm.id, notes),
         "endpoints": await _endpoints(reading, where, hsm),
         "standbys": await _standbys(reading, hsm, hsms),
-        "security_domain": dict(security_domain) if security_domain else None,
+        "security_domain": {**security_domain} if security_domain else None,
         "keys": [
-            short_entry(key) if is_large and (key.name, key.version) not in used else key.to_json()
+            short_entry(key) if is_large and (key.name, key.version) not in used else key_entry(key)
             for key in keys
         ],
-        "roles": sorted((role.to_json() for role in roles), key=lambda r: str(r["name"])),
+        "roles": sorted(map(role_entry, roles), key=lambda r: str(r["name"])),
         "hsm_settings": await read_settings(data, notes),
         "key_roles_known": has_key_roles,
         "external_keys_known": all(key.external is not None for key in keys),
@@ -195,12 +209,12 @@ async def take_inventory(
     seen = {path_of(consumer.id): consumer for consumer in found.consumers}
     consumers = [
         _with_changed_key(entry, seen.get(path_of(entry["id"])))
-        for entry in reading.recorded("consumers")
+        for entry in (reading.previous.get("consumers") or ())
     ]
     return keep_known(inventory, {**reading.previous, "consumers": consumers}, reading.unread)
 
 
-def _with_changed_key(entry: Mapping[str, Any], seen: Consumer | None) -> Mapping[str, Any]:
+def _with_changed_key(entry: ConsumerEntry, seen: Consumer | None) -> ConsumerEntry:
     """Return what to keep of a consumer that was read in part: the record, with its present key."""
     before = str(entry.get("key_uri") or "")
     if seen is None or "/keys/" not in seen.key_uri or seen.key_uri.lower() == before.lower():
@@ -214,8 +228,14 @@ def _with_changed_key(entry: Mapping[str, Any], seen: Consumer | None) -> Mappin
     return {**entry, "key_uri": seen.key_uri, "used_uri": seen.used_uri}
 
 
-def _head(key: KeyVersion) -> dict[str, Any]:
-    return {name: getattr(key, name) for name in ("name", "version", "enabled", "created")}
+def _head(key: KeyVersion) -> KeyEntry:
+    return {
+        "name": key.name,
+        "version": key.version,
+        "kty": key.kty,
+        "enabled": key.enabled,
+        "created": key.created,
+    }
 
 
 def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
@@ -231,44 +251,44 @@ def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
     return hsm
 
 
-def short_entry(key: KeyVersion) -> dict[str, Any]:
+def short_entry(key: KeyVersion) -> KeyEntry:
     """Return what is recorded of an old version where there are very many.
 
     Whole public keys and tags would make the file larger than a plan takes.
     """
-    known = {
-        "name": key.name,
-        "version": key.version,
-        "kty": key.kty,
-        "enabled": key.enabled,
-        "created": key.created,
-    }
-    more = {"nbf": key.nbf, "exp": key.exp, "external": key.external}
-    known |= {name: value for name, value in more.items() if value}
+    known = _head(key)
+    if key.nbf:
+        known["nbf"] = key.nbf
+    if key.exp:
+        known["exp"] = key.exp
+    if key.external:
+        known["external"] = key.external
     if public := public_digest(key):
         known["public_sha256"] = public
     return known
 
 
-def inventory_bytes(inventory: Mapping[str, Any]) -> bytes:
+def inventory_bytes(inventory: Inventory) -> bytes:
     """Return an inventory as its file holds it: JSON with one entry of a list on each line."""
     members = []
-    for name in sorted(inventory):
-        value = inventory[name]
+    for name, value in sorted(inventory.items()):
         if isinstance(value, list) and value:
-            value = b"[\n" + b",\n".join(map(encode, value)) + b"\n]"
+            encoded = b"[\n" + b",\n".join(map(encode, value)) + b"\n]"
         else:
-            value = encode(value)
-        members.append(encode(name) + b": " + value)
+            encoded = encode(value)
+        members.append(encode(name) + b": " + encoded)
     return b"{\n" + b",\n".join(members) + b"\n}\n"
 
 
 async def _endpoints(
     reading: _Reading, where: CloudIdentity, hsm: HsmResource
-) -> list[dict[str, Any]]:
+) -> list[EndpointEntry]:
     if not hsm.private_endpoints:
         return []
-    before = {path_of(doc["id"]): Endpoint.from_json(doc) for doc in reading.recorded("endpoints")}
+    before = {
+        path_of(doc["id"]): Endpoint.from_json(doc)
+        for doc in (reading.previous.get("endpoints") or ())
+    }
     records = await read_records(reading.cloud, hsm.name, where.hsm_suffix, [*before.values()])
     reading.unread.update(map(path_of, records.errors))
     endpoints = await endpoints_with_records(
@@ -288,7 +308,7 @@ async def _endpoints(
             reading.notes[text] = f"{endpoint.id} unread"
         elif unread_zones or has_unknown_dns(endpoint):
             _note_unknown_record(reading.notes, endpoint, records, unread_zones)
-    return [endpoint.to_json() for endpoint in endpoints]
+    return [endpoint_entry(endpoint) for endpoint in endpoints]
 
 
 def _note_unknown_record(
@@ -307,10 +327,10 @@ def _note_unknown_record(
 
 async def _standbys(
     reading: _Reading, hsm: HsmResource, listed: Sequence[HsmResource]
-) -> list[dict[str, str]]:
+) -> list[StandbyEntry]:
     """Return the HSM's standbys. A recorded one that no list has is read by its id."""
     hsms = list(listed)
-    for standby in reading.recorded("standbys"):
+    for standby in reading.previous.get("standbys") or ():
         if find_named(listed, standby["name"]) is not None:
             continue
         try:
@@ -337,13 +357,13 @@ async def _roles(
         return found, False
 
 
-def _container_member(url: str, *, is_listed: bool) -> dict[str, Any]:
+def _container_member(url: str, *, is_listed: bool) -> Inventory:
     return {BACKUP_CONTAINER: {"url": url.rstrip("/"), "listed": is_listed}} if url else {}
 
 
 async def _backups(
     cloud: Cloud, hsm_name: str, container_url: str, notes: Notes
-) -> list[dict[str, Any]] | None:
+) -> list[BackupEntry] | None:
     """Return the newest backups; None if the storage account is closed to this machine."""
     if not container_url:
         return []
@@ -364,11 +384,12 @@ async def _backups(
     ]
     listings = await gather(*(cloud.storage.list_blobs(target, f"{folder}/") for folder in newest))
     place = {"container": target.container_url}
-    return [
+    entries = [
         {"folder": folder, **place, "contents": contents_digest(blobs), **listing_facts(blobs)}
         | archive_facts(blobs)
         for folder, blobs in zip(newest, listings, strict=True)
     ]
+    return cast("list[BackupEntry]", entries)
 
 
 async def _canaries(
@@ -377,8 +398,8 @@ async def _canaries(
     keys: Iterable[KeyVersion],
     entropy: Callable[[int], bytes],
     now_ms: int,
-) -> list[dict[str, Any]]:
-    async def one(key: KeyVersion) -> dict[str, Any] | None:
+) -> list[CanaryEntry]:
+    async def one(key: KeyVersion) -> CanaryEntry | None:
         try:
             return await make_canary(data, key, entropy, now_ms)
         except AzureError as error:
@@ -414,7 +435,7 @@ def _require_own_instances(search: KeyUsers, where: CloudIdentity) -> None:
             raise error
 
 
-async def _users(reading: _Reading, search: KeyUsers, skipped: Sequence[str]) -> dict[str, Any]:
+async def _users(reading: _Reading, search: KeyUsers, skipped: Sequence[str]) -> Inventory:
     """Return the members of an inventory that say who uses the keys."""
     instances, groups = await gather(
         each(lambda seen: _instance(reading, seen), search.instances, at_once=_AT_ONCE),
@@ -425,15 +446,18 @@ async def _users(reading: _Reading, search: KeyUsers, skipped: Sequence[str]) ->
     gaps = sorted({*_distinct_gaps(search), *reading.gaps, *written_off})
     known_subjects = search.gap_subjects | reading.gaps | written_off
     subjects = {gap: known_subjects[gap] for gap in gaps if known_subjects.get(gap)}
-    return {
+    members: Inventory = {
         "instances": sorted(instances, key=lambda doc: str(doc["id"])),
         "failover_groups": groups,
         "consumers": [recorded(consumer) for consumer in search.consumers],
         "subscriptions": list(search.subscriptions),
         "gaps": gaps,
-        **({GAP_SUBJECTS: subjects} if subjects else {}),
-        **({"roles_without_key_use": sorted(search.without_use)} if search.without_use else {}),
     }
+    if subjects:
+        members[GAP_SUBJECTS] = subjects
+    if search.without_use:
+        members["roles_without_key_use"] = sorted(search.without_use)
+    return members
 
 
 def _distinct_gaps(search: KeyUsers) -> set[str]:
@@ -453,10 +477,10 @@ def _unread_users(reading: _Reading, search: KeyUsers) -> Iterator[str]:
     failed = search.errors.keys() - {"/subscriptions"}
     searched = {subscription.lower() for subscription in search.subscriptions}
     current = {path_of(consumer.id): consumer for consumer in search.consumers}
-    for instance in reading.recorded("instances"):
+    for instance in reading.previous.get("instances") or ():
         if path_of(instance["id"]) in failed:
             yield path_of(instance["id"])
-    for consumer in reading.recorded("consumers"):
+    for consumer in reading.previous.get("consumers") or ():
         path = path_of(consumer["id"])
         if consumer["type"] in SWITCHED:  # it takes several reads, so it can be read in part
             is_unread = path in failed
@@ -477,7 +501,7 @@ async def _find_stranded(
     skipped: Sequence[str],
 ) -> set[str]:
     """Return the recorded users that the search lacks, because they are still on a predecessor."""
-    users = (*reading.recorded("instances"), *reading.recorded("consumers"))
+    users = (*(reading.previous.get("instances") or ()), *(reading.previous.get("consumers") or ()))
     seen = {path_of(consumer.id) for consumer in search.consumers}
     seen |= {path_of(running.instance.id) for running in search.instances}
     seen |= {path_of(stopped.instance.id) for stopped in search.stopped}
@@ -495,7 +519,7 @@ async def _find_stranded(
     return missing & stranded
 
 
-def _list_predecessors(hsm: HsmResource, previous: Mapping[str, Any]) -> list[str]:
+def _list_predecessors(hsm: HsmResource, previous: Inventory) -> list[str]:
     """Return the HSMs that this one has replaced. After a recovery, `previous` is of the last."""
     standby = standby_of(hsm)
     if standby and standby.state != StandbyState.TAKEN_OVER:
@@ -506,7 +530,7 @@ def _list_predecessors(hsm: HsmResource, previous: Mapping[str, Any]) -> list[st
     return [name for name in names if name != hsm.name.lower()]
 
 
-async def _instance(reading: _Reading, seen: InstanceWithKeys) -> dict[str, Any]:
+async def _instance(reading: _Reading, seen: InstanceWithKeys) -> InstanceEntry:
     try:
         databases = await _databases(reading, seen.instance)
     except AzureError as error:
@@ -515,23 +539,29 @@ async def _instance(reading: _Reading, seen: InstanceWithKeys) -> dict[str, Any]
         reading.unread.add(path)
         databases = []
     return {
-        **seen.instance.to_json(),
-        "keys": [key.to_json() for key in seen.rows],
-        "protector": seen.protector.to_json(),
+        **cast("InstanceEntry", seen.instance.to_json()),
+        "keys": [cast("InstanceKeyEntry", key.to_json()) for key in seen.rows],
+        "protector": cast("ProtectorEntry", seen.protector.to_json()),
         "databases": databases,
     }
 
 
-def _stopped_instance(reading: _Reading, stopped: StoppedInstance) -> dict[str, Any]:
+def _stopped_instance(reading: _Reading, stopped: StoppedInstance) -> InstanceEntry:
     """Return what a stopped instance shows of itself; `keep_known` adds what was last read."""
     instance = stopped.instance
     reading.unread.update((path_of(instance.id, "keys"), path_of(instance.id, "databases")))
     protector = Protector("", "AzureKeyVault", stopped.protector_uri, "", auto_rotation=False)
-    return {**instance.to_json(), "keys": [], "protector": protector.to_json(), "databases": []}
+    return {
+        **cast("InstanceEntry", instance.to_json()),
+        "keys": [],
+        "protector": cast("ProtectorEntry", protector.to_json()),
+        "databases": [],
+    }
 
 
-async def _databases(reading: _Reading, instance: Instance) -> list[dict[str, Any]]:
-    cloud, rows = reading.cloud, []
+async def _databases(reading: _Reading, instance: Instance) -> list[DatabaseEntry]:
+    cloud = reading.cloud
+    rows: list[DatabaseEntry] = []
     databases = await cloud.sql.databases(instance.id)
     policies = await read_retention(cloud, instance, databases, reading.notes)
     for database, retention in zip(databases, policies, strict=True):
@@ -543,7 +573,8 @@ async def _databases(reading: _Reading, instance: Instance) -> list[dict[str, An
             text = f"no canary row of {instance.name}/{database.name}"
             note_failure(reading.notes, text, path, error)
             reading.unread.add(path)
-        rows.append({**database.to_json(), "canary": canary, "retention": retention})
+        entry = cast("DatabaseEntry", database.to_json())
+        rows.append({**entry, "canary": canary, "retention": retention})
     return rows
 
 
@@ -554,15 +585,15 @@ def _place_of(resource_id: str, location: str) -> tuple[str, str]:
 
 async def _failover_groups(
     reading: _Reading, instances: Sequence[Instance]
-) -> list[dict[str, Any]]:
+) -> list[FailoverGroupEntry]:
     """Return the failover groups beside these instances, and note the recorded ones as unread."""
     places = {_place_of(instance.id, instance.location): instance for instance in instances}
     unread_places = {
         _place_of(instance["id"], instance["location"])
-        for instance in reading.recorded("instances")
+        for instance in (reading.previous.get("instances") or ())
         if path_of(instance["id"]) in reading.unread
     } - places.keys()
-    groups: dict[str, dict[str, Any]] = {}
+    groups: dict[str, FailoverGroupEntry] = {}
 
     async def list_groups(place: tuple[str, str]) -> None:
         try:
@@ -571,10 +602,12 @@ async def _failover_groups(
             reading.gaps[gap_text(error)] = gap_subject(path_of(*place, "failover_groups"), error)
             unread_places.add(place)
         else:
-            groups.update((path_of(group.id), group.to_json()) for group in listed)
+            groups.update(
+                (path_of(group.id), cast("FailoverGroupEntry", group.to_json())) for group in listed
+            )
 
     await each(list_groups, list(places))
-    for group in reading.recorded("failover_groups"):
+    for group in reading.previous.get("failover_groups") or ():
         path, place = path_of(group["id"]), _place_of(group["id"], group["location"])
         if path in groups:
             continue

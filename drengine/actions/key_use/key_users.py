@@ -7,7 +7,7 @@ error: it is returned as a gap, and the caller decides what a gap means.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final, cast
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import as_instance, is_among, keys_if_there
@@ -20,6 +20,7 @@ from drengine.model.consumers import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consu
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import BUILT_IN, allows_key_use
 from drengine.model.ids import is_same_id, part_of_id
+from drengine.model.inventory import InstanceKeyEntry, Inventory, ProtectorEntry, ResourceEntry
 from drengine.model.key_users import (
     InstanceWithKeys,
     KeyUsers,
@@ -37,12 +38,25 @@ MANY_INSTANCES: Final = 250
 """Resource Manager allows so many reads at once; beyond them, every 25 instances cost a second."""
 
 
+class _KnownInstance(ResourceEntry, total=False):
+    """What a search reads of an instance that an inventory, a plan or Resource Graph knows.
+
+    Attributes:
+        keys: an inventory has whole entries, a plan only their names.
+        key_uri: the protector, as Resource Graph shows it.
+    """
+
+    protector: ProtectorEntry
+    keys: Sequence[InstanceKeyEntry | str]
+    key_uri: str
+
+
 async def find_users(
     cloud: Cloud,
     where: CloudIdentity,
     hsm_name: str,
     *,
-    inventory: Mapping[str, Any] | None = None,
+    inventory: Inventory | None = None,
     quick: bool = False,
     only_likely: bool = False,
     skipped: Collection[str] = (),
@@ -73,7 +87,10 @@ async def find_users(
         search.errors[instances_path(subscription)] = error
     listed = list({one.id.lower(): one for one in instances.entries if one.id}.values())
     indexed = [one for one in others.consumers if one.type == MANAGED_INSTANCE]
-    known = [*(inventory.get("instances") or ()), *(one.to_json() for one in indexed)]
+    known = cast(
+        "list[_KnownInstance]",
+        [*(inventory.get("instances") or ()), *(one.to_json() for one in indexed)],
+    )
     listed += await search.unlisted(known, listed, skipped)
     candidates = [one for one in listed if not is_among(one.id, skipped)]
     asked = await search.most_likely(candidates, known) if quick or only_likely else candidates
@@ -176,18 +193,18 @@ def instances_path(subscription: str) -> str:
     return list_path(subscription, MANAGED_INSTANCE)
 
 
-def _subscriptions_in(inventory: Mapping[str, Any]) -> set[str]:
+def _subscriptions_in(inventory: Inventory) -> set[str]:
     users = [*(inventory.get("instances") or ()), *(inventory.get("consumers") or ())]
     ids = (str(one.get("id") or "") for one in (inventory.get("hsm") or {}, *users))
     return {part_of_id(one, "subscriptions").lower() for one in ids} - {""}
 
 
-def _recorded_protector(record: Mapping[str, Any]) -> str:
+def _recorded_protector(record: _KnownInstance) -> str:
     """Return the protector of an instance in an inventory, a plan or Resource Graph."""
     return str((record.get("protector") or {}).get("uri") or record.get("key_uri") or "")
 
 
-def _recorded_links(record: Mapping[str, Any]) -> list[str]:
+def _recorded_links(record: _KnownInstance) -> list[str]:
     """Return the linked keys of an instance in an inventory; a plan has only their names."""
     rows = record.get("keys") or ()
     return [str(row.get("uri") or "") for row in rows if isinstance(row, Mapping)]
@@ -210,13 +227,13 @@ class _Search:
 
     async def unlisted(
         self,
-        known: Iterable[Mapping[str, Any]],
+        known: Iterable[_KnownInstance],
         listed: Sequence[Instance],
         skipped: Collection[str],
     ) -> list[Instance]:
         """Return the known instances that no list had; one that can't be read, as it was known."""
 
-        async def read(doc: Mapping[str, Any]) -> Instance | None:
+        async def read(doc: _KnownInstance) -> Instance | None:
             try:
                 return await self._cloud.sql.get(str(doc["id"]))
             except AzureError as error:
@@ -229,7 +246,7 @@ class _Search:
         return [one for one in await each(read, asked) if one is not None]
 
     async def most_likely(
-        self, instances: Sequence[Instance], known: Iterable[Mapping[str, Any]]
+        self, instances: Sequence[Instance], known: Iterable[_KnownInstance]
     ) -> Sequence[Instance]:
         """Return the instances that the plan and the early search of a recovery ask for their keys.
 
@@ -268,7 +285,7 @@ class _Search:
         return InstanceWithKeys(instance, rows, protector.with_row(rows))
 
     async def stopped_consumers(
-        self, instances: Sequence[Instance], known: Sequence[Mapping[str, Any]]
+        self, instances: Sequence[Instance], known: Sequence[_KnownInstance]
     ) -> tuple[StoppedInstance, ...]:
         """Return the stopped instances whose `keyId` or whose records name a key of the HSM."""
 

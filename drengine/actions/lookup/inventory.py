@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import Objects, StepContext
 from drengine.errors import InputError, InputFileError
 from drengine.model.canonical import JsonObject, decode, encode, sha256_hex
 from drengine.model.cloud import KeyVersion, find_named
 from drengine.model.ids import region_key
+from drengine.model.inventory import Inventory
 from drengine.model.times import instant_ms, typed_ms, utc_text
 
 WHERE_IT_IS_LOST: Final = (
@@ -24,7 +25,7 @@ WHERE_IT_IS_LOST: Final = (
 INVENTORY_SCHEMA = "drengine/inventory/v1"
 
 
-_LAST_READ: Final[dict[str, dict[str, Any]]] = {}
+_LAST_READ: Final[dict[str, Inventory]] = {}
 """The inventory that was read last, by its SHA-256: each step and rule asks for it."""
 
 
@@ -45,7 +46,7 @@ def given_inventory(ctx: StepContext) -> JsonObject:
     return {"sha256": taken.outputs["sha256"], "path": "the inventory of this run"}
 
 
-def inventory_of(ctx: StepContext) -> dict[str, Any]:
+def inventory_of(ctx: StepContext) -> Inventory:
     """Return the inventory that the run is proved against.
 
     Raises:
@@ -61,7 +62,7 @@ def inventory_of(ctx: StepContext) -> dict[str, Any]:
     return read_inventory(ctx.objects, given)
 
 
-def inventory_if_any(ctx: StepContext) -> dict[str, Any]:
+def inventory_if_any(ctx: StepContext) -> Inventory:
     """Return the inventory as `inventory_of` does, an empty one where the run has none."""
     return inventory_of(ctx) if given_inventory(ctx) else {}
 
@@ -74,7 +75,7 @@ async def source_region(ctx: StepContext) -> str:
     return region_key(listed.location) if listed else ""
 
 
-def read_inventory(objects: Objects, given: Mapping[str, Any]) -> dict[str, Any]:
+def read_inventory(objects: Objects, given: Mapping[str, Any]) -> Inventory:
     """Return the inventory that an input names.
 
     Raises:
@@ -90,7 +91,7 @@ def read_inventory(objects: Objects, given: Mapping[str, Any]) -> dict[str, Any]
     return found
 
 
-def keys_with_roles(inventory: Mapping[str, Any]) -> set[str]:
+def keys_with_roles(inventory: Inventory) -> set[str]:
     """Return the keys whose own role assignments an inventory records; older ones read no key's."""
     if inventory.get("key_roles_known"):
         return {str(key["name"]) for key in inventory["keys"]}
@@ -109,7 +110,7 @@ _MEMBERS: Final = {"keys": ("name", "version", "kty"), "roles": ("scope", "role"
 """What each entry of a list must say for a recovery to be proved against it."""
 
 
-def missing_members(inventory: Mapping[str, Any]) -> list[str]:
+def missing_members(inventory: Inventory) -> list[str]:
     """Return what an inventory lacks that a later step would stop for."""
     lists = {name: inventory.get(name) for name in _MEMBERS}
     return [name for name, entries in lists.items() if not isinstance(entries, list)] + sorted(
@@ -123,7 +124,7 @@ def missing_members(inventory: Mapping[str, Any]) -> list[str]:
     )
 
 
-def parse_inventory(data: bytes, path: str) -> dict[str, Any]:
+def parse_inventory(data: bytes, path: str) -> Inventory:
     """Return the inventory in `data`.
 
     Raises:
@@ -133,7 +134,7 @@ def parse_inventory(data: bytes, path: str) -> dict[str, Any]:
         doc = _decoded(data)
         if doc["schema"] == INVENTORY_SCHEMA and isinstance(doc["keys"], list):
             taken = {"taken_at": _utc(doc["taken_at"])} if "taken_at" in doc else {}
-            return {**doc, **taken}
+            return cast("Inventory", {**doc, **taken})
     except ValueError as error:
         raise InputFileError(
             f"{path}: the inventory is damaged: {error}",

@@ -9,6 +9,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.errors import InputFileError, JournalDamaged
 from drengine.model.addresses import NamedHsm
+from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import given_object
 from drengine.model.lineage import Lineage, lineage_of
 
@@ -33,7 +34,7 @@ def lost_hsms(ctx: StepContext) -> list[NamedHsm]:
     return [ctx.source, *(NamedHsm(one, ctx.where.hsm_suffix) for one in names.values())]
 
 
-def earlier_inventory(ctx: StepContext, given: Mapping[str, Any] | None) -> dict[str, Any]:
+def earlier_inventory(ctx: StepContext, given: Mapping[str, Any] | None) -> Inventory:
     """Return the inventory from before an earlier loss; an empty one if it can't be read."""
     try:
         return read_inventory(ctx.objects, given) if given else {}

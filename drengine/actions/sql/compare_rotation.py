@@ -20,7 +20,6 @@ from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.compare_settings import (
     INSTANCES,
     TEAM,
-    Recorded,
     of_each_instance,
     recorded_groups,
     recorded_instances,
@@ -30,6 +29,7 @@ from drengine.errors import AzureError
 from drengine.model.cloud import FailoverGroup, Operation, Protector
 from drengine.model.gather import gather
 from drengine.model.ids import group_of, is_same_id
+from drengine.model.inventory import InstanceEntry
 from drengine.model.resources import Change, Next
 from drengine.shell import command
 
@@ -42,7 +42,7 @@ async def protector_changes(ctx: StepContext) -> list[Change]:
     return await of_each_instance(ctx, "automatic rotation", _compare)
 
 
-def _rotated(ctx: StepContext, recorded: Recorded) -> bool:
+def _rotated(ctx: StepContext, recorded: InstanceEntry) -> bool:
     """Whether it followed a key of the lost HSM; no recovery touches another protector."""
     protector = recorded.get("protector")
     return (
@@ -52,7 +52,7 @@ def _rotated(ctx: StepContext, recorded: Recorded) -> bool:
     )
 
 
-async def _compare(ctx: StepContext, recorded: Recorded) -> list[Change]:
+async def _compare(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
     if not _rotated(ctx, recorded):
         return []
     instance = str(recorded["id"])

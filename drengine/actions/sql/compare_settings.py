@@ -9,7 +9,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import is_stopped_now, short_name
@@ -20,6 +20,14 @@ from drengine.errors import AzureError
 from drengine.model.cloud import Database, Instance, Operation
 from drengine.model.gather import each
 from drengine.model.ids import group_of
+from drengine.model.inventory import (
+    DatabaseEntry,
+    FailoverGroupEntry,
+    InstanceEntry,
+    ProtectorEntry,
+    RetentionEntry,
+    objects_in,
+)
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.model.retention import (
     DEFAULT,
@@ -30,9 +38,6 @@ from drengine.model.retention import (
     unknown_periods,
 )
 from drengine.shell import command
-
-Recorded = Mapping[str, Any]
-"""An instance as an inventory has it."""
 
 Tags = Mapping[str, Mapping[str, str]]
 """Resource id -> its tags."""
@@ -49,28 +54,24 @@ _INSTANCE: Final = re.compile(
 _DATABASE: Final = re.compile(r"[^/\\?\x00-\x1f]*[^/\\?\x00-\x20.]")
 
 
-def entries(recorded: object) -> list[Recorded]:
-    """Return the objects in a list of an inventory, which may have been edited."""
-    return [one for one in recorded if isinstance(one, dict)] if isinstance(recorded, list) else []
-
-
-def recorded_instances(ctx: StepContext) -> list[Recorded]:
+def recorded_instances(ctx: StepContext) -> list[InstanceEntry]:
     """Return the managed instances of the inventory that have a valid id."""
-    listed = entries(inventory_if_any(ctx).get("instances"))
+    listed = objects_in(inventory_if_any(ctx).get("instances"))
     return [one for one in listed if _INSTANCE.fullmatch(str(one.get("id")))]
 
 
-async def added_instances(ctx: StepContext) -> list[Recorded]:
+async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
     """Return the instances with a key of a lost or the serving HSM that the inventory lacks."""
     recorded = [str(one["id"]) for one in recorded_instances(ctx)]
-    added: dict[str, Recorded] = {}
+    added: dict[str, InstanceEntry] = {}
     for name in sorted({one.name.lower() for one in (*lost_hsms(ctx), ctx.target)}):
         found = await find_users(ctx.cloud, ctx.where, name, skipped=recorded)
         raise_if_passing(found)
         for unread in found.expected & found.errors.keys():
             added.setdefault(unread, {"id": unread})
         for one in found.instances:
-            entry = {"id": one.instance.id, "protector": one.protector.to_json()}
+            protector = cast("ProtectorEntry", one.protector.to_json())
+            entry: InstanceEntry = {"id": one.instance.id, "protector": protector}
             added[one.instance.id.lower()] = entry
         for stopped in found.stopped:
             entry = {"id": stopped.instance.id, "protector": {"uri": stopped.protector_uri}}
@@ -78,17 +79,17 @@ async def added_instances(ctx: StepContext) -> list[Recorded]:
     return [added[key] for key in sorted(added)]
 
 
-def recorded_groups(ctx: StepContext, instance: str) -> list[Recorded]:
+def recorded_groups(ctx: StepContext, instance: str) -> list[FailoverGroupEntry]:
     """Return an instance's failover group as each region showed it when the inventory was taken."""
     return [
         group
-        for group in entries(inventory_if_any(ctx).get("failover_groups"))
+        for group in objects_in(inventory_if_any(ctx).get("failover_groups"))
         if instance.lower() in (str(group.get(role)).lower() for role in ("primary", "secondary"))
     ]
 
 
-def _recorded_databases(instance: Recorded) -> Iterator[tuple[str, Recorded]]:
-    for one in entries(instance.get("databases")):
+def _recorded_databases(instance: InstanceEntry) -> Iterator[tuple[str, DatabaseEntry]]:
+    for one in objects_in(instance.get("databases")):
         if isinstance(name := one.get("name"), str) and _DATABASE.fullmatch(name):
             yield name, one
 
@@ -96,15 +97,15 @@ def _recorded_databases(instance: Recorded) -> Iterator[tuple[str, Recorded]]:
 async def of_each_instance(
     ctx: StepContext,
     what: str,
-    compare: Callable[[StepContext, Recorded], Awaitable[Sequence[Change]]],
-    added: Sequence[Recorded] = (),
+    compare: Callable[[StepContext, InstanceEntry], Awaitable[Sequence[Change]]],
+    added: Sequence[InstanceEntry] = (),
 ) -> list[Change]:
     """Compare each recorded or added instance; one that can't be read doesn't block the others.
 
     Of a stopped instance, only the state of its key is returned, which names it in the result.
     """
 
-    async def unless_stopped(instance: Recorded) -> Sequence[Change]:
+    async def unless_stopped(instance: InstanceEntry) -> Sequence[Change]:
         changes = await of(instance)
         settings = [change for change in changes if not isinstance(change, ConsumerChange)]
         differs = any(change.next is not Next.NOTHING for change in settings)
@@ -112,7 +113,7 @@ async def of_each_instance(
             return []
         return changes
 
-    async def of(instance: Recorded) -> Sequence[Change]:
+    async def of(instance: InstanceEntry) -> Sequence[Change]:
         try:
             return await compare(ctx, instance)
         except AzureError as error:
@@ -136,7 +137,7 @@ async def retention_changes(ctx: StepContext) -> list[Change]:
 
 
 async def retention_changes_of(
-    ctx: StepContext, recorded: Recorded, *, online_only: bool = False
+    ctx: StepContext, recorded: InstanceEntry, *, online_only: bool = False
 ) -> list[Change]:
     """Return them for one instance. Other databases had nothing to lose, and aren't read."""
     instance = str(recorded["id"])
@@ -164,7 +165,9 @@ async def retention_changes_of(
     return [one for some in await each(compare, names, at_once=_AT_ONCE) for one in some]
 
 
-def _policies(instance: str, name: str, now: Recorded, before: Recorded) -> list[Change]:
+def _policies(
+    instance: str, name: str, now: RetentionEntry, before: RetentionEntry
+) -> list[Change]:
     """Return the long-term and the short-term policy of a database, if they were recorded."""
     wanted = lengthened(now, before)
 
@@ -184,7 +187,7 @@ def _policies(instance: str, name: str, now: Recorded, before: Recorded) -> list
     found = []
     if long_term(before):
         periods = long_term(wanted)
-        options = [
+        options: list[object] = [
             word for every, span in periods.items() for word in (f"--{every}-retention", span)
         ]
         options += ["--week-of-year", wanted["week_of_year"]] if "week_of_year" in wanted else []
@@ -200,13 +203,15 @@ def _policies(instance: str, name: str, now: Recorded, before: Recorded) -> list
     return found
 
 
-def _body(policy: str, retention: Recorded) -> dict[str, Any]:
+def _body(policy: str, retention: RetentionEntry) -> dict[str, Any]:
     """Return a whole policy: a PUT resets every field that it leaves out."""
     if policy == _SHORT:
         return {"properties": {"retentionDays": retention.get("days")}}
-    own = {f"{every}Retention": retention.get(every, "PT0S") for every in EVERY}
-    for name, field in (("week_of_year", "weekOfYear"), ("tier", "backupStorageAccessTier")):
-        own |= {field: retention[name]} if name in retention else {}
+    own: dict[str, object] = {f"{every}Retention": retention.get(every, "PT0S") for every in EVERY}
+    if "week_of_year" in retention:
+        own["weekOfYear"] = retention["week_of_year"]
+    if "tier" in retention:
+        own["backupStorageAccessTier"] = retention["tier"]
     return {"properties": own}
 
 
@@ -229,7 +234,7 @@ async def tag_changes(ctx: StepContext) -> list[Change]:
     return await of_each_instance(ctx, "tags", _tag_changes_of)
 
 
-async def _tag_changes_of(ctx: StepContext, recorded: Recorded) -> list[Change]:
+async def _tag_changes_of(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
     instance, found = str(recorded["id"]), []
     tagged = {name: tags for name, one in _recorded_databases(recorded) if (tags := _tags(one))}
     if not tagged and not _tags(recorded):
@@ -250,9 +255,9 @@ async def _tag_changes_of(ctx: StepContext, recorded: Recorded) -> list[Change]:
     return found
 
 
-def _tags(recorded: Recorded) -> dict[str, str]:
+def _tags(recorded: InstanceEntry | DatabaseEntry) -> dict[str, str]:
     tags = recorded.get("tags")
-    pairs = tags.items() if isinstance(tags, dict) else ()
+    pairs: Iterable[tuple[str, object]] = tags.items() if isinstance(tags, dict) else ()
     return {name: value for name, value in pairs if isinstance(value, str)}
 
 

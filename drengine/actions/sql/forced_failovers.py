@@ -8,10 +8,10 @@ group, and the activity log gets its entries late.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import SECONDARY, as_instance, short_name
@@ -21,6 +21,7 @@ from drengine.model.cloud import FailoverGroup
 from drengine.model.fail_back import LoggedFailover
 from drengine.model.gather import gather
 from drengine.model.ids import group_of, is_same_id, part_of_id
+from drengine.model.inventory import FailoverGroupEntry, Inventory, objects_in
 from drengine.model.keep_known import last_read_at
 from drengine.model.times import instant_ms, utc_seconds
 
@@ -103,16 +104,13 @@ class Failovers:
         return "it has not failed over"
 
 
-def primary_views(inventory: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def primary_views(inventory: Inventory) -> list[FailoverGroupEntry]:
     """Return one entry for each group of an inventory, without those whose ids aren't valid.
 
     An inventory has each group as both regions saw it. The primary's view counts.
     """
-    listed = inventory.get("failover_groups")
-    if not isinstance(listed, list):
-        return []
-    views = [view for view in listed if isinstance(view, dict)]
-    chosen: dict[tuple[str, frozenset[str]], Mapping[str, Any]] = {}
+    views = objects_in(inventory.get("failover_groups"))
+    chosen: dict[tuple[str, frozenset[str]], FailoverGroupEntry] = {}
     for view in sorted(views, key=lambda view: view.get("role") == SECONDARY):
         name = str(view.get("name") or "")
         members = [str(view.get("primary")), str(view.get("secondary"))]
@@ -121,7 +119,7 @@ def primary_views(inventory: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return list(chosen.values())
 
 
-def recorded_groups(inventory: Mapping[str, Any]) -> list[RecordedGroup]:
+def recorded_groups(inventory: Inventory) -> list[RecordedGroup]:
     """Return the failover groups of an inventory, with their roles when they were last read."""
     groups = []
     for view in primary_views(inventory):

@@ -23,6 +23,7 @@ from drengine.model.catalogue import Parameter
 from drengine.model.cloud import FailoverGroup, Instance
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
+from drengine.model.inventory import InstanceEntry
 from drengine.model.key_users import InstanceWithKeys, KeyUsers
 from drengine.model.known_inputs import as_names
 from drengine.model.stopped import start_command
@@ -131,7 +132,7 @@ async def _search(ctx: StepContext, given_up: Sequence[str]) -> KeyUsers:
     raise error
 
 
-def _described(instance: str) -> dict[str, str]:
+def _described(instance: str) -> InstanceEntry:
     """Return what its id says of an instance."""
     group = group_of(instance)
     return {"id": instance, "name": short_name(instance), "resource_group": group, "location": ""}

@@ -21,9 +21,7 @@ from drengine.actions.key_use.instances import (
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.sql.compare_settings import (
-    Recorded,
     Tags,
-    entries,
     missing_tags,
     recorded_groups,
     recorded_instances,
@@ -42,6 +40,7 @@ from drengine.model.findings import BRIEF, named, ok, warn
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import is_same_id, part_of_id
+from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.listeners import LostListener, listener_outputs
 from drengine.model.outcome import LOSSES, Loss
 from drengine.model.resources import Change, Next, one_line
@@ -205,7 +204,7 @@ async def _lost_before_plan(ctx: StepContext, groups: Sequence[Mapping[str, Any]
 
 
 async def _describe_lost_group(
-    ctx: StepContext, name: str, primary: Recorded, secondary: Recorded
+    ctx: StepContext, name: str, primary: Mapping[str, Any], secondary: Mapping[str, Any]
 ) -> _Lost:
     """Return the loss of a group. If copies are lost, too, their proof has the task to reseed."""
     listener = await lost_listener(ctx, name, str(primary["id"]))
@@ -217,7 +216,9 @@ async def _describe_lost_group(
     return _Lost(Loss.FAILOVER_GROUP, [name], task, listener)
 
 
-def _how_to_create(name: str, primary: Recorded, secondary: Recorded, policy: Recorded) -> str:
+def _how_to_create(
+    name: str, primary: Mapping[str, Any], secondary: Mapping[str, Any], policy: Mapping[str, Any]
+) -> str:
     """Return the end of that task; az has no option for a partner in another subscription."""
     own, other = (part_of_id(one["id"], "subscriptions") for one in (primary, secondary))
     names = primary["name"], secondary["name"], short_name(secondary["resource_group"])
@@ -237,7 +238,7 @@ def _how_to_create(name: str, primary: Recorded, secondary: Recorded, policy: Re
     ) + _options(policy, "-FailoverPolicy", "-GracePeriodWithDataLossHours", "-SecondaryType")
 
 
-def _options(policy: Recorded, *names: str) -> str:
+def _options(policy: Mapping[str, Any], *names: str) -> str:
     """Return a recorded policy as options. Both tools take the grace period in hours."""
     write = policy.get("readWriteEndpoint") or {}
     hours = -(-write.get("failoverWithDataLossGracePeriodMinutes", 0) // 60)
@@ -246,7 +247,10 @@ def _options(policy: Recorded, *names: str) -> str:
 
 
 async def _lost_unless_stopped(
-    ctx: StepContext, instances: Mapping[str, Recorded], before: Tags, member: Mapping[str, Any]
+    ctx: StepContext,
+    instances: Mapping[str, InstanceEntry],
+    before: Tags,
+    member: Mapping[str, Any],
 ) -> list[_Lost] | None:
     """Return what an instance has lost; None if that can't be read because it is stopped."""
     try:
@@ -258,7 +262,10 @@ async def _lost_unless_stopped(
 
 
 async def _lost_of(
-    ctx: StepContext, instances: Mapping[str, Recorded], before: Tags, member: Mapping[str, Any]
+    ctx: StepContext,
+    instances: Mapping[str, InstanceEntry],
+    before: Tags,
+    member: Mapping[str, Any],
 ) -> list[_Lost]:
     """Return what one instance and its databases have lost."""
     sql, instance = ctx.cloud.sql, str(member["id"])
@@ -273,7 +280,7 @@ async def _lost_of(
     if member.get("role") == SECONDARY:
         late = []  # Azure takes no full backups of a secondary
     recorded = instances.get(instance.lower(), {})
-    rows = entries(recorded.get("databases"))
+    rows = objects_in(recorded.get("databases"))
     compared = {str(one.get("name")).lower() for one in rows if one.get("retention") is not None}
     kept = await _find_with_long_term_backups(ctx, member, known - compared)
     policies = await each(partial(sql.retention, instance), kept, at_once=_AT_ONCE)
@@ -340,7 +347,7 @@ def _history(member: Mapping[str, Any], late: Sequence[Database]) -> Iterator[_L
         yield _Lost(Loss.HISTORY, [f"{member['name']}/{name}" for name in databases], task)
 
 
-async def _shortened(ctx: StepContext, recorded: Recorded) -> list[_Lost]:
+async def _shortened(ctx: StepContext, recorded: InstanceEntry) -> list[_Lost]:
     """Return the databases that keep backups for less time than recorded.
 
     A copy that waits for reseeding is left out: nothing can be set on it yet.

@@ -30,6 +30,7 @@ from drengine.model.cloud import Database, Operation, Protector
 from drengine.model.findings import BRIEF, Finding, Findings, block, counted, named, ok, warn
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks
 from drengine.model.gather import each, gather
+from drengine.model.inventory import DatabaseEntry, InstanceEntry, Inventory
 from drengine.model.known_inputs import as_names
 from drengine.model.outcome import NONE_EXPECTED, NOT_IN_PLAN, to_reseed
 from drengine.model.run import LEFT_OUT, WORK_LEFT
@@ -51,9 +52,9 @@ class _Member:
     """
 
     id: str
-    inventory: Mapping[str, Any]
+    inventory: InstanceEntry
     planned: Mapping[str, str]
-    recorded: Mapping[str, Mapping[str, Any]]
+    recorded: Mapping[str, DatabaseEntry]
     names: Mapping[str, str]
     protector: str = ""
 
@@ -73,9 +74,7 @@ def _groups(ctx: StepContext) -> list[Mapping[str, Any]]:
     return [*ctx.values["groups"], *(ctx.values.get("late_groups") or ())]
 
 
-def _members(
-    groups: Sequence[Mapping[str, Any]], inventory: Mapping[str, Any]
-) -> tuple[_Member, ...]:
+def _members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> tuple[_Member, ...]:
     known = {str(each["id"]).lower(): each for each in inventory.get("instances") or ()}
     return tuple(
         _member(member, known.get(str(member["id"]).lower(), {}))
@@ -84,7 +83,7 @@ def _members(
     )
 
 
-def _member(planned: Mapping[str, Any], known: Mapping[str, Any]) -> _Member:
+def _member(planned: Mapping[str, Any], known: InstanceEntry) -> _Member:
     there, before = planned.get("databases") or (), known.get("databases") or ()
     return _Member(
         id=str(planned["id"]),
@@ -96,9 +95,7 @@ def _member(planned: Mapping[str, Any], known: Mapping[str, Any]) -> _Member:
     )
 
 
-def dropped_databases(
-    groups: Sequence[Mapping[str, Any]], inventory: Mapping[str, Any]
-) -> list[str]:
+def dropped_databases(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> list[str]:
     """Name the databases of the inventory that no instance of their group had in the plan."""
     read = [one for one in groups if not any(member.get("unread") for member in one["members"])]
     members = {member.id: member for member in _members(read, inventory)}
@@ -464,7 +461,7 @@ def _if_started_again(ctx: StepContext, bad: Sequence[Mapping[str, Any]]) -> Fin
 
 
 def _missing(
-    ctx: StepContext, inventory: Mapping[str, Any], members: Sequence[_Member]
+    ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
 ) -> tuple[list[str], list[str]]:
     """Return the inventory's instances that the plan lacks: those written off, and the others."""
     planned = {member.id.lower() for member in members}
@@ -479,7 +476,7 @@ def _missing(
 
 
 def _unaccounted(
-    ctx: StepContext, inventory: Mapping[str, Any], members: Sequence[_Member]
+    ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
 ) -> dict[str, list[str]]:
     """Return for the evidence which instances are neither in the plan nor written off."""
     _, gone = _missing(ctx, inventory, members)
@@ -487,9 +484,7 @@ def _unaccounted(
     return {NOT_IN_PLAN: [short_name(each) for each in gone]} if gone and is_whole_plan else {}
 
 
-def _not_in_plan(
-    ctx: StepContext, inventory: Mapping[str, Any], members: Sequence[_Member]
-) -> Findings:
+def _not_in_plan(ctx: StepContext, inventory: Inventory, members: Sequence[_Member]) -> Findings:
     """Return which instances of the inventory are proved nowhere; one group says nothing of it."""
     if ctx.plan.get("groups") != ctx.values["groups"]:
         return ()

@@ -34,6 +34,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.cloud import Database, Instance, KeyLoss, KeyVersion, Protector
 from drengine.model.gather import each
 from drengine.model.ids import group_of, part_of_id
+from drengine.model.inventory import KeyEntry
 from drengine.model.keep_known import kept_resources
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.outage import date_losses, first_loss, newest_outage
@@ -265,7 +266,7 @@ async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedHsm) -> Ta
         return TargetKeys(hsm.host, ctx.now_ms, None)
 
 
-def _version(key: Mapping[str, Any]) -> KeyVersion:
+def _version(key: KeyEntry) -> KeyVersion:
     return KeyVersion(
         name=str(key["name"]),
         version=str(key["version"]),

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.lookup.find_hsm import find_hsm
@@ -23,6 +23,7 @@ from drengine.model.findings import named, ok
 from drengine.model.follow_up import protect_command
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
+from drengine.model.inventory import HsmEntry, StandbyEntry
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import lineage_of
 from drengine.model.resources import Change, Next
@@ -65,7 +66,7 @@ def _as_refresh(ctx: StepContext, hsm: HsmResource) -> StepContext:
     return replace(ctx, inputs={**ctx.inputs, **names, "resource_group": hsm.resource_group})
 
 
-def _recorded(ctx: StepContext) -> dict[str, Mapping[str, Any]]:
+def _recorded(ctx: StepContext) -> dict[str, StandbyEntry]:
     return recorded_standbys(inventory_if_any(ctx))
 
 
@@ -215,9 +216,10 @@ def _absent(ctx: StepContext, hsms: Sequence[HsmResource]) -> Iterator[tuple[str
     present = {one.name.lower() for one in _candidates(ctx, hsms)}
     before = inventory_if_any(ctx).get("hsm") or {}
     for key in sorted(recorded.keys() - present):
-        name, place = str(recorded[key]["name"]), recorded[key]
+        name = str(recorded[key]["name"])
+        place: StandbyEntry | HsmEntry = recorded[key]
         if key == ctx.target.name.lower():  # the two swap places
-            fate, place = "serves now", {**place, **before}
+            fate, place = "serves now", cast("HsmEntry", {**place, **before})
         else:
             fate = "has other tags now" if find_named(hsms, name) else "is gone, or can't be read"
         yield name, group_of(str(place.get("id") or "")), str(place.get("location") or ""), fate

@@ -19,6 +19,7 @@ from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import HOUR_MS, instant_ms, utc_seconds, utc_text
@@ -80,7 +81,7 @@ async def standby_users(ctx: StepContext) -> KeyUsers:
     # The inventory is the source's. Its users are candidates only if their key can be read now.
     recorded = inventory_if_any(ctx)
     readable = [one for one in recorded.get("consumers") or () if as_consumer(one).type in SWITCHED]
-    inventory = {**recorded, "consumers": readable}
+    inventory: Inventory = {**recorded, "consumers": readable}
     found = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory)
     if not is_catch_up(ctx):  # in an incident a region may stay silent, and the gate shows that
         raise_if_passing(found)

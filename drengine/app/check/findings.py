@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from drengine.app.connect import signed_in
 from drengine.app.kit.history import YEAR_MS, History
@@ -28,6 +28,7 @@ from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory
 from drengine.model.known import role_assignments_in
 from drengine.model.protected import STANDBY
 from drengine.model.recorded_text import is_about_missing_key
@@ -70,7 +71,7 @@ def point_to_tasks(check: Check, tasks: Sequence[Task]) -> Check:
     return replace(check, todo=tuple(map(with_task, check.todo)))
 
 
-def administrator_remarks(inventory: Mapping[str, Any], principal: str) -> Iterator[str]:
+def administrator_remarks(inventory: Inventory, principal: str) -> Iterator[str]:
     """Yield a remark if the check ran as an administrator of the HSM.
 
     It is no finding, because people run the check too, and the kit doesn't name the job's identity.

@@ -12,6 +12,7 @@ from drengine.errors import DrError
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import BACKUP_CONTAINER
+from drengine.model.inventory import Inventory
 from drengine.shell import command
 
 _PLAN: Final = "drengine plan mhsm-backup-readiness --class drill"
@@ -35,7 +36,7 @@ def first_check_command(store: JournalStore, hsm: str) -> str:
 
 
 def _inputs_of_check(store: JournalStore, given: Mapping[str, Any]) -> Iterator[str]:
-    inventory: Mapping[str, Any] = {}
+    inventory: Inventory = {}
     if given.get("inventory"):  # an undelete has no inputs for storage
         with suppress(DrError):
             inventory = read_inventory(store, given["inventory"])

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, cast
 
 from drengine.actions.backups.survival import storage_findings
 from drengine.actions.inventory.canaries import used_versions
@@ -32,6 +32,7 @@ from drengine.model.backup_folders import BACKUP_CONTAINER, account_of, folder_p
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import StorageTarget
 from drengine.model.findings import Severity
+from drengine.model.inventory import Inventory, SecurityDomainEntry
 from drengine.model.keep_known import describe_kept
 from drengine.model.key_users import Notes
 from drengine.model.runbook import InputSpec, InputType
@@ -68,7 +69,7 @@ class TakenInventory:
         notes: warnings, such as what could not be read.
     """
 
-    document: dict[str, Any]
+    document: Inventory
     sha256: str
     notes: list[str]
 
@@ -101,7 +102,7 @@ def write_inventory(
     request: InventoryRequest,
     sign_in: SignIn,
     reporter: Reporter = SILENT,
-    previous: dict[str, Any] | None = None,
+    previous: Inventory | None = None,
 ) -> TakenInventory:
     """Take the inventory of an HSM, and write it to `request.out`.
 
@@ -130,7 +131,7 @@ def write_inventory(
     return TakenInventory(doc, sha256_hex(content), notes)
 
 
-def _find_previous(home: Home, hsm: str, out: Path) -> dict[str, Any]:
+def _find_previous(home: Home, hsm: str, out: Path) -> Inventory:
     """Return the newest inventory of the HSM that is at hand; empty if there is none."""
     paths = [out] if out.is_file() else []
     with suppress(DrError):  # an inventory needs no journals
@@ -144,19 +145,20 @@ def _find_previous(home: Home, hsm: str, out: Path) -> dict[str, Any]:
     return without_accepted(home, newest.read()) if newest else {}
 
 
-def _domain(path: Path, hsm: str) -> dict[str, Any]:
-    return describe_domain(read_domain_file(path, hsm=hsm, allow_pipe=True))
+def _domain(path: Path, hsm: str) -> SecurityDomainEntry:
+    data = read_domain_file(path, hsm=hsm, allow_pipe=True)
+    return cast("SecurityDomainEntry", describe_domain(data))
 
 
 async def _take(
     home: Home,
     hsm: str,
-    domain: dict[str, Any] | None,
+    domain: SecurityDomainEntry | None,
     container_url: str,
-    previous: dict[str, Any],
+    previous: Inventory,
     sign_in: SignIn,
     reporter: Reporter,
-) -> tuple[dict[str, Any], list[str]]:
+) -> tuple[Inventory, list[str]]:
     unread: Notes = {}
     async with (
         signed_in(home, sign_in, reporter, hsms=[hsm], outage_seconds=120) as session,

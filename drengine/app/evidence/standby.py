@@ -18,7 +18,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, DrError, InputError
 from drengine.model.addresses import NamedHsm, hsm_name
-from drengine.model.cloud import find_named
+from drengine.model.cloud import find_named, key_entry
 from drengine.model.gather import each
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
@@ -110,7 +110,7 @@ async def read_standby(
     # Each key also without a version, which stands for its newest one.
     used |= {(key, "") for key, _ in used}
     listed_keys = await each(cloud.hsm(source.uri).versions, sorted({key for key, _ in used}))
-    versions = [one.to_json() for some in listed_keys for one in some]
+    versions = [key_entry(one) for some in listed_keys for one in some]
     found = await compare_keys(cloud, hsm, needed_versions(used, versions), refreshed_ms)
     if found.error and not found.lacks:
         # Not exit code 10: a refresh doesn't help, and cron would start one every few minutes.

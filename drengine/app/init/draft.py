@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any
 
 from drengine.app.init import find, given, place
 from drengine.app.init.request import Setup
@@ -15,6 +14,7 @@ from drengine.errors import AzureError, InputError
 from drengine.kit.version import Content, People
 from drengine.model.addresses import hsm_name
 from drengine.model.cloud import HsmResource
+from drengine.model.inventory import Inventory
 from drengine.model.known import known_in
 
 
@@ -25,7 +25,7 @@ class Draft:
     content: Content
     domain_file: bytes | None
     hsm: HsmResource | None = None
-    inventory: dict[str, Any] | None = None
+    inventory: Inventory | None = None
 
 
 def from_files(setup: Setup, content: Content, kit: Kit | None) -> Draft:
@@ -49,7 +49,7 @@ def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
 
 
 def with_inventory(
-    setup: Setup, draft: Draft, hsm: HsmResource | None, previous: dict[str, Any] | None = None
+    setup: Setup, draft: Draft, hsm: HsmResource | None, previous: Inventory | None = None
 ) -> Draft:
     """Return the draft with an inventory, which becomes the state that gates compare with."""
     inventory = find.take_inventory(setup, draft.content, previous)

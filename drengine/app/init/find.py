@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar, cast
 
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.evidence.inventory import InventoryRequest, write_inventory
@@ -22,6 +22,7 @@ from drengine.model.cloud import HsmResource, find_named
 from drengine.model.findings import named
 from drengine.model.hsm_presence import HsmSurvey
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory, SecurityDomainEntry
 from drengine.model.key_users import gap_text, with_remedy
 from drengine.model.lineage import lineage_of_tags
 from drengine.model.standby import StandbyState, standby_of, standbys_for
@@ -125,9 +126,7 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
     return read(setup, f"searching for backups of {hsm.name}", search)
 
 
-def take_inventory(
-    setup: Setup, content: Content, previous: dict[str, Any] | None
-) -> dict[str, Any] | None:
+def take_inventory(setup: Setup, content: Content, previous: Inventory | None) -> Inventory | None:
     """Return a new inventory; None with a warning if Azure refuses, as for a missing role."""
     config = content.config
     with tempfile.TemporaryDirectory() as folder:
@@ -141,4 +140,4 @@ def take_inventory(
     for note in taken.notes:
         setup.warn(with_remedy(note))
     setup.outcome.inventory = taken.counts
-    return {**taken.document, "security_domain": dict(content.domain)}
+    return {**taken.document, "security_domain": cast("SecurityDomainEntry", dict(content.domain))}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
 from drengine.actions.inventory.canaries import needs_signing
@@ -14,6 +14,7 @@ from drengine.app.recover import ways
 from drengine.kit.config import Config
 from drengine.model.catalogue import ActionSpec
 from drengine.model.ids import group_of, part_of_id
+from drengine.model.inventory import Inventory
 
 _WAYS: Final = (ways.UNDELETE, ways.TAKE_OVER, ways.CATCH_UP, ways.REBUILD, ways.FAIL_OVER)
 _OF_OPERATOR: Final = (*_WAYS, ways.TRIAGE, "consumers-repoint", "mhsm-protect-again")
@@ -29,12 +30,16 @@ def _specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
     return [spec for name, spec in catalogue().actions.items() if name in actions]
 
 
-def operator_needs(kit: Kit, inventory: Mapping[str, Any]) -> Needed:
+def operator_needs(kit: Kit, inventory: Inventory) -> Needed:
     """Return the permissions that the ways to recover this estate need, by scope."""
     config, specs = kit.content.config, _specs(kit, _OF_OPERATOR)
     instances, consumers, standbys = (
-        [str(one["id"]) for one in inventory.get(name) or ()]
-        for name in ("instances", "consumers", "standbys")
+        [str(one["id"]) for one in listed or ()]
+        for listed in (
+            inventory.get("instances"),
+            inventory.get("consumers"),
+            inventory.get("standbys"),
+        )
     )
     found: Needed = {}
     for hsm in (config.hsm, *standbys):
@@ -63,7 +68,7 @@ def operator_role(config: Config, needs: Needed) -> dict[str, Any]:
     }
 
 
-def job_role(kit: Kit, inventory: Mapping[str, Any]) -> dict[str, Any]:
+def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
     """Return the file for `az keyvault role definition update`. Outside the HSM the job reads."""
     actions = {one for spec in _specs(kit, _OF_JOB) for one in spec.permissions.inside_hsm}
     if not kit.content.config.check.get("check_restore", True):  # this role also allows a restore

@@ -31,6 +31,7 @@ from drengine.kit.config import Config
 from drengine.kit.join_request import JoinRequest
 from drengine.kit.people import admit, change_roles
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
+from drengine.model.inventory import Inventory
 from drengine.shell import command
 
 
@@ -239,7 +240,7 @@ def _start_over(setup: Setup) -> None:
         setup.user.answer(list(name_question(setup)))
         draft = drafts.with_azure(setup, drafts.from_files(setup, kit.content, kit), kit)
         if not draft.inventory and (last := next(inventory_files(kit, serving), None)):
-            inventory = json.loads(last.read_bytes())
+            inventory: Inventory = json.loads(last.read_bytes())
             config = replace(draft.content.config, hsm=inventory["hsm"]["id"])
             draft = replace(draft, inventory=inventory)
             if config.hsm_name.lower() == serving.lower() and "hsm" not in kit.edits:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.kit.kit import Kit
 from drengine.errors import InputError
+from drengine.model.inventory import Inventory
 from drengine.model.times import DAY_MS, instant_ms
 from drengine.trust.signatures import Signer
 
@@ -27,7 +27,7 @@ def inventory_files(kit: Kit, hsm: str) -> Iterator[Path]:
             yield kit.local.unpacked("inventory", {"inventory.json": data}) / "inventory.json"
 
 
-def is_signed_inventory(kit: Kit, inventory: Mapping[str, Any], sha256: str) -> bool:
+def is_signed_inventory(kit: Kit, inventory: Inventory, sha256: str) -> bool:
     """Return whether an operator or the daily job has signed the file with this content."""
     hsm, taken_ms = str(inventory["hsm"].get("name")), instant_ms(inventory.get("taken_at")) or 0
     if not hsm.replace("-", "").isalnum():  # it becomes part of a path
@@ -40,7 +40,7 @@ def is_signed_inventory(kit: Kit, inventory: Mapping[str, Any], sha256: str) -> 
     return False
 
 
-def newest_inventory(kit: Kit, hsm: str) -> dict[str, Any]:
+def newest_inventory(kit: Kit, hsm: str) -> Inventory:
     """Return an HSM's newest valid inventory; empty if the kit has none."""
     for file in inventory_files(kit, hsm):
         with suppress(InputError):

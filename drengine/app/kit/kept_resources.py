@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
+from drengine.model.inventory import Inventory
 from drengine.model.keep_known import without_gone
 
 
-def previous_inventory(kit: Kit, hsm: str) -> dict[str, Any]:
+def previous_inventory(kit: Kit, hsm: str) -> Inventory:
     """Return the inventory from which the next one keeps values; empty if the kit has none."""
     return without_gone(newest_inventory(kit, hsm), OpenWork.read(kit).accepted)
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from drengine.actions.lookup.inventory import missing_members, parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
@@ -15,7 +14,7 @@ from drengine.model.backup_folders import (
     recorded_container,
     recorded_folders,
 )
-from drengine.model.canonical import JsonObject
+from drengine.model.inventory import HsmEntry, Inventory, SecurityDomainEntry
 from drengine.model.keep_known import KEPT
 from drengine.model.times import instant_ms
 
@@ -25,8 +24,7 @@ class ChosenInventory:
     """The parts of an inventory that a recovery uses.
 
     Attributes:
-        hsm: as `HsmResource` has it.
-        domain: `sha256`, `required` and `custodians` of the security domain, if it was recorded.
+        domain: the security domain; empty if it was not recorded.
         containers: where the backups were, the newest last.
         folders: the backups that it records.
         has_kept_values: some of its values are from an earlier inventory.
@@ -34,19 +32,19 @@ class ChosenInventory:
 
     path: str
     taken_ms: int
-    hsm: JsonObject
-    domain: JsonObject
+    hsm: HsmEntry
+    domain: SecurityDomainEntry
     containers: Sequence[str]
     folders: Sequence[str] = ()
     has_kept_values: bool = False
 
-    def read(self) -> dict[str, Any]:
+    def read(self) -> Inventory:
         """Return the whole document. It is read again, because a home can have hundreds."""
         data = read_file(Path(self.path), "the inventory", max_bytes=MAX_INPUT_BYTES)
         return parse_inventory(data, self.path)
 
 
-def as_inventory(doc: Mapping[str, Any], path: str) -> ChosenInventory:
+def as_inventory(doc: Inventory, path: str) -> ChosenInventory:
     """Return an inventory.
 
     Raises:

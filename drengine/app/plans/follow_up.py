@@ -26,6 +26,7 @@ from drengine.model.catalogue import READ_ACCESS
 from drengine.model.first_record import as_first_record
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, group_of, root_of
+from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import as_names
 from drengine.model.merge_inventories import with_earlier, with_given
 from drengine.model.plan import Plan
@@ -138,7 +139,7 @@ def _of_earlier_recoveries(store: JournalStore, run: RunId) -> dict[str, Json]:
     return {"inventory": str(path), "earlier_recoveries": [*earlier]}
 
 
-def _inventory_in(file: Json) -> dict[str, Any]:
+def _inventory_in(file: Json) -> Inventory:
     path = str(file.get("path") if isinstance(file, Mapping) else file)
     data = read_file(
         Path(path).expanduser(), "inventory", max_bytes=_MAX_INVENTORY_BYTES, allow_pipe=True

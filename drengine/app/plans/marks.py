@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.connect import MAX_INPUT_BYTES
@@ -20,6 +20,7 @@ from drengine.model.addresses import hsm_name
 from drengine.model.canonical import sha256_hex
 from drengine.model.hsm_roles import BUILT_IN
 from drengine.model.ids import part_of_id
+from drengine.model.inventory import Inventory
 from drengine.model.known import (
     Setting,
     firewall_in,
@@ -82,7 +83,7 @@ def inventory_marks(
             yield from _role_marks(kit, inventory)
 
 
-def _read_inventory(path: str) -> tuple[dict[str, Any], str]:
+def _read_inventory(path: str) -> tuple[Inventory, str]:
     """Return an inventory and its digest; nothing if the file can't be read here."""
     try:
         file = Path(path).expanduser()
@@ -95,7 +96,7 @@ def _read_inventory(path: str) -> tuple[dict[str, Any], str]:
     return (inventory, sha256_hex(data)) if isinstance(inventory.get("hsm"), dict) else ({}, "")
 
 
-def _place_marks(kit: Kit, inventory: Mapping[str, Any], identity: str) -> Iterator[Mark]:
+def _place_marks(kit: Kit, inventory: Inventory, identity: str) -> Iterator[Mark]:
     hsm, content = inventory["hsm"], kit.content
     for name, part in _PLACE.items():
         recorded = part_of_id(str(hsm.get("id") or ""), part)
@@ -111,7 +112,7 @@ def _place_marks(kit: Kit, inventory: Mapping[str, Any], identity: str) -> Itera
         yield from _new_settings(kit, regions_in(inventory))
 
 
-def _firewall_marks(kit: Kit, inventory: Mapping[str, Any]) -> Iterator[Mark]:
+def _firewall_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
     if has_signed_settings(kit.content.known):
         yield from _new_settings(kit, firewall_in(inventory))
     else:
@@ -125,7 +126,7 @@ def _new_settings(kit: Kit, settings: Sequence[Setting]) -> Iterator[Mark]:
             yield Mark(MarkKind.NEW, setting.name, setting.value)
 
 
-def _role_marks(kit: Kit, inventory: Mapping[str, Any]) -> Iterator[Mark]:
+def _role_marks(kit: Kit, inventory: Inventory) -> Iterator[Mark]:
     known, assignments = set(kit.content.known), role_assignments_in(inventory)
     if has_signed_settings(known):
         new = [each for each in assignments if each.known_as not in known]

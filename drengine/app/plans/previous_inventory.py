@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.actions.lookup.inventory import parse_inventory
@@ -17,6 +16,7 @@ from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
+from drengine.model.inventory import Inventory
 from drengine.model.keep_known import without_gone
 from drengine.model.runbook import Runbook
 
@@ -34,7 +34,7 @@ def find_checked_inventory(store: JournalStore, hsm: str, *, is_lab: bool) -> Pa
     return None
 
 
-def without_accepted(home: Home, inventory: dict[str, Any]) -> dict[str, Any]:
+def without_accepted(home: Home, inventory: Inventory) -> Inventory:
     """Return an inventory without what `drengine ready --accept` has declared to be gone."""
     with suppress(DrError):  # damaged corrective actions must not stop an inventory
         return without_gone(inventory, read_acceptances(home.folder))

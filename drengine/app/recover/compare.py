@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
@@ -46,6 +45,7 @@ from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.cloud import Consumer, FailoverGroup, HsmResource
 from drengine.model.findings import counted, named
 from drengine.model.gather import gather
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.outage import Outage, first_loss
 from drengine.model.runbook import RunClass
@@ -66,7 +66,7 @@ class Loss:
     azure: AzureState
     proposal: Proposal
     documents: Documents
-    inventory: Mapping[str, Any]
+    inventory: Inventory
     written_off: Sequence[str]
     run_class: RunClass
     now_ms: int

@@ -13,7 +13,7 @@ from drengine.app.recover.compare import Loss
 from drengine.app.recover.duration import Conditions
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.ways import Way
-from drengine.model.cloud import NewHsm
+from drengine.model.cloud import NewHsm, hsm_entry
 from drengine.model.ids import group_of
 from drengine.model.tags import choose_tags
 
@@ -23,7 +23,7 @@ def find_conditions(reader: AzureReader, loss: Loss, ways: Sequence[Way]) -> Con
     proposal = loss.proposal
     may_rebuild = any(one.rebuilds and not one.why_not for one in ways)
     given, live = proposal.given, proposal.lost.live
-    hsm = loss.inventory.get("hsm") or (live.to_json() if live else {})
+    hsm = loss.inventory.get("hsm") or (hsm_entry(live) if live else {})
     endpoints = len(loss.inventory.get("endpoints") or hsm.get("private_endpoints") or ())
     is_private = is_private_hsm(hsm) and not _is(given.get("allow_all_networks"), "true")
     is_private = is_private or _is(given.get("public_access"), "false")

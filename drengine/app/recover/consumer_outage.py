@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.key_role import BeforeLoss
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
@@ -14,6 +11,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, find_named
 from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import each
+from drengine.model.inventory import Inventory
 from drengine.model.key_state import KeyHomes, KeyState
 from drengine.model.key_users import InstanceWithKeys
 from drengine.model.lineage import lineage_of
@@ -22,7 +20,7 @@ _AT_ONCE = 16
 
 
 async def read_key_states(
-    cloud: Cloud, azure: AzureState, name: str, inventory: Mapping[str, Any], now_ms: int
+    cloud: Cloud, azure: AzureState, name: str, inventory: Inventory, now_ms: int
 ) -> list[tuple[Consumer, KeyState]]:
     """Return whether each consumer of a working HSM has its key, for the kinds that runs switch.
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from drengine.actions.consumers.find import key_on
 from drengine.app.recover.ways import LostHsm, Way
@@ -12,6 +11,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import Switch, is_left_behind, kind_of
 from drengine.model.ids import region_key
+from drengine.model.inventory import HsmEntry
 from drengine.model.key_state import ConsumerReading, KeyHomes, decide_key_state
 
 
@@ -68,7 +68,7 @@ class ConsumersAtRisk:
         return [*self.probable, *self.unconfirmed]
 
 
-def regions_of(way: Way, lost: LostHsm, recorded: Mapping[str, Any], location: str) -> Regions:
+def regions_of(way: Way, lost: LostHsm, recorded: HsmEntry, location: str) -> Regions:
     """Return where the HSM of an option will be.
 
     Parameters:

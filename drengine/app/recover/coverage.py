@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from drengine.actions.inventory.canaries import place_of
 from drengine.actions.lookup.target_keys import why_unusable
 from drengine.app.recover.backups import Backup
 from drengine.model.cloud import KeyVersion
+from drengine.model.inventory import Inventory
 from drengine.model.times import instant_ms
 
 
@@ -73,7 +73,7 @@ class KeyHistory:
     created_ms: Mapping[str, Mapping[str, int | None]] = field(default_factory=dict)
 
     @staticmethod
-    def of(inventory: Mapping[str, Any]) -> KeyHistory:
+    def of(inventory: Inventory) -> KeyHistory:
         """Return the history that an inventory records."""
         created: dict[str, dict[str, int | None]] = {}
         # A protector that is not among the keys was deleted, so an earlier backup may have it.

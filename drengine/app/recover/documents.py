@@ -32,6 +32,7 @@ from drengine.model.backup_folders import (
 from drengine.model.canonical import Json, sha256_hex
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, root_of
+from drengine.model.inventory import SecurityDomainEntry
 from drengine.model.lineage import Lineage, backups_for, lineage_of
 from drengine.model.run import NEW_INVENTORY
 
@@ -322,7 +323,7 @@ def choose_domain(
     It is identified by the inventory, by Terraform's state or by its file name. The
     custodians are not enough: they may hold the security domains of several HSMs.
     """
-    recorded: Mapping[str, Any] = inventory.domain if inventory else {}
+    recorded: SecurityDomainEntry = inventory.domain if inventory else {}
     found = sorted(found, key=lambda one: one.is_description)
     if recorded:
         if same := [one for one in found if one.sha256 == recorded.get("sha256")]:

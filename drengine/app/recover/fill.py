@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.recover.backups import Backup, choose_backup, may_be_incomplete
@@ -202,7 +202,7 @@ def _restore_options(
     proposal: Proposal, documents: Documents, read_options: ReadRestoreOptions
 ) -> RestoreOptions:
     newest = choose_inventory(documents.inventories, None, proposal.began_ms)
-    recorded: Any = (newest.hsm if newest else {}).get("identities") or ()
+    recorded = (newest.hsm if newest else {}).get("identities") or ()
     listed = (
         one for hsm in (proposal.lost.live, proposal.lost.standby) if hsm for one in hsm.identities
     )

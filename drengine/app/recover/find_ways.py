@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.switch_task import failback_command
@@ -71,8 +71,9 @@ from drengine.model.consumers import kind_of
 from drengine.model.findings import counted, named
 from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.ids import is_same_id, part_of_id, region_key
+from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import KNOWN_INPUTS
-from drengine.model.lineage import lineage_of_tags
+from drengine.model.lineage import Lineage, lineage_of_tags
 from drengine.model.runbook import RunClass
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command
@@ -171,6 +172,15 @@ class Situation:
         return self.possible[self.number - 1]
 
 
+class _KnownOfLoss(TypedDict, total=False):
+    """The keyword arguments of `read_loss`."""
+
+    resource_id: str
+    inventory: Inventory
+    written_off: Sequence[str]
+    lineage: Lineage
+
+
 def find_ways(
     home: Home,
     request: RecoverRequest,
@@ -197,7 +207,11 @@ def find_ways(
     newest = choose_inventory(documents.inventories, None, None)
     inventory = newest.read() if newest else {}
     resource_id = resource_id or _recorded_id(name, newest, kit)
-    known = {"resource_id": resource_id, "inventory": inventory, "written_off": written_off}
+    known: _KnownOfLoss = {
+        "resource_id": resource_id,
+        "inventory": inventory,
+        "written_off": written_off,
+    }
     azure = _read_loss(reader, name, now_ms, kit, {**known, "lineage": documents.lineage})
     lost = lost_hsm(azure, name)
     documents.lineage |= lineage_of_tags(name, lost.live.tags if lost.live else {})
@@ -284,7 +298,7 @@ def read_hsm(
     documents = _find_documents(home, replace(request, inputs={}), name, kit)
     newest = choose_inventory(documents.inventories, None, None)
     inventory = newest.read() if newest else {}
-    known = {"resource_id": _recorded_id(name, newest, kit), "inventory": inventory}
+    known: _KnownOfLoss = {"resource_id": _recorded_id(name, newest, kit), "inventory": inventory}
     return _read_loss(reader, name, home.clock().now_ms(), kit, known)
 
 
@@ -317,7 +331,7 @@ def _warn_of_unused(
 
 
 def _read_loss(
-    reader: AzureReader, name: str, now_ms: int, kit: Kit | None, known: Mapping[str, Any]
+    reader: AzureReader, name: str, now_ms: int, kit: Kit | None, known: _KnownOfLoss
 ) -> AzureState:
     azure = reader.read(name, lambda one: read_loss(one.cloud, one.where, name, now_ms, **known))
     return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure

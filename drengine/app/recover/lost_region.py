@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
 
 from drengine.app.recover.consumers_at_risk import label_of
 from drengine.app.recover.questions import Questions
@@ -16,6 +15,7 @@ from drengine.model.addresses import hsm_name, is_on_host
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource
 from drengine.model.ids import region_key
+from drengine.model.inventory import Inventory
 from drengine.shell import command
 
 
@@ -129,7 +129,7 @@ def advise_network(hsm: HsmResource, lost_region: str) -> str:
 
 
 def read_region_loss(
-    reader: AzureReader, azure: AzureState, hsm: str, region: str, inventory: Mapping[str, Any]
+    reader: AzureReader, azure: AzureState, hsm: str, region: str, inventory: Inventory
 ) -> RegionLoss:
     """Return the consumers of an HSM in a region, and the failover groups that must leave it."""
     users = azure.users

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from drengine.actions.key_use.instances import is_among
@@ -34,6 +34,7 @@ from drengine.model.cloud import (
 )
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, region_key
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import gap_text
 from drengine.model.lineage import Backups, Lineage, Relative, lineage_of_tags
 from drengine.model.listing import Listing
@@ -98,7 +99,7 @@ async def read_loss(
     now_ms: int,
     *,
     resource_id: str = "",
-    inventory: Mapping[str, Any] | None = None,
+    inventory: Inventory | None = None,
     written_off: Sequence[str] = (),
     lineage: Lineage | None = None,
 ) -> AzureState:
@@ -150,7 +151,7 @@ async def read_loss(
     return replace(azure, stranded=stranded, is_recorded=bool(inventory), recorded_at=recorded_at)
 
 
-def _taken_at(inventory: Mapping[str, Any], name: str) -> str:
+def _taken_at(inventory: Inventory, name: str) -> str:
     """Return when an inventory was taken; empty if it is that of another HSM."""
     recorded_name = str((inventory.get("hsm") or {}).get("name") or "")
     return str(inventory.get("taken_at") or "") if recorded_name.lower() == name.lower() else ""
@@ -264,7 +265,7 @@ async def _with_instances(
     cloud: Cloud,
     azure: AzureState,
     users: Mapping[str, list[Instance]],
-    inventory: Mapping[str, Any],
+    inventory: Inventory,
     now_ms: int,
     unread: list[str],
 ) -> AzureState:
@@ -310,7 +311,7 @@ async def _read_outage(
     cloud: Cloud,
     instances: Sequence[Instance],
     log: Sequence[KeyLoss],
-    inventory: Mapping[str, Any],
+    inventory: Inventory,
 ) -> Outage:
     """Return the outage on the instances of a lost HSM. Only the forecast depends on it."""
     dated: list[InaccessibleDatabase] = []

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from drengine.actions.key_use.key_users import find_users
 from drengine.azure.ports import Cloud
@@ -12,6 +11,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, Instance
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.findings import named
+from drengine.model.inventory import Inventory
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.shell import command
@@ -51,7 +51,7 @@ async def find_stranded(
     cloud: Cloud,
     where: CloudIdentity,
     predecessor: str,
-    inventory: Mapping[str, Any],
+    inventory: Inventory,
     written_off: Sequence[str],
 ) -> Stranded:
     """Search where the successor's inventory points; without one, search all subscriptions."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from drengine.actions.key_use.instances import as_instance, is_among
 from drengine.actions.lookup.lineage import hsm_of_key
@@ -11,11 +10,12 @@ from drengine.app.recover.coverage import KeyInUse
 from drengine.model.addresses import is_on_host
 from drengine.model.cloud import Instance, RoleAssignment
 from drengine.model.consumers import kind_of
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 
 
 def protectors(
-    users: KeyUsers, inventory: Mapping[str, Any], written_off: Sequence[str] = ()
+    users: KeyUsers, inventory: Inventory, written_off: Sequence[str] = ()
 ) -> Iterator[tuple[Instance, str]]:
     """Yield each instance with the URI of its protector.
 
@@ -31,7 +31,7 @@ def protectors(
 
 
 def instances_by_hsm(
-    users: KeyUsers, inventory: Mapping[str, Any], suffix: str, written_off: Sequence[str] = ()
+    users: KeyUsers, inventory: Inventory, suffix: str, written_off: Sequence[str] = ()
 ) -> dict[str, list[Instance]]:
     """Return by HSM name, in lower case, the instances whose protector is a key of that HSM."""
     found: dict[str, list[Instance]] = {}
@@ -42,7 +42,7 @@ def instances_by_hsm(
 
 
 def keys_in_use(
-    users: KeyUsers, inventory: Mapping[str, Any], written_off: Sequence[str] = ()
+    users: KeyUsers, inventory: Inventory, written_off: Sequence[str] = ()
 ) -> list[KeyInUse]:
     """Return the keys of the HSM that resources are encrypted under; a linked key is not one."""
     found = [
@@ -57,7 +57,7 @@ def keys_in_use(
     ]
 
 
-def with_recorded_roles(users: KeyUsers, inventory: Mapping[str, Any], operator: str) -> KeyUsers:
+def with_recorded_roles(users: KeyUsers, inventory: Inventory, operator: str) -> KeyUsers:
     """Add the lost HSM's role assignments: they reveal users in unreadable subscriptions."""
     roles = (
         RoleAssignment("", one["scope"], one["role"], one["principal"])

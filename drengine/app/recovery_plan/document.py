@@ -26,6 +26,7 @@ from drengine.evidence.report.readiness import Accepted, HsmReadiness, Todo
 from drengine.evidence.report.render import render_page
 from drengine.model.consumers import kind_of
 from drengine.model.forecast import Forecast
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import with_remedy
 
 _ANNEX_ROWS: Final = 200
@@ -48,7 +49,7 @@ class RecoveryPlan:
     is_lab: bool
     address: str
     substance: dict[str, Any]
-    inventory: dict[str, Any]
+    inventory: Inventory
     forecast: Forecast | None
     ways: Sequence[InUse]
     drills: Sequence[tuple[int, str]]
@@ -120,9 +121,7 @@ def read_plan(kit: Kit, hsm: str) -> RecoveryPlan:
     return plan.with_readiness(history.assess().as_of(plan.at_ms, CHECK_EVERY_MS, {}))
 
 
-def _substance(
-    kit: Kit, hsm: str, inventory: dict[str, Any], ways: dict[str, InUse]
-) -> dict[str, Any]:
+def _substance(kit: Kit, hsm: str, inventory: Inventory, ways: dict[str, InUse]) -> dict[str, Any]:
     objectives = objectives_for(kit, ways[REBUILD].runbook)
     consumers = [["SQL managed instance", x["name"]] for x in inventory.get("instances") or ()]
     consumers += [[kind_of(x["type"]).singular, x["name"]] for x in inventory.get("consumers", ())]

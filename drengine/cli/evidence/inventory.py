@@ -18,6 +18,7 @@ from drengine.cli.options import auth_option
 from drengine.cli.output import output_option
 from drengine.cli.terminal import Terminal
 from drengine.model.findings import named
+from drengine.model.inventory import ConsumerEntry
 
 if TYPE_CHECKING:
     from drengine.app.evidence.inventory import TakenInventory
@@ -95,7 +96,7 @@ def counted(counts: Mapping[str, int]) -> str:
     )
 
 
-def _after_loss_lines(consumers: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+def _after_loss_lines(consumers: Iterable[ConsumerEntry]) -> Iterator[str]:
     """Yield a line for each kind of consumer: whether it could be switched after a loss."""
     from drengine.model.consumers import kind_of  # noqa: PLC0415 - `--help` doesn't need it
 

@@ -10,7 +10,7 @@ import base64
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from drengine.errors import InputError, InputFileError
 from drengine.evidence.bundle.layout import (
@@ -22,6 +22,7 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.files import read_bounded
 from drengine.model.canonical import canonical, parse_line, sha256_hex
+from drengine.model.inventory import Inventory, KeyEntry
 from drengine.model.plan import Plan
 from drengine.trust.dsse import parse_json
 from drengine.trust.jwk import is_signed_by
@@ -41,7 +42,7 @@ class Question:
 
     plan: Plan
     target: str
-    key: Mapping[str, Any]
+    key: KeyEntry
     algorithm: str
     sha256: str
     inventory_sha256: str
@@ -82,11 +83,12 @@ def question_of(bundle: Path, named: str) -> Question:
     return Question(plan, target, key, algorithm, sha256_hex(manifest), sha256_hex(before))
 
 
-def _keys_of(inventory: bytes) -> dict[tuple[str, str], Mapping[str, Any]]:
-    return {(key["name"], key["version"]): key for key in parse_json(inventory)["keys"]}
+def _keys_of(inventory: bytes) -> dict[tuple[str, str], KeyEntry]:
+    parsed: Inventory = parse_json(inventory)
+    return {(key["name"], key["version"]): key for key in parsed["keys"]}
 
 
-def _able(key: Mapping[str, Any]) -> tuple[str, ...]:
+def _able(key: KeyEntry) -> tuple[str, ...]:
     if "sign" not in key.get("key_ops", ()) or key.get("enabled") is not True:
         return ()
     if key.get("crv") == "P-256":

@@ -8,11 +8,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
-from typing import Any, Final
+from typing import Final
 
 from drengine.model.addresses import is_on_host
 from drengine.model.cloud import KeyVersion, RoleAssignment
 from drengine.model.consumers import kind_of
+from drengine.model.inventory import Inventory, KeyEntry
 from drengine.model.key_users import key_and_version, key_of_role
 from drengine.model.times import utc_seconds
 
@@ -62,7 +63,7 @@ class KeyRow:
         return self.consumers not in (_NONE_FOUND, _INCOMPLETE)
 
 
-def key_register(inventory: Mapping[str, Any], named_consumers: Mapping[str, str]) -> list[KeyRow]:
+def key_register(inventory: Inventory, named_consumers: Mapping[str, str]) -> list[KeyRow]:
     """Return the keys by name. `named_consumers` maps applications to their principal ids."""
     versions, users = defaultdict(list), defaultdict(set)
     for entry in inventory["keys"]:
@@ -77,7 +78,7 @@ def key_register(inventory: Mapping[str, Any], named_consumers: Mapping[str, str
     ]
 
 
-def _row(inventory: Mapping[str, Any], versions: Sequence[Any], users: Sequence[str]) -> KeyRow:
+def _row(inventory: Inventory, versions: Sequence[KeyEntry], users: Sequence[str]) -> KeyRow:
     ordered = sorted(versions, key=lambda one: one.get("created") or 0)
     newest, hsm = ordered[-1], inventory["hsm"]
     bits = KeyVersion("", "", "", "", (), enabled=True, n=newest.get("n", "")).bits
@@ -104,11 +105,13 @@ def _day(seconds: int | None, otherwise: str) -> str:
     return utc_seconds(min(seconds, _LAST_SECOND) * 1000)[:10] if seconds else otherwise
 
 
-def _resources(inventory: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _resources(inventory: Inventory) -> Iterator[tuple[str, str]]:
     """Yield the name of a key and a resource that needs it."""
     host = str(inventory["hsm"].get("uri", "")).removeprefix("https://").rstrip("/").lower()
 
-    def uses(name: str, uri: str, linked: list[str], rotates: object) -> Iterator[tuple[str, str]]:
+    def uses(
+        name: str, uri: str, linked: Sequence[str], rotates: object
+    ) -> Iterator[tuple[str, str]]:
         current = key_and_version(uri)[0] if is_on_host(uri, host) else None
         if current == _EVERY_KEY:
             yield current, f"{name} (its key is unknown)"
@@ -121,15 +124,13 @@ def _resources(inventory: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         protector, name = one.get("protector") or {}, f"SQL managed instance {one['name']}"
         linked = [key.get("uri") or "" for key in one.get("keys", ())]
         yield from uses(name, protector.get("uri") or "", linked, protector.get("auto_rotation"))
-    for one in inventory.get("consumers") or ():
-        name, uri = f"{kind_of(one['type']).singular} {one['name']}", one["key_uri"]
-        rotates = one.get("auto_rotation") or not key_and_version(uri)[1]
-        yield from uses(name, uri, one.get("linked", []), rotates)
+    for consumer in inventory.get("consumers") or ():
+        name, uri = f"{kind_of(consumer['type']).singular} {consumer['name']}", consumer["key_uri"]
+        rotates = consumer.get("auto_rotation") or not key_and_version(uri)[1]
+        yield from uses(name, uri, consumer.get("linked", []), rotates)
 
 
-def _applications(
-    inventory: Mapping[str, Any], named: Mapping[str, str]
-) -> Iterator[tuple[str, str]]:
+def _applications(inventory: Inventory, named: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     for role in inventory.get("roles") or ():
         key = key_of_role(RoleAssignment("", role["scope"], role["role"], role["principal"]))
         for name, principal in named.items():
