@@ -133,7 +133,7 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 @pytest.fixture(scope="session", autouse=True)
 def _labs_reuse_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Have the labs of this process share their RSA keys; see support/reused_keys.py."""
-    stock, start = tmp_path_factory.mktemp("rsa-keys"), commands._python
+    stock, start = tmp_path_factory.mktemp("rsa-keys"), commands._start_module
 
     def start_with_stock(lab: Any, module: str, arguments: Any, *more: Any, **named: Any) -> Any:
         if module == "drengine.lab.serve":
@@ -141,7 +141,7 @@ def _labs_reuse_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]
         return start(lab, module, arguments, *more, **named)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(commands, "_python", start_with_stock)
+        patch.setattr(commands, "_start_module", start_with_stock)
         yield
 
 

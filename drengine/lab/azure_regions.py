@@ -1,7 +1,7 @@
-"""Azure's regions as far as the lab knows them: names, geographies, where HSMs are offered.
+"""The lab's Azure regions: names, geographies, and where Managed HSM is offered.
 
-Short names of the regions that take Managed HSMs are those of a recorded refusal (2023-12);
-geographies are the documented ones.
+The short names of the regions with Managed HSM come from a recorded error response (2023-12).
+The geographies are the documented ones.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ _WITH_HSMS: Final = {
     ),
 }
 _CANARIES: Final = {"United States": ("Central US EUAP", "East US 2 EUAP")}
-"""Regions for early tests: recordings show HSMs in them, and no list of a refusal names them."""
+"""Early-access regions. Recordings show HSMs in them, but error responses don't list them."""
 
-_WITHOUT: Final = {
+_WITHOUT_HSMS: Final = {
     "France": ("France South",),
     "Germany": ("Germany North",),
     "Sweden": ("Sweden South",),
@@ -56,28 +56,33 @@ _WITHOUT: Final = {
 
 
 def region_key(text: str) -> str:
-    """Return a region in its short form, whatever form it was given in."""
+    """Return a region's short name, given its short name or its display name."""
     return text.replace(" ", "").lower()
 
 
-REGIONS: Final = {
-    region_key(shown): Region(region_key(shown), shown, geography, has_hsms)
-    for table, has_hsms in ((_WITH_HSMS, True), (_CANARIES, True), (_WITHOUT, False))
-    for geography, names in table.items()
-    for shown in names
-}
-HSM_REGIONS: Final = tuple(sorted(one.name for one in REGIONS.values() if one.has_hsms))
+def _build_regions() -> dict[str, Region]:
+    regions = {}
+    for table, has_hsms in ((_WITH_HSMS, True), (_CANARIES, True), (_WITHOUT_HSMS, False)):
+        for geography, display_names in table.items():
+            for display_name in display_names:
+                name = region_key(display_name)
+                regions[name] = Region(name, display_name, geography, has_hsms)
+    return regions
+
+
+REGIONS: Final = _build_regions()
+HSM_REGIONS: Final = tuple(sorted(region.name for region in REGIONS.values() if region.has_hsms))
 NAMED_REGIONS: Final = tuple(name for name in HSM_REGIONS if not name.endswith("euap"))
-"""Those that refusals name."""
+"""The regions with Managed HSM that error responses list."""
 
 
 def region_name(location: str) -> str:
-    """Return a region's display name, its own text where the lab does not know it."""
-    found = REGIONS.get(region_key(location))
-    return found.shown if found else location
+    """Return a region's display name, or `location` itself if the region is unknown."""
+    region = REGIONS.get(region_key(location))
+    return region.shown if region else location
 
 
 def geography_of(location: str) -> str:
-    """Return the geography of a region; one that the lab does not know is its own."""
-    found = REGIONS.get(region_key(location))
-    return found.geography if found else location
+    """Return a region's geography, or `location` itself if the region is unknown."""
+    region = REGIONS.get(region_key(location))
+    return region.geography if region else location

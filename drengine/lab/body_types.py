@@ -18,10 +18,10 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-MOST_DEPTH: Final = 64
-MOST_NUMBER: Final = 2**53
+_MAX_BODY_DEPTH: Final = 64
+_MAX_NUMBER: Final = 2**53
 
-_MEMBERS: Final = {
+_MEMBERS_BY_TYPE: Final = {
     "an object": """
         action activeKey addressSpace attributes encryption identity key keyVaultProperties
         keyvaultproperties networkAcls options privateEndpoint privateLinkServiceConnectionState
@@ -47,26 +47,44 @@ _MEMBERS: Final = {
     "a number": "count exp key_size nbf required ttl",
     "a number or its digits": "softDeleteRetentionInDays",
 }
-_EXPECTED: Final = {name: kind for kind, names in _MEMBERS.items() for name in names.split()}
+_EXPECTED_TYPES: Final = {
+    name: kind for kind, names in _MEMBERS_BY_TYPE.items() for name in names.split()
+}
 _DIGITS: Final = re.compile("[0-9]+")
-_MAPS: Final = frozenset({"tags", "userAssignedIdentities", "definition"})
-"""Their members' names say nothing about types: a lifecycle rule's `actions` is an object."""
+_FREE_FORM_MEMBERS: Final = frozenset({"tags", "userAssignedIdentities", "definition"})
+"""The names inside these members don't imply a type: a lifecycle rule's `actions` is an object."""
 
 
 def misfit(document: object, depth: int = 0) -> str:
-    """Return what is wrong with a body or with anything in it, empty if nothing is."""
-    if depth > MOST_DEPTH:
+    """Describe the first value of a wrong type in a request body; empty if there is none.
+
+    The real services bind a body to typed models and refuse one that doesn't fit. This check
+    does the same, so that no handler gets text where it expects an object. Handlers check
+    everything besides the types.
+
+    - Only members that handlers read are checked; others pass as they are.
+    - Null counts as an omitted member.
+    - For names that the caller chooses (tags, identities by id), only the values are checked.
+    - Invalid Unicode is refused everywhere, because it can't be stored or sent back.
+    """
+    if depth > _MAX_BODY_DEPTH:
         return "The request body is nested too deeply."
     if isinstance(document, str):
-        return _misfit_of_text(document)
+        return _find_unicode_error(document)
     if isinstance(document, list):
-        return next(filter(None, (misfit(item, depth + 1) for item in document)), "")
+        for child in document:
+            problem = misfit(child, depth + 1)
+            if problem:
+                return problem
     if isinstance(document, dict):
-        return next(filter(None, (_misfit_of_member(*one, depth) for one in document.items())), "")
+        for name, value in document.items():
+            problem = _find_member_error(name, value, depth)
+            if problem:
+                return problem
     return ""
 
 
-def _misfit_of_text(text: str) -> str:
+def _find_unicode_error(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -74,23 +92,23 @@ def _misfit_of_text(text: str) -> str:
     return ""
 
 
-def _misfit_of_member(name: str, value: Any, depth: int) -> str:
-    expected = _EXPECTED.get(name, "")
-    if expected and value is not None and not _fits(expected, value):
+def _find_member_error(name: str, value: Any, depth: int) -> str:
+    expected = _EXPECTED_TYPES.get(name, "")
+    if expected and value is not None and not _has_type(expected, value):
         return f"Property {name} has an invalid value: expected {expected}."
-    if name in _MAPS and isinstance(value, dict):
-        value = [list(pair) for pair in value.items()]  # the caller's own names are text here
-    return _misfit_of_text(name) or misfit(value, depth + 1)
+    if name in _FREE_FORM_MEMBERS and isinstance(value, dict):
+        value = [list(pair) for pair in value.items()]  # check the caller's names as plain text
+    return _find_unicode_error(name) or misfit(value, depth + 1)
 
 
-def _fits(expected: str, value: Any) -> bool:
+def _has_type(expected: str, value: Any) -> bool:
     match expected:
         case "an object":
             return isinstance(value, dict)
         case "a list of objects":
-            return isinstance(value, list) and all(isinstance(one, dict) for one in value)
+            return isinstance(value, list) and all(isinstance(child, dict) for child in value)
         case "a list of strings":
-            return isinstance(value, list) and all(isinstance(one, str) for one in value)
+            return isinstance(value, list) and all(isinstance(child, str) for child in value)
         case "a string":
             return isinstance(value, str)
         case "a number":
@@ -100,4 +118,4 @@ def _fits(expected: str, value: Any) -> bool:
 
 
 def _is_number(value: Any) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and abs(value) <= MOST_NUMBER
+    return isinstance(value, int) and not isinstance(value, bool) and abs(value) <= _MAX_NUMBER

@@ -1,20 +1,24 @@
-"""The built-in roles that an operator can have, by Azure's role definitions of August 2026.
+"""The built-in roles that an operator can have, from Azure's definitions of August 2026.
 
-Left out are entries about resource types that the lab doesn't have, such as support tickets. All
-`notActions` of these roles are among those.
+Actions on resource types that the lab doesn't have, such as support tickets, are left out. That
+includes all `notActions` of these roles.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-_COMMON: Final = (
+_COMMON_ACTIONS: Final = (
     "Microsoft.Authorization/*/read",
     "Microsoft.Resources/subscriptions/resourceGroups/read",
 )
-_OF_SQL: Final = (*_COMMON, "Microsoft.Sql/locations/*/read", "Microsoft.Insights/metrics/read")
+_SQL_ACTIONS: Final = (
+    *_COMMON_ACTIONS,
+    "Microsoft.Sql/locations/*/read",
+    "Microsoft.Insights/metrics/read",
+)
 
-_OF_GUIDE: Final = {
+_GUIDE_ROLES: Final = {
     "Reader": ("*/read",),
     "Managed HSM contributor": (
         "Microsoft.KeyVault/managedHSMs/*",
@@ -24,29 +28,29 @@ _OF_GUIDE: Final = {
         "Microsoft.KeyVault/locations/managedHsmOperationResults/read",
     ),
     "Managed Identity Operator": (
-        *_COMMON,
+        *_COMMON_ACTIONS,
         "Microsoft.ManagedIdentity/userAssignedIdentities/*/read",
         "Microsoft.ManagedIdentity/userAssignedIdentities/*/assign/action",
     ),
     "SQL Managed Instance Contributor": (
-        *_OF_SQL,
+        *_SQL_ACTIONS,
         "Microsoft.Sql/managedInstances/*",
         "Microsoft.Sql/locations/instanceFailoverGroups/*",
         "Microsoft.Network/virtualNetworks/*",
     ),
-    "SQL Server Contributor": (*_OF_SQL, "Microsoft.Sql/servers/*"),
+    "SQL Server Contributor": (*_SQL_ACTIONS, "Microsoft.Sql/servers/*"),
     "Storage Account Contributor": (
-        *_COMMON,
+        *_COMMON_ACTIONS,
         "Microsoft.Storage/storageAccounts/*",
         "Microsoft.Insights/diagnosticSettings/*",
     ),
     "Disk Encryption Set Operator for Managed Disks": ("Microsoft.Compute/diskEncryptionSets/*",),
 }
 ACTIONS: Final[dict[str, tuple[str, ...]]] = {
-    **_OF_GUIDE,
-    "Network Contributor": (*_COMMON, "Microsoft.Network/*"),
+    **_GUIDE_ROLES,
+    "Network Contributor": (*_COMMON_ACTIONS, "Microsoft.Network/*"),
     "Private DNS Zone Contributor": (
-        *_COMMON,
+        *_COMMON_ACTIONS,
         "Microsoft.Network/privateDnsZones/*",
         "Microsoft.Network/privateDnsOperationResults/*",
         "Microsoft.Network/privateDnsOperationStatuses/*",
@@ -85,14 +89,16 @@ GUIDE: Final = "guide"
 
 
 def actions_of(roles: str) -> list[tuple[str, ...]]:
-    """Return the actions of each of some comma-separated roles; all actions if there is none.
+    """Return the actions of each role in a comma-separated list; an empty list allows everything.
 
-    An action in place of a name stands for a custom role.
+    An action in place of a role name stands for a custom role with that action.
 
     Raises:
         KeyError: a role is not known.
     """
     if roles == GUIDE:
-        return list(_OF_GUIDE.values())
+        return list(_GUIDE_ROLES.values())
+    if not roles:
+        return [("*",)]
     names = [name.strip() for name in roles.split(",")]
-    return [(one,) if "/" in one else ACTIONS[one] for one in names] if roles else [("*",)]
+    return [(name,) if "/" in name else ACTIONS[name] for name in names]

@@ -1,7 +1,7 @@
-"""How services of the lab call one another: real HTTPS through the lab's own port.
+"""The HTTPS client with which the lab's services call each other, through the lab's port.
 
-The client knows one address, 127.0.0.1 and the lab's port; it asks for a tunnel to the
-public host name there and trusts the lab's authority only. It cannot reach anything else.
+The client connects only to 127.0.0.1 on the lab's port, requests a tunnel to the public host
+name there, and trusts only the lab's CA. It cannot reach anything else.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from urllib.parse import urlsplit
 from drengine.lab.http_messages import Response
 
 CURVE: Final = "prime256v1"
-"""For key exchange: a handshake with it takes a quarter of the time that the default one takes."""
+"""The curve for key exchange. A handshake takes a quarter of the time of the default curve."""
 
-_KEPT_SECONDS: Final = 60.0
-"""Much shorter than the server waits for the next request."""
+_MAX_IDLE_SECONDS: Final = 60.0
+"""How long an idle connection may be reused; much shorter than the server's own idle timeout."""
 SERVICE_HEADER: Final = "x-drengine-lab-service"
 """Marks the tunnels of the lab's own services, which don't come from the operator's network."""
 
@@ -29,8 +29,8 @@ SERVICE_HEADER: Final = "x-drengine-lab-service"
 class LoopbackClient:
     """An HTTPS client that only reaches its own lab.
 
-    `resolves` says whether a host can be reached now. Where it is set, connections are kept, and
-    used again as long as a new one could be opened; else each request opens its own.
+    `resolves` returns whether a host can be reached now. If it is set, connections are kept open
+    and reused for as long as the host resolves. Otherwise each request opens its own connection.
     """
 
     def __init__(self, port: int, ca_file: Path) -> None:
@@ -38,7 +38,7 @@ class LoopbackClient:
         self.resolves: Callable[[str], bool] | None = None
         self._ca_file = ca_file
         self._context: ssl.SSLContext | None = None
-        self._kept: dict[str, list[tuple[float, http.client.HTTPConnection]]] = {}
+        self._idle_connections: dict[str, list[tuple[float, http.client.HTTPConnection]]] = {}
 
     def request(
         self,
@@ -49,52 +49,59 @@ class LoopbackClient:
         body: bytes = b"",
         timeout_seconds: float = 10,
     ) -> Response:
-        """Send one request and read the complete answer.
+        """Send one request and read the complete response.
 
-        It raises `ConnectionError` where the tunnel was refused or broke, `OSError` where the lab
-        does not answer in time, and `ValueError` for a URL that is not https on port 443.
+        Raises:
+            ConnectionError: the tunnel was refused or broke.
+            OSError: the lab doesn't respond in time.
+            ValueError: the URL is not https on port 443.
         """
         parts = urlsplit(url)
         host = parts.hostname or ""
         if parts.scheme != "https" or not host or parts.port not in (None, 443):
             raise ValueError(f"only https URLs on port 443 exist in the lab, found {url!r}")
-        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        connection = self._connection(host, timeout_seconds)
+        target = parts.path or "/"
+        if parts.query:
+            target += f"?{parts.query}"
+        connection = self._reuse_or_open(host, timeout_seconds)
         try:
-            sent = {**({} if self.resolves else {"connection": "close"}), **(headers or {})}
-            connection.request(method, target, body=body or None, headers=sent)
-            answer = connection.getresponse()
-            found = {name.lower(): value for name, value in answer.getheaders()}
-            response = Response(status=answer.status, headers=found, body=answer.read())
+            request_headers = {} if self.resolves else {"connection": "close"}
+            request_headers.update(headers or {})
+            connection.request(method, target, body=body or None, headers=request_headers)
+            http_response = connection.getresponse()
+            response_headers = {name.lower(): value for name, value in http_response.getheaders()}
+            response = Response(
+                status=http_response.status, headers=response_headers, body=http_response.read()
+            )
         except http.client.HTTPException as error:
             connection.close()
             raise ConnectionError(f"the answer from {host} broke off") from error
         except BaseException as error:
             connection.close()
-            if type(error) is OSError:  # how the standard library tells of a refused tunnel
+            if type(error) is OSError:  # how the standard library reports a refused tunnel
                 raise ConnectionError(f"{host} cannot be reached: {error}") from error
             raise
-        if self.resolves and not answer.will_close:
-            self._kept.setdefault(host, []).append((time.monotonic(), connection))
+        if self.resolves and not http_response.will_close:
+            self._idle_connections.setdefault(host, []).append((time.monotonic(), connection))
         else:
             connection.close()
         return response
 
     def close(self) -> None:
-        """Close the connections that are kept."""
-        for kept in list(self._kept.values()):
-            for _, connection in list(kept):
+        """Close the idle connections."""
+        for idle in list(self._idle_connections.values()):
+            for _, connection in list(idle):
                 connection.close()
-        self._kept.clear()
+        self._idle_connections.clear()
 
-    def _connection(self, host: str, timeout_seconds: float) -> http.client.HTTPConnection:
-        kept = self._kept.setdefault(host, [])
-        if kept and self.resolves is not None and not self.resolves(host):
+    def _reuse_or_open(self, host: str, timeout_seconds: float) -> http.client.HTTPConnection:
+        idle = self._idle_connections.setdefault(host, [])
+        if idle and self.resolves is not None and not self.resolves(host):
             raise ConnectionError(f"{host} cannot be reached")
-        with suppress(IndexError):  # none is left
+        with suppress(IndexError):  # no idle connection is left
             while True:
-                since, connection = kept.pop()
-                if time.monotonic() - since < _KEPT_SECONDS:
+                idle_since, connection = idle.pop()
+                if time.monotonic() - idle_since < _MAX_IDLE_SECONDS:
                     connection.sock.settimeout(timeout_seconds)
                     return connection
                 connection.close()

@@ -1,10 +1,10 @@
 """The lab's virtual clock.
 
-A speed of 0 makes a stepped clock: time moves only where it is advanced.
+At speed 0 the clock is stepped: time moves only when it is advanced.
 
 Virtual time is `virtual_ms + (wall clock - wall_ms) * speed`, with the three numbers in
-`<lab home>/clock.json`. Other programs may read the same file and come to the same time.
-The file is replaced completely; a reader never sees half of it.
+`<lab home>/clock.json`. Other programs can read that file and compute the same time.
+The file is replaced atomically, so a reader never sees half of it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class ClockSetting:
 
 
 class LabClock:
-    """The virtual clock of one lab home; its file is made where it is missing."""
+    """The virtual clock of one lab home. The clock's file is created if it is missing."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -57,11 +57,11 @@ class LabClock:
 
     def wall_delay(self, virtual_ms: int) -> float:
         """Return how many wall seconds remain until a virtual time; never negative."""
-        left = max(0.0, (virtual_ms - self.now_ms()) / 1000.0)
+        remaining_seconds = max(0.0, (virtual_ms - self.now_ms()) / 1000.0)
         speed = self.speed
         if speed == 0:
-            return STANDSTILL_SECONDS if left else 0.0
-        return left / speed
+            return STANDSTILL_SECONDS if remaining_seconds else 0.0
+        return remaining_seconds / speed
 
     def set(
         self,
@@ -70,7 +70,11 @@ class LabClock:
         now_ms: int | None = None,
         advance_ms: int | None = None,
     ) -> None:
-        """Change speed or time from now on; what is not given stays as it is."""
+        """Change the speed or the time from now on; an omitted value stays as it is.
+
+        Raises:
+            ValueError: the speed is negative.
+        """
         with self._lock:
             wall_ms = int(time.time() * 1000)
             current = self._read()
@@ -84,8 +88,10 @@ class LabClock:
         status = self._file.stat()
         stamp = (status.st_mtime_ns, status.st_ino)
         if stamp != self._stamp:
-            found = json.loads(self._file.read_bytes())
-            self._setting = ClockSetting(found["wall_ms"], found["virtual_ms"], found["speed"])
+            document = json.loads(self._file.read_bytes())
+            self._setting = ClockSetting(
+                document["wall_ms"], document["virtual_ms"], document["speed"]
+            )
             self._stamp = stamp
         return self._setting
 
@@ -93,8 +99,8 @@ class LabClock:
         handle, temporary = tempfile.mkstemp(dir=self._file.parent, prefix=".clock-")
         with os.fdopen(handle, "w") as stream:
             json.dump(asdict(setting), stream)
-        # Readers notice a change by this time. The file system's own moves in ticks of several
-        # milliseconds, and a stepped clock is set more often than that.
+        # Readers detect a change by the modification time. The file system's own timestamps move
+        # in ticks of several milliseconds, and a stepped clock is set more often than that.
         now_ns = time.time_ns()
         os.utime(temporary, ns=(now_ns, now_ns))
         Path(temporary).replace(self._file)

@@ -1,7 +1,7 @@
-"""What `drengine lab …` does, as functions on a lab home.
+"""The `drengine lab …` commands, as functions on a lab home.
 
-None of them prints. `up` starts the server as a process of its own, which outlives the
-caller; everything else works on files, or through the lab's port.
+None of them prints. `up` starts the server as a separate process that outlives the caller.
+The others work on the lab's files or send requests to its port.
 """
 
 from __future__ import annotations
@@ -36,22 +36,22 @@ from drengine.lab.spec import EstateSpec
 from drengine.lab.store import read_calls, reading
 from drengine.shell import command
 
-KEPT: Final = (
+INHERITED_VARIABLES: Final = (
     *("PATH", "HOME", "LANG", "TERM", "DRENGINE_CRASHES"),
-    # The database of journals and the broker are not Azure; what signs in to them is in files.
+    # The journal database and the broker are not part of Azure; their credentials are in files.
     *("DRENGINE_DATABASE", "PGPASSFILE", "PGSERVICE", "PGSERVICEFILE"),
     *("DRENGINE_BROKER", "DRENGINE_BROKER_PASSWORD", "DRENGINE_BROKER_CA"),
     "DRENGINE_WORKER_HEARTBEAT",  # in a lab, only localhost gets a heartbeat
 )
-_AZURES: Final = re.compile(r"(?i:AZURE)_\w*", re.ASCII)
-_SECRET: Final = re.compile(r"(?:^|=)env:(\w+)$", re.ASCII)
-PAST_THE_PROXY: Final = ("NO_PROXY", "no_proxy")
+_AZURE_VARIABLE: Final = re.compile(r"(?i:AZURE)_\w*", re.ASCII)
+_SECRET_ARGUMENT: Final = re.compile(r"(?:^|=)env:(\w+)$", re.ASCII)
+PROXY_BYPASS_VARIABLES: Final = ("NO_PROXY", "no_proxy")
 FAST_SPEED: Final = 600.0
 START_SECONDS: Final = 600.0
-"""A large estate takes minutes to build; a server that ends is noticed at once."""
+"""A large estate takes minutes to build. A server that exits earlier is noticed at once."""
 STOP_SECONDS: Final = 5.0
 CONTROL: Final = "https://lab.drengine.invalid"
-_STEP: Final = 0.02
+_POLL_SECONDS: Final = 0.02
 
 
 def up(
@@ -65,20 +65,20 @@ def up(
     console: bool = False,
     ends_with_caller: bool = False,
 ) -> dict[str, Any]:
-    """Start the lab of a home, making it if there is none, and return its status.
+    """Start a lab, creating its home if necessary, and return its status.
 
     A lab that was killed starts again with the state it had.
 
     Parameters:
         home: the lab home.
-        estate: what a new lab is to hold; the default estate where None.
+        estate: the resources of a new lab; None for the default estate.
         speed: virtual seconds per wall second.
         fast: clients poll every 40 ms, and virtual time runs 600 times as fast
-            unless `speed` says otherwise.
-        settings: single settings by name; see `drengine.lab.settings`.
-        port: 0 takes the port the lab had before, or any free one.
+            unless `speed` is given.
+        settings: individual settings by name; see `drengine.lab.settings`.
+        port: 0 for the lab's previous port, or else any free one.
         console: serve a page on loopback that shows the lab.
-        ends_with_caller: the server also ends when this process does, however that ends.
+        ends_with_caller: the server also exits when this process does, for whatever reason.
 
     Raises:
         InputError: a setting does not exist.
@@ -91,7 +91,7 @@ def up(
         lab.estate.write_text(json.dumps(asdict(estate)))
     if not lab.is_running():
         _write_settings(lab, fast=fast, settings=settings)
-        _start(lab, port, console=console, ends_with_caller=ends_with_caller)
+        _start_server(lab, port, console=console, ends_with_caller=ends_with_caller)
     new_speed = FAST_SPEED if fast and speed is None else speed
     if new_speed is not None:
         # not earlier: building an estate would take virtual minutes
@@ -101,8 +101,8 @@ def up(
 
 def _write_settings(lab: LabHome, *, fast: bool, settings: Mapping[str, Any] | None) -> None:
     try:
-        found = load_settings(lab.settings)
-        chosen: Settings = fast_settings(found) if fast else found
+        stored = load_settings(lab.settings)
+        chosen: Settings = fast_settings(stored) if fast else stored
         if settings:
             chosen = from_document({**asdict(chosen), **with_strict(settings)})
     except (TypeError, ValueError) as error:
@@ -121,34 +121,36 @@ def up_from_file(home: Path, file: Path | None, **options: Any) -> dict[str, Any
 
     description = estatefile.read(file)
     settings = {**description.settings, **(options.pop("settings", None) or {})}
-    found = up(home, estate=description.spec, settings=settings or None, **options)
+    lab_status = up(home, estate=description.spec, settings=settings or None, **options)
     for rule in description.faults:
         add_fault(home, **rule)
-    return found
+    return lab_status
 
 
-def _start(lab: LabHome, port: int, *, console: bool, ends_with_caller: bool) -> None:
+def _start_server(lab: LabHome, port: int, *, console: bool, ends_with_caller: bool) -> None:
     reader, writer = os.pipe()
     arguments = ["--home", str(lab.root), "--port", str(port), "--detach", str(writer)]
     if console:
         arguments.append("--console")
-    passed = [writer]
+    passed_fds = [writer]
     if ends_with_caller:
-        # The other end stays open here, and nowhere else, until the system closes it.
-        ending, _open = os.pipe()
-        passed.append(ending)
-        arguments += ["--until-closed", str(ending)]
+        # The write end stays open only in this process, until the system closes it at exit.
+        watched_end, _held_end = os.pipe()
+        passed_fds.append(watched_end)
+        arguments += ["--until-closed", str(watched_end)]
     try:
-        _python(lab, "drengine.lab.serve", arguments, _kept(), pass_fds=passed).wait()
+        _start_module(
+            lab, "drengine.lab.serve", arguments, _inherited_variables(), pass_fds=passed_fds
+        ).wait()
     finally:
-        for descriptor in passed:
+        for descriptor in passed_fds:
             os.close(descriptor)
     try:
-        _await(lab, reader, "listening")
+        _wait_for_state(lab, reader, "listening")
         signing_in = None
         if not (lab.azure_config / "azureProfile.json").exists():
-            signing_in = _python(lab, "drengine.lab.signin", [], env(lab.root))
-        _await(lab, reader, "ready")
+            signing_in = _start_module(lab, "drengine.lab.signin", [], env(lab.root))
+        _wait_for_state(lab, reader, "ready")
     finally:
         os.close(reader)
     if signing_in is not None and signing_in.wait(START_SECONDS) != 0:
@@ -158,18 +160,18 @@ def _start(lab: LabHome, port: int, *, console: bool, ends_with_caller: bool) ->
         )
 
 
-def _kept() -> dict[str, str]:
-    return {name: os.environ[name] for name in KEPT if name in os.environ}
+def _inherited_variables() -> dict[str, str]:
+    return {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
 
 
-def _python(
+def _start_module(
     lab: LabHome,
     module: str,
     arguments: Sequence[str],
     environment: Mapping[str, str],
     pass_fds: Sequence[int] = (),
 ) -> subprocess.Popen[bytes]:
-    """Start a module of this package, wherever the caller imported it from."""
+    """Start a module of this package in a new process, from the same installation."""
     package_root = str(Path(__file__).resolve().parents[2])
     descriptor = os.open(lab.log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with os.fdopen(descriptor, "ab") as log_file:
@@ -184,13 +186,17 @@ def _python(
         )
 
 
-def _await(lab: LabHome, descriptor: int, state: str) -> None:
-    """Wait until the server reports a state; the pipe closes when the server ends."""
+def _wait_for_state(lab: LabHome, descriptor: int, state: str) -> None:
+    """Wait until the server reports `state` on the pipe `descriptor`.
+
+    Raises:
+        StepFailed: the server exited, which closes the pipe, or took too long.
+    """
     readable, _, _ = select.select([descriptor], [], [], START_SECONDS)
     reported = os.read(descriptor, len(state) + 1).decode().strip() if readable else ""
     if reported == state:
         return
-    _let_end(lab)
+    _wait_for_exit(lab)
     tail = lab.log.read_text(errors="replace").strip().splitlines()[-1:]
     raise StepFailed(
         f"starting the lab in {lab.root}: waited for {state!r}, but the server ended or took "
@@ -199,42 +205,43 @@ def _await(lab: LabHome, descriptor: int, state: str) -> None:
     )
 
 
-def _let_end(lab: LabHome) -> None:
-    """Give a server that is ending the time to let go of its lock."""
-    until = time.monotonic() + STOP_SECONDS
-    while lab.is_running() and time.monotonic() < until:
-        time.sleep(_STEP)
+def _wait_for_exit(lab: LabHome) -> None:
+    """Give an exiting server time to release its lock."""
+    deadline = time.monotonic() + STOP_SECONDS
+    while lab.is_running() and time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
 
 
-def _existing(home: Path) -> LabHome:
-    """Return the lab of a home; `InputFileError` if there is none."""
+def _require_lab(home: Path) -> LabHome:
+    """Return the files of an existing lab; raise `InputFileError` if `home` has none."""
     lab = LabHome(home.resolve())
     lab.require()
     return lab
 
 
 def down(home: Path) -> bool:
-    """Stop the lab's server; return whether one ran. Its state stays."""
-    lab = _existing(home)
+    """Stop the lab's server and return whether it was running. The lab's state is kept."""
+    lab = _require_lab(home)
     if not lab.is_running():
         return False
-    until, asked = time.monotonic() + STOP_SECONDS, False
+    deadline = time.monotonic() + STOP_SECONDS
+    sent_sigterm = False
     while lab.is_running():
-        # One that has just been started has not written its process id yet.
+        # A server that has only just started has not written its process id yet.
         if pid := int(lab.server_document().get("pid", 0)):
-            if not asked:
+            if not sent_sigterm:
                 os.kill(pid, signal.SIGTERM)
-                asked = True
-            elif time.monotonic() > until:
+                sent_sigterm = True
+            elif time.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
-        time.sleep(_STEP)
+        time.sleep(_POLL_SECONDS)
     return True
 
 
 def set_aside(home: Path) -> Path:
     """Stop the lab of a home, rename its folder, and return its new path.
 
-    Nothing is deleted: journals and evidence of the runs in it may be in there.
+    Nothing is deleted, because the folder may contain journals and evidence of runs.
     """
     down(home)
     root = home.resolve()
@@ -243,25 +250,25 @@ def set_aside(home: Path) -> Path:
 
 
 def status(home: Path) -> dict[str, Any]:
-    """Return what there is in the lab, and whether it runs."""
+    """Return the lab's status document: its resources, and whether it is running."""
     from drengine.lab.status import describe  # noqa: PLC0415 - it needs the services
 
-    lab = _existing(home)
+    lab = _require_lab(home)
     return describe(lab)
 
 
 def env(home: Path) -> dict[str, str]:
     """Return the complete environment for a client of the lab; nothing else is inherited."""
-    lab = _existing(home)
+    lab = _require_lab(home)
     identity = lab.identity()
     proxy = f"http://127.0.0.1:{lab.server_document().get('port', 0)}"
-    found = _kept()
+    variables = _inherited_variables()
     for name in ("https_proxy", "http_proxy", "all_proxy"):
-        found[name] = found[name.upper()] = proxy
+        variables[name] = variables[name.upper()] = proxy
     for name in ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"):
-        found[name] = str(lab.ca)
+        variables[name] = str(lab.ca)
     return {
-        **found,
+        **variables,
         "AZURE_CONFIG_DIR": str(lab.azure_config),
         "AZURE_CORE_COLLECT_TELEMETRY": "false",
         "AZURE_EXTENSION_USE_DYNAMIC_INSTALL": "no",
@@ -273,28 +280,40 @@ def env(home: Path) -> dict[str, str]:
     }
 
 
-def to_unset(environ: Mapping[str, str], found: Mapping[str, str]) -> list[str]:
-    """Return the names of an environment that must be unset when `env` is set, sorted.
+def to_unset(environ: Mapping[str, str], lab_variables: Mapping[str, str]) -> list[str]:
+    """Return the sorted names that must be unset in `environ` when `lab_variables` are set.
 
-    A NO_PROXY would lead past the lab, and an AZURE_* of the caller to another account or cloud.
+    A NO_PROXY would bypass the lab, and the caller's own AZURE_* variables could select another
+    account or cloud.
     """
-    inherited = {name for name in environ if _AZURES.fullmatch(name)}
-    return sorted((inherited | set(PAST_THE_PROXY)) - set(found))
+    inherited = {name for name in environ if _AZURE_VARIABLE.fullmatch(name)}
+    return sorted((inherited | set(PROXY_BYPASS_VARIABLES)) - set(lab_variables))
 
 
-def _secrets_of(argv: Sequence[str]) -> dict[str, str]:
+def _secret_variables(argv: Sequence[str]) -> dict[str, str]:
     """Return the variables that a command's arguments name, such as `--passphrase env:P`."""
-    named = {found[1] for argument in argv if (found := _SECRET.search(argument))}
-    kept = {name for name in named if not _AZURES.fullmatch(name) and name not in PAST_THE_PROXY}
-    return {name: os.environ[name] for name in kept if name in os.environ}
+    secrets = {}
+    for argument in argv:
+        match = _SECRET_ARGUMENT.search(argument)
+        if match is None:
+            continue
+        name = match[1]
+        if _AZURE_VARIABLE.fullmatch(name) or name in PROXY_BYPASS_VARIABLES:
+            continue  # these could lead the command out of the lab
+        if name in os.environ:
+            secrets[name] = os.environ[name]
+    return secrets
 
 
 def exec_(home: Path, argv: Sequence[str], more: Mapping[str, str] | None = None) -> NoReturn:
-    """Become a command that is a client of the lab, with `more` variables besides those of `env`.
+    """Replace this process with a command, run with the variables of `env` and `more`.
 
-    It replaces this process, so that only the command gets Ctrl-C and `kill`.
+    Because the process is replaced, only the command receives Ctrl-C and `kill`.
+
+    Raises:
+        InputError: the command is not on the PATH.
     """
-    variables = {**_secrets_of(argv), **env(home), **(more or {})}
+    variables = {**_secret_variables(argv), **env(home), **(more or {})}
     program = shutil.which(argv[0], path=variables.get("PATH"))
     if program is None:
         raise InputError(
@@ -307,34 +326,34 @@ def exec_(home: Path, argv: Sequence[str], more: Mapping[str, str] | None = None
 
 def log(home: Path, after: int = 0) -> list[dict[str, Any]]:
     """Return the rows of the call log with a higher number than `after`."""
-    lab = _existing(home)
+    lab = _require_lab(home)
     return read_calls(lab.database, after)
 
 
 def disaster(home: Path, kind: str = "purge", target: str = "") -> dict[str, Any]:
-    """Let a disaster of `drengine.lab.disasters` happen, once; the source HSM's loss by default."""
+    """Cause a disaster of `drengine.lab.disasters`, once. The default purges the source HSM."""
     body = {"kind": kind, "target": target} if target else {"kind": kind}
-    return _control(home, "POST", "/disaster", body)
+    return _send_control_request(home, "POST", "/disaster", body)
 
 
 def add_fault(home: Path, **rule: Any) -> dict[str, Any]:
     """Inject a fault; members are those of `drengine.lab.faults.Rule`, or `name`."""
-    return _control(home, "POST", "/faults", rule)
+    return _send_control_request(home, "POST", "/faults", rule)
 
 
 def list_faults(home: Path) -> list[dict[str, Any]]:
-    """Return the faults, with how often each was seen and hit."""
-    return list(_control(home, "GET", "/faults", {})["faults"])
+    """Return the fault rules, with how many requests each has matched and hit."""
+    return list(_send_control_request(home, "GET", "/faults", {})["faults"])
 
 
 def clear_faults(home: Path) -> int:
-    """Forget all faults and return how many there were."""
-    return int(_control(home, "DELETE", "/faults", {})["cleared"])
+    """Remove all fault rules and return how many there were."""
+    return int(_send_control_request(home, "DELETE", "/faults", {})["cleared"])
 
 
 def effects(home: Path, after: int = 0) -> dict[str, int]:
-    """Return how often each effect was accepted: tests for "never twice" use this."""
-    lab = _existing(home)
+    """Return how often each effect was accepted; tests use this to prove "never twice"."""
+    lab = _require_lab(home)
     with reading(lab.database, 0) as tx:
         return tx.count_effects(after)
 
@@ -342,8 +361,8 @@ def effects(home: Path, after: int = 0) -> dict[str, int]:
 def set_clock(
     home: Path, *, speed: float | None = None, advance_seconds: float | None = None
 ) -> dict[str, Any]:
-    """Change the lab's virtual time and return it; works also while the lab is down."""
-    lab = _existing(home)
+    """Change the lab's virtual time or speed and return both; works while the lab is down."""
+    lab = _require_lab(home)
     clock = LabClock(lab.clock)
     advance_ms = None if advance_seconds is None else int(advance_seconds * 1000)
     try:
@@ -354,25 +373,33 @@ def set_clock(
 
 
 def late_seconds(home: Path) -> float:
-    """Return for how many virtual seconds the lab's earliest due work has waited."""
+    """Return by how many virtual seconds the lab's earliest job is overdue, or 0."""
     lab = LabHome(home.resolve())
     now_ms = LabClock(lab.clock).now_ms()
     with reading(lab.database, now_ms) as tx:
-        waiting = tx.jobs(1)
-    return max(now_ms - waiting[0].due_ms, 0) / 1000 if waiting else 0.0
+        jobs = tx.jobs(1)
+    return max(now_ms - jobs[0].due_ms, 0) / 1000 if jobs else 0.0
 
 
-def _control(home: Path, method: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
-    lab = _existing(home)
+def _send_control_request(
+    home: Path, method: str, path: str, body: dict[str, Any]
+) -> dict[str, Any]:
+    """Send a request to the lab's control host and return the response body.
+
+    Raises:
+        StepFailed: the lab doesn't respond.
+        InputError: the lab refuses the request.
+    """
+    lab = _require_lab(home)
     client = LoopbackClient(int(lab.server_document().get("port", 0)), lab.ca)
     try:
-        answer = client.request(method, CONTROL + path, body=json.dumps(body).encode())
+        response = client.request(method, CONTROL + path, body=json.dumps(body).encode())
     except OSError as error:
         raise StepFailed(
             f"asking the lab in {lab.root}: it does not answer ({error}).",
             hint=command("Run 'drengine lab up --home {}'.", lab.root),
         ) from error
-    found = dict(json.loads(answer.body))
-    if "error" in found:
-        raise InputError(f"asking the lab in {lab.root}: {found['error']['message']}")
-    return found
+    document = dict(json.loads(response.body))
+    if "error" in document:
+        raise InputError(f"asking the lab in {lab.root}: {document['error']['message']}")
+    return document

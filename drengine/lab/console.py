@@ -1,8 +1,8 @@
-"""A page on loopback that shows the lab: estate, clock, requests, databases.
+"""A read-only page on loopback that shows the lab: estate, clock, requests and databases.
 
-It only reads. It is served as plain HTTP on a port of its own, because a browser knows
-neither the lab's proxy nor its authority; requests that name another host than this
-machine are refused, so that no page of another site can read it.
+The page is served as plain HTTP on its own port, because a browser knows neither the lab's proxy
+nor its CA. Requests whose Host header doesn't name this machine are refused, so that pages of
+other sites can't read it.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
 LAST_CALLS: Final = 40
-_NAMES: Final = frozenset({"127.0.0.1", "localhost"})
+_LOCAL_HOSTS: Final = frozenset({"127.0.0.1", "localhost"})
 
 
-def start(served: Lab) -> int:
+def start(served_lab: Lab) -> int:
     """Serve the page in the background and return its port."""
 
     class Handler(_Handler):
-        lab = served
+        lab = served_lab
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=server.serve_forever, name="console", daemon=True).start()
@@ -38,28 +38,28 @@ class _Handler(BaseHTTPRequestHandler):
     lab: Lab
 
     def do_GET(self) -> None:
-        """Answer the page or its state."""
-        name = self.headers.get("host", "").partition(":")[0]
-        if name not in _NAMES:
-            self._answer(403, "text/plain", b"only this machine\n")
+        """Respond with the page, or with the state that it shows."""
+        host = self.headers.get("host", "").partition(":")[0]
+        if host not in _LOCAL_HOSTS:
+            self._respond(403, "text/plain", b"only this machine\n")
         elif self.path == "/":
-            self._answer(200, "text/html; charset=utf-8", PAGE.encode())
+            self._respond(200, "text/html; charset=utf-8", PAGE.encode())
         elif self.path == "/state.json":
             body = json.dumps(snapshot(self.lab)).encode()
-            self._answer(200, "application/json", body)
+            self._respond(200, "application/json", body)
         else:
-            self._answer(404, "text/plain", b"not here\n")
+            self._respond(404, "text/plain", b"not here\n")
 
     def log_message(self, *_: object) -> None:
         """Keep the page's own requests out of the server's log."""
 
-    def _answer(self, status: int, kind: str, body: bytes) -> None:
+    def _respond(self, status: int, content_type: str, body: bytes) -> None:
         self.send_response(status)
         for header, value in (
-            ("content-type", kind),
+            ("content-type", content_type),
             ("content-length", str(len(body))),
             ("cache-control", "no-store"),
-            ("content-security-policy", _POLICY),
+            ("content-security-policy", _CONTENT_SECURITY_POLICY),
             ("x-drengine-lab", "1"),
         ):
             self.send_header(header, value)
@@ -68,51 +68,55 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def snapshot(lab: Lab) -> dict[str, Any]:
-    """Return what the page shows."""
+    """Return the state of the lab that the page shows."""
     with lab.store.transaction() as tx:
         meta = tx.get(META, ESTATE) or {}
+        lost_regions = [region for region, _ in tx.find(regions.OUTAGE)]
         return {
             "now_ms": lab.clock.now_ms(),
             "speed": lab.clock.speed,
             "resource_group": meta.get("resource_group"),
-            "lost": [region for region, _ in tx.find(regions.OUTAGE)],
-            "hsms": [
-                {
-                    "name": one["display_name"],
-                    "regions": regions.regions_of(one),
-                    "phase": one["phase"],
-                    "busy": (one.get("busy") or "").partition("/")[0],
-                }
-                for _, one in tx.find(HSM)
-                if "display_name" in one
-            ],
-            "instances": [_instance(tx, key, doc) for key, doc in tx.find(sql.INSTANCES)],
-            "faults": [
-                one for one in lab.faults.rules() if not one["count"] or one["hit"] < one["count"]
-            ],
+            "lost": lost_regions,
+            "hsms": [_describe_hsm(hsm) for _, hsm in tx.find(HSM) if "display_name" in hsm],
+            "instances": [_describe_instance(tx, key, doc) for key, doc in tx.find(sql.INSTANCES)],
+            "faults": _active_faults(lab),
             "calls": tx.last_calls(LAST_CALLS),
         }
 
 
-def _instance(tx: Tx, key: str, doc: dict[str, Any]) -> dict[str, Any]:
-    linked = sql.protector_key(tx, key, doc)
+def _active_faults(lab: Lab) -> list[dict[str, Any]]:
+    """Return the fault rules that have no limit or have not reached it."""
+    return [rule for rule in lab.faults.rules() if not rule["count"] or rule["hit"] < rule["count"]]
+
+
+def _describe_hsm(hsm: dict[str, Any]) -> dict[str, Any]:
     return {
-        "name": doc["name"],
-        "location": doc["location"],
-        "role": sql.role_of(tx, key, doc),
-        "protector": linked["uri"] if linked else "service-managed",
+        "name": hsm["display_name"],
+        "regions": regions.regions_of(hsm),
+        "phase": hsm["phase"],
+        "busy": (hsm.get("busy") or "").partition("/")[0],
+    }
+
+
+def _describe_instance(tx: Tx, key: str, instance: dict[str, Any]) -> dict[str, Any]:
+    protector = sql.protector_key(tx, key, instance)
+    return {
+        "name": instance["name"],
+        "location": instance["location"],
+        "role": sql.role_of(tx, key, instance),
+        "protector": protector["uri"] if protector else "service-managed",
         "databases": [
             {
-                "name": row["name"],
-                "status": row["status"],
-                "why": (row["inaccessible"] or {}).get("code", ""),
+                "name": database["name"],
+                "status": database["status"],
+                "why": (database["inaccessible"] or {}).get("code", ""),
             }
-            for _, row in sql.databases(tx, key)
+            for _, database in sql.databases(tx, key)
         ],
     }
 
 
-_POLICY: Final = (
+_CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'"
 )
 PAGE: Final = """<!doctype html>

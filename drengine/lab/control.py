@@ -15,11 +15,15 @@ from drengine.lab.store import read_calls
 CONTROL_HOST: Final = "lab\\.drengine\\.invalid"
 
 
-def _json(**members: object) -> Response:
-    return json_response(200, members)
+def _get_effects(call: Call) -> Response:
+    return json_response(200, {"effects": call.tx.count_effects(_parse_after(call))})
 
 
-def _clock(call: Call) -> Response:
+def _list_faults(call: Call) -> Response:
+    return json_response(200, {"faults": call.lab.faults.rules()})
+
+
+def _get_clock(call: Call) -> Response:
     clock = call.lab.clock
     return json_response(200, {"now_ms": clock.now_ms(), "speed": clock.speed})
 
@@ -36,38 +40,39 @@ def _set_clock(call: Call) -> Response:
         raise LabFault(400, "BadParameter", f"The clock cannot be set: {error}.") from None
     call.tx.scheduled = True  # jobs that are due now begin at once
     call.effect, call.target = "lab.clock", "clock"
-    return _clock(call)
+    return _get_clock(call)
 
 
-def _log(call: Call) -> Response:
-    rows = read_calls(call.lab.home / "lab.db", _after(call))
+def _get_log(call: Call) -> Response:
+    rows = read_calls(call.lab.home / "lab.db", _parse_after(call))
     return json_response(200, {"calls": rows})
 
 
-def _after(call: Call) -> int:
+def _parse_after(call: Call) -> int:
+    """Return the query's `after`: the number of the last row of the call log to skip."""
     text = call.request.query.get("after", "0")
-    found = whole_number(text)
-    if found is None:
+    number = whole_number(text)
+    if number is None:
         raise LabFault(400, "BadParameter", f"after must be a number, found {text!r}.")
-    return found
+    return number
 
 
-def _disaster(call: Call) -> Response:
+def _cause_disaster(call: Call) -> Response:
     requested = call.request.json_object()
     kind = str(requested.get("kind", "purge"))
-    found = disasters.strike(call.tx, kind, str(requested.get("target") or ""))
+    affected = disasters.strike(call.tx, kind, str(requested.get("target") or ""))
     call.effect = f"lab.disaster.{kind}"
-    call.target = str(found.get("hsm") or found.get("target"))
-    return json_response(200, found)
+    call.target = str(affected.get("hsm") or affected.get("target"))
+    return json_response(200, affected)
 
 
 def _add_fault(call: Call) -> Response:
     requested = call.request.json_object()
     name = str(requested.get("name"))
     if name in disasters.KINDS:
-        # what is lost stays lost, so it is no rule: a disaster by its name
-        found = disasters.strike(call.tx, name, str(requested.get("target") or ""))
-        call.effect, call.target = f"lab.disaster.{name}", str(found.get("target"))
+        # A disaster happens once and its damage stays, so no rule is stored for it.
+        affected = disasters.strike(call.tx, name, str(requested.get("target") or ""))
+        call.effect, call.target = f"lab.disaster.{name}", str(affected.get("target"))
         return json_response(200, {"id": name, "kind": "disaster"})
     try:
         rule = faults.rule_from(requested)
@@ -86,12 +91,12 @@ def _clear_faults(call: Call) -> Response:
 ROUTES: Final[tuple[Route, ...]] = tuple(
     Route(CONTROL_HOST, method, path, handler, "none", arm_fault)
     for method, path, handler in (
-        ("GET", "/clock", _clock),
+        ("GET", "/clock", _get_clock),
         ("POST", "/clock", _set_clock),
-        ("GET", "/log", _log),
-        ("GET", "/effects", lambda call: _json(effects=call.tx.count_effects(_after(call)))),
-        ("POST", "/disaster", _disaster),
-        ("GET", "/faults", lambda call: _json(faults=call.lab.faults.rules())),
+        ("GET", "/log", _get_log),
+        ("GET", "/effects", _get_effects),
+        ("POST", "/disaster", _cause_disaster),
+        ("GET", "/faults", _list_faults),
         ("POST", "/faults", _add_fault),
         ("DELETE", "/faults", _clear_faults),
     )

@@ -1,12 +1,12 @@
-"""From a request to its answer: route, authorisation, transaction, call log.
+"""Turn a request into a response: routing, authorisation, transaction and call log.
 
 Rules:
-- A request without a valid bearer for its service is refused before anything else of it
-  is read, and its row in the call log has `authorised: false`.
-- The handler's effects and the row of the call log commit together; the answer is built
-  before, and leaves after, that commit.
-- A refusal rolls the handler's effects back and is logged in a transaction of its own.
-- No bearer, no signature of a SAS and no body content reaches the log.
+- A request without a valid bearer token for its service is refused before the rest of it is
+  read, and its row in the call log has `authorised: false`.
+- The handler's effects and the row of the call log commit together. The response is built before
+  that commit and sent after it.
+- A refusal rolls back the handler's effects and is logged in a separate transaction.
+- Bearer tokens, SAS signatures and request bodies never reach the log.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from drengine.lab.store import CallRow
 
 MAX_PREPARATIONS: Final = 50
 HSM_ZONE: Final = "managedhsm.azure.net"
-_UNREADABLE: Final = {
+_UNREADABLE_ERRORS: Final = {
     400: ("BadRequest", "The request is not valid HTTP/1.1."),
     408: ("RequestTimeout", "The request did not arrive completely in time."),
     413: ("RequestBodyTooLarge", "The request body is too large; the lab reads up to 64 MiB."),
@@ -56,7 +56,7 @@ _SIGNATURE: Final = re.compile(r"(?i)(^|&)(sig|c|s|h)=[^&]*")
 
 @dataclass(frozen=True, slots=True)
 class RawRequest:
-    """What the server read from the wire."""
+    """A request as the server read it, before its target is parsed."""
 
     method: str
     host: str
@@ -66,7 +66,7 @@ class RawRequest:
 
 
 class Dispatcher:
-    """Answers requests from the routes of all services."""
+    """Passes each request to the handler of the route that matches it."""
 
     def __init__(self, lab: Lab, routes: Sequence[Route]) -> None:
         self._lab = lab
@@ -80,11 +80,11 @@ class Dispatcher:
         self._routes_of = routes_of
 
     def knows_host(self, host: str) -> bool:
-        """Return whether any service of the lab answers under this name."""
+        """Return whether any service of the lab has this host name."""
         return bool(self._routes_of(host))
 
     def resolves(self, host: str) -> bool:
-        """Return whether a name exists and its region answers."""
+        """Return whether a host name resolves; for an HSM, a region must also be serving it."""
         if not self._lab.faults.resolves(host):
             return False
         if not host.endswith(f".{HSM_ZONE}"):
@@ -103,64 +103,67 @@ class Dispatcher:
         try:
             with self._lab.store.transaction() as tx:
                 network.operator_origin(tx, host, self._lab.settings)
-        except network.NoRoute as none:
-            return "no such name" if none.code == network.NO_NAME else "no route to host"
+        except network.NoRoute as no_route:
+            return "no such name" if no_route.code == network.NO_NAME else "no route to host"
         return None
 
     def log_refused(self, host: str, method: str, status: int, reason: str) -> None:
-        """Record that something asked for a host that the lab does not have."""
+        """Log a connection that the lab's proxy refused."""
         row = CallRow(host, method, "", "", status, effect="proxy.refused", target=reason)
         with self._lab.store.transaction() as tx:
             tx.log_call(row)
 
     def unreadable(self, host: str, status: int) -> Response:
-        """Answer, and record, what could not be read as a request to a host of the lab."""
-        code, message = _UNREADABLE.get(status, _UNREADABLE[400])
+        """Log a request that could not be parsed, and return the error response for it."""
+        code, message = _UNREADABLE_ERRORS.get(status, _UNREADABLE_ERRORS[400])
         request = Request("UNREADABLE", host, "", {}, "", {}, b"", None)
         response = self._refuse(None, LabFault(status, code, message), request, "")
         return self._with_common_headers(response, request, str(uuid.uuid4()))
 
     def answer(self, raw: RawRequest) -> Response:
-        """Answer one request; never raises."""
-        request = self._request(raw)
+        """Return the response to a request, with any injected fault applied; never raises."""
+        request = self._parse_request(raw)
         rule = self._lab.faults.take(request)
         if rule is None:
-            return self._answer(request)
-        return self._inject(rule, request)
+            return self._handle(request)
+        return self._inject_fault(rule, request)
 
-    def _inject(self, rule: Rule, request: Request) -> Response:
-        """Answer a request that a fault hits."""
+    def _inject_fault(self, rule: Rule, request: Request) -> Response:
+        """Return the response to a request that a fault rule hits."""
         if rule.kind not in faults.BEFORE:
-            return faults.answer_after(rule, request, self._answer(request))
+            return faults.answer_after(rule, request, self._handle(request))
         if rule.kind == "late-effect":
-            self._answer_later(rule, request)
+            self._handle_later(rule, request)
         if rule.kind == "status" and rule.status == 401:  # noqa: PLR2004 - asks for a challenge
-            kept = {name: text for name, text in request.headers.items() if name != "authorization"}
-            return self._answer(replace(request, principal=None, headers=kept))
+            headers = {
+                name: text for name, text in request.headers.items() if name != "authorization"
+            }
+            return self._handle(replace(request, principal=None, headers=headers))
         response = faults.answer_before(rule)
         self._log(request, response, {"fault": rule.id, "kind": rule.kind})
         return self._with_common_headers(response, request, str(uuid.uuid4()))
 
-    def _answer_later(self, rule: Rule, request: Request) -> None:
-        """Let a request take effect although its sender no longer waits."""
+    def _handle_later(self, rule: Rule, request: Request) -> None:
+        """Handle a request after the rule's delay, when its sender no longer waits for it."""
         due_ms = self._lab.clock.now_ms() + int(rule.seconds * 1000)
-        timer = threading.Timer(self._lab.clock.wall_delay(due_ms), self._answer, (request,))
+        timer = threading.Timer(self._lab.clock.wall_delay(due_ms), self._handle, (request,))
         timer.daemon = True
         timer.start()
 
     def _log(self, request: Request, response: Response, detail: dict[str, object]) -> None:
-        row = _row(request, response, "", None, authorised=True)
+        row = _build_log_row(request, response, "", None, authorised=True)
         text = json.dumps(detail, separators=(",", ":"))
         with self._lab.store.transaction() as tx:
             tx.log_call(replace(row, detail=text))
 
-    def _answer(self, request: Request) -> Response:
+    def _handle(self, request: Request) -> Response:
+        """Route, authorise and handle a request; every exception becomes a response."""
         request_id = str(uuid.uuid4())
         route: Route | None = None
         try:
-            route, match = self._find(request)
+            route, match = self._find_route(request)
             self._authorise(route, request)
-            response = self._perform(route, match, request, request_id)
+            response = self._run_handler(route, match, request, request_id)
         except LabFault as refusal:
             response = self._refuse(route, refusal, request, request_id)
         except Unreachable:
@@ -172,7 +175,7 @@ class Dispatcher:
             response = self._refuse(route, bug, request, request_id)
         return self._with_common_headers(response, request, request_id)
 
-    def _request(self, raw: RawRequest) -> Request:
+    def _parse_request(self, raw: RawRequest) -> Request:
         path, _, query = raw.target.partition("?")
         pairs = parse_qsl(query, keep_blank_values=True)
         return Request(
@@ -186,7 +189,8 @@ class Dispatcher:
             principal=tokens.read_bearer(raw.headers.get("authorization", ""), self._lab.tenant),
         )
 
-    def _find(self, request: Request) -> tuple[Route, re.Match[str]]:
+    def _find_route(self, request: Request) -> tuple[Route, re.Match[str]]:
+        """Return the route of a request and the match of its path; raise a 404 or 405 if none."""
         other_method: Route | None = None
         for path, route in self._routes_of(request.host):
             match = path.fullmatch(request.path)
@@ -202,24 +206,33 @@ class Dispatcher:
         )
 
     def _authorise(self, route: Route, request: Request) -> None:
-        principal = request.principal
-        fits = principal is not None and tokens.is_for(principal, route.auth)
-        if route.auth == "hsm" and fits:
-            versions.require_known(self._lab.settings, request)
-        if route.auth == "none" or fits:
-            if route.auth == "arm" and principal is not None and principal.kind != "operator":
-                who, action = principal.object_id, "authorization to perform this action"
-                text = f"The client '{who}' with object id '{who}' does not have {action}."
-                raise LabFault(403, "AuthorizationFailed", text)
-            if route.auth == "arm":
-                self._budgets.take(request, enforce=self._lab.settings.arm_budgets)
-                versions.require(self._lab.settings, request)
-            return
-        if route.auth == "storage" and _has_other_credentials(request):
-            return
-        raise self._unauthorised(route, request)
+        """Raise a `LabFault` unless the request may reach the route's handler.
 
-    def _unauthorised(self, route: Route, request: Request) -> LabFault:
+        Besides the token, this checks the API version and Resource Manager's budgets.
+        """
+        if route.auth == "none":
+            return
+        principal = request.principal
+        if principal is None or not tokens.is_for(principal, route.auth):
+            if route.auth == "storage" and _has_other_credentials(request):
+                return  # the storage service checks a SAS or a shared key itself
+            raise self._build_challenge(route, request)
+        if route.auth == "hsm":
+            versions.require_known(self._lab.settings, request)
+        elif route.auth == "arm":
+            if principal.kind != "operator":
+                caller = principal.object_id
+                raise LabFault(
+                    403,
+                    "AuthorizationFailed",
+                    f"The client '{caller}' with object id '{caller}' does not have "
+                    "authorization to perform this action.",
+                )
+            self._budgets.take(request, enforce=self._lab.settings.arm_budgets)
+            versions.require(self._lab.settings, request)
+
+    def _build_challenge(self, route: Route, request: Request) -> LabFault:
+        """Return the 401, with its challenge, that the route's service sends."""
         authority = f"https://{entra.LOGIN_HOST}/{self._lab.tenant}"
         if route.auth in {"hsm", "vault"}:
             zone = HSM_ZONE if route.auth == "hsm" else "vault.azure.net"
@@ -230,53 +243,65 @@ class Dispatcher:
                 f"Bearer authorization_uri={authority}/oauth2/authorize "
                 "resource_id=https://storage.azure.com"
             )
-            code = "InvalidAuthenticationInfo" if "authorization" in request.headers else ""
+            if "authorization" in request.headers:
+                code = "InvalidAuthenticationInfo"
+            else:
+                code = "NoAuthenticationInformation"
             return LabFault(
                 401,
-                code or "NoAuthenticationInformation",
+                code,
                 "Server failed to authenticate the request.",
                 {"www-authenticate": challenge},
             )
         challenge = f'Bearer authorization_uri="{authority}", error="invalid_token"'
-        found = "authorization" in request.headers
-        code = "InvalidAuthenticationToken" if found else "AuthenticationFailed"
-        text = "The access token is invalid." if found else "The access token is missing."
+        if "authorization" in request.headers:
+            code, text = "InvalidAuthenticationToken", "The access token is invalid."
+        else:
+            code, text = "AuthenticationFailed", "The access token is missing."
         return LabFault(401, code, text, {"www-authenticate": challenge})
 
-    def _perform(
+    def _run_handler(
         self, route: Route, match: re.Match[str], request: Request, request_id: str
     ) -> Response:
-        done: list[Any] = []
+        """Run the route's handler and log the request, in one transaction.
+
+        If the handler raises `NotReadyYet`, do its work outside the transaction and start again.
+        """
+        outside_results: list[Any] = []
         for _ in range(MAX_PREPARATIONS):
             try:
                 with self._lab.store.transaction() as tx:
-                    call = Call(self._lab, tx, request, match, done=done)
+                    call = Call(self._lab, tx, request, match, done=outside_results)
                     if route.auth == "arm":
                         scope.require(call)
                         extensions.require_unrestricted(tx, request)
                         response = rights.filter_list(call, route.handler(call))
                     else:
                         response = route.handler(call)
-                    tx.log_call(_row(request, response, request_id, call, authorised=True))
+                    tx.log_call(
+                        _build_log_row(request, response, request_id, call, authorised=True)
+                    )
                     return response
-            except NotReadyYet as wait:
-                wait.work()
+            except NotReadyYet as not_ready:
+                not_ready.work()
         raise RuntimeError(f"{request.method} {request.path} never became ready")
 
     def _refuse(
         self, route: Route | None, fault: LabFault, request: Request, request_id: str
     ) -> Response:
+        """Log a refused request and return the fault in its service's error format."""
         if isinstance(fault, _Challenge):
             response = Response(401, fault.headers, fault.body)
         else:
-            render = route.fault if route is not None else self._envelope(request.host)
+            render = route.fault if route is not None else self._error_renderer(request.host)
             response = render(fault, request)
         authorised = fault.status != 401  # noqa: PLR2004 - the one status that says so
         with self._lab.store.transaction() as tx:
-            tx.log_call(_row(request, response, request_id, None, authorised=authorised))
+            tx.log_call(_build_log_row(request, response, request_id, None, authorised=authorised))
         return response
 
-    def _envelope(self, host: str) -> Callable[[LabFault, Request], Response]:
+    def _error_renderer(self, host: str) -> Callable[[LabFault, Request], Response]:
+        """Return the error format of the host's first route, or else that of Resource Manager."""
         return next((route.fault for _, route in self._routes_of(host)), arm_fault)
 
     def _with_common_headers(
@@ -308,21 +333,24 @@ class _Challenge(LabFault):
 
 
 def _has_other_credentials(request: Request) -> bool:
+    """Return whether a request has a SAS or a shared key instead of a bearer token."""
     scheme = request.headers.get("authorization", "").partition(" ")[0].lower()
     return "sig" in request.query or scheme in {"sharedkey", "sharedkeylite"}
 
 
-def _row(
+def _build_log_row(
     request: Request, response: Response, request_id: str, call: Call | None, *, authorised: bool
 ) -> CallRow:
+    """Return the call log's row for a request, with signatures removed from its query."""
+    effect, target = (call.effect, call.target) if call else (None, None)
     return CallRow(
         host=request.host,
         method=request.method,
         path=request.path,
         query=_SIGNATURE.sub(r"\1\2=REMOVED", request.raw_target.partition("?")[2]),
         status=response.status,
-        effect=call.effect if call else None,
-        target=call.target if call else None,
+        effect=effect,
+        target=target,
         principal=request.principal.object_id if request.principal else None,
         client_request_id=request.headers.get("x-ms-client-request-id"),
         request_id=response.headers.get("x-ms-request-id", request_id),

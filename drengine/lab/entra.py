@@ -23,8 +23,8 @@ _DELETED_KIND: Final = "entra.deleted"
 
 
 def register_app(tx: Tx, app_id: str, object_id: str, secret: str) -> None:
-    """Make a service principal known, by the hash of its secret."""
-    tx.put(APP_KIND, app_id.lower(), {"object_id": object_id, "secret": _digest(secret)})
+    """Register a service principal; only the hash of its secret is stored."""
+    tx.put(APP_KIND, app_id.lower(), {"object_id": object_id, "secret": _hash_secret(secret)})
 
 
 def groups_of(tx: Tx, object_id: str) -> list[str]:
@@ -40,28 +40,28 @@ def with_groups(tx: Tx, object_id: str) -> set[str]:
 def leave_groups(tx: Tx, object_ids: Collection[str]) -> None:
     """Remove principals from all groups."""
     for key, group in list(tx.find(GROUP_KIND)):
-        members = [one for one in group["members"] if one not in object_ids]
+        members = [member for member in group["members"] if member not in object_ids]
         tx.put(GROUP_KIND, key, {**group, "members": members})
 
 
 def is_deleted(tx: Tx, object_id: str) -> bool:
-    """Whether a principal was deleted. The lab takes every other object id to exist."""
+    """Return whether a principal was deleted. Every other object id counts as existing."""
     return tx.get(_DELETED_KIND, object_id.lower()) is not None
 
 
 def _delete_principal(call: Call) -> Response:
     """Delete a user, group or service principal. As in Azure, its role assignments stay."""
-    _asking(call)
+    _require_caller(call)
     call.tx.put(_DELETED_KIND, call.match["id"].lower(), {})
     call.effect, call.target = "entra.delete", call.match["id"]
     return Response(204)
 
 
-def _digest(secret: str) -> str:
+def _hash_secret(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def _entra_fault(fault: LabFault, request: Request) -> Response:
+def _render_fault(fault: LabFault, request: Request) -> Response:
     trace = str(uuid.uuid4())
     body = {
         "error": fault.code,
@@ -74,7 +74,7 @@ def _entra_fault(fault: LabFault, request: Request) -> Response:
     return json_response(fault.status, body, fault.headers)
 
 
-def _discovery(call: Call) -> Response:
+def _get_discovery(call: Call) -> Response:
     endpoint = f"https://{LOGIN_HOST}/{call.lab.tenant}/v2.0/.well-known/openid-configuration"
     aliases = [LOGIN_HOST, "login.windows.net", "login.microsoft.com", "sts.windows.net"]
     metadata = {
@@ -82,11 +82,11 @@ def _discovery(call: Call) -> Response:
         "preferred_cache": "login.windows.net",
         "aliases": aliases,
     }
-    found = {"tenant_discovery_endpoint": endpoint, "api-version": "1.1", "metadata": [metadata]}
-    return json_response(200, found)
+    document = {"tenant_discovery_endpoint": endpoint, "api-version": "1.1", "metadata": [metadata]}
+    return json_response(200, document)
 
 
-def _openid_configuration(call: Call) -> Response:
+def _get_openid_configuration(call: Call) -> Response:
     tenant = call.lab.tenant
     base = f"https://{LOGIN_HOST}/{tenant}"
     return json_response(
@@ -112,7 +112,7 @@ def _openid_configuration(call: Call) -> Response:
     )
 
 
-def _token(call: Call) -> Response:
+def _issue_token(call: Call) -> Response:
     form = dict(parse_qsl(call.request.body.decode("utf-8", "replace")))
     if call.match["tenant"].lower() != call.lab.tenant:
         raise LabFault(
@@ -129,9 +129,9 @@ def _token(call: Call) -> Response:
         f"AADSTS700016: Application with identifier '{app_id}' was not found.",
     )
     app = call.tx.require(APP_KIND, app_id, missing)
-    if not hmac.compare_digest(app["secret"], _digest(form.get("client_secret", ""))):
+    if not hmac.compare_digest(app["secret"], _hash_secret(form.get("client_secret", ""))):
         raise LabFault(401, "invalid_client", "AADSTS7000215: Invalid client secret provided.")
-    audience = _audience(form.get("scope", ""))
+    audience = _parse_audience(form.get("scope", ""))
     lifetime = call.lab.settings.token_lifetime
     token = mint_token(
         tenant=call.lab.tenant,
@@ -143,37 +143,41 @@ def _token(call: Call) -> Response:
         groups=groups_of(call.tx, app["object_id"]),
     )
     call.effect, call.target = "entra.token", audience
-    answer = {
+    body = {
         "token_type": "Bearer",
         "expires_in": lifetime,
         "ext_expires_in": lifetime,
         "access_token": token,
     }
-    return json_response(200, answer, {"cache-control": "no-store, no-cache"})
+    return json_response(200, body, {"cache-control": "no-store, no-cache"})
 
 
-def _audience(scope: str) -> str:
-    words = [word for word in scope.split() if word.endswith("/.default")]
-    if not words:
+def _parse_audience(scope: str) -> str:
+    """Return the resource of the first `.default` scope; raise a 400 if there is none."""
+    default_scopes = [name for name in scope.split() if name.endswith("/.default")]
+    if not default_scopes:
         raise LabFault(400, "invalid_scope", "AADSTS70011: The provided scope is not valid.")
     # MSAL asks for "https://management.core.windows.net//.default" and expects the slash back
-    return words[0].removesuffix("/.default")
+    return default_scopes[0].removesuffix("/.default")
 
 
-def _empty_graph(_call: Call) -> Response:
+def _list_nothing(_call: Call) -> Response:
     return json_response(200, {"value": []})
 
 
-def _asking(call: Call) -> dict[str, str]:
-    """Return who asks; the real service answers `/me` for people only."""
-    who = call.request.principal
-    if who is None:
+def _require_caller(call: Call) -> dict[str, str]:
+    """Return the caller as a directory object; raise a 401 without a valid token.
+
+    The real service responds to `/me` only for users.
+    """
+    caller = call.request.principal
+    if caller is None:
         raise LabFault(401, "InvalidAuthenticationToken", "Access token is empty.")
-    return {"id": who.object_id, "appId": who.app_id, "displayName": "drengine lab operator"}
+    return {"id": caller.object_id, "appId": caller.app_id, "displayName": "drengine lab operator"}
 
 
-def _service_principals(call: Call) -> Response:
-    return json_response(200, {"value": [_asking(call)]})
+def _list_service_principals(call: Call) -> Response:
+    return json_response(200, {"value": [_require_caller(call)]})
 
 
 _OPENID: Final = "(/v2\\.0)?/\\.well-known/openid-configuration"
@@ -181,15 +185,15 @@ _TENANT: Final = "/(?P<tenant>[^/]+)"
 _GRAPH: Final = "graph\\.microsoft\\.com"
 _PRINCIPAL: Final = "/[^/]+/(users|groups|servicePrincipals)/(?P<id>[0-9a-fA-F-]{36})"
 ROUTES: Final = tuple(
-    Route(host, method, path, handler, "none", _entra_fault)
+    Route(host, method, path, handler, "none", _render_fault)
     for host, method, path, handler in (
-        (LOGIN_HOST, "GET", "/common/discovery/instance", _discovery),
-        (LOGIN_HOST, "GET", _TENANT + _OPENID, _openid_configuration),
-        (LOGIN_HOST, "POST", _TENANT + "/oauth2/v2\\.0/token", _token),
-        (_GRAPH, "GET", "/[^/]+/me", lambda call: json_response(200, _asking(call))),
-        (_GRAPH, "GET", "/[^/]+/servicePrincipals", _service_principals),
+        (LOGIN_HOST, "GET", "/common/discovery/instance", _get_discovery),
+        (LOGIN_HOST, "GET", _TENANT + _OPENID, _get_openid_configuration),
+        (LOGIN_HOST, "POST", _TENANT + "/oauth2/v2\\.0/token", _issue_token),
+        (_GRAPH, "GET", "/[^/]+/me", lambda call: json_response(200, _require_caller(call))),
+        (_GRAPH, "GET", "/[^/]+/servicePrincipals", _list_service_principals),
         (_GRAPH, "DELETE", _PRINCIPAL, _delete_principal),
-        (_GRAPH, "GET", "/.*", _empty_graph),
-        (_GRAPH, "POST", "/.*", _empty_graph),
+        (_GRAPH, "GET", "/.*", _list_nothing),
+        (_GRAPH, "POST", "/.*", _list_nothing),
     )
 )

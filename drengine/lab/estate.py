@@ -1,7 +1,7 @@
-"""Builds an estate: an active HSM with keys and roles, storage, SQL, and one backup.
+"""Build an estate: an active HSM with keys and roles, storage, SQL, and one backup.
 
-It runs once per lab home, in the server's process, through the same functions as the
-requests. A lab that was killed in the middle begins again; what is there is replaced.
+This runs once per lab home, in the server's process, through the same functions that requests
+use. If the lab was killed halfway, the build starts again and replaces what exists.
 """
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ from drengine.lab.tls import certificate_builder, private_bytes
 
 CUSTODIAN_BITS: Final = 2048
 KEY_SPACING_MS: Final = 60_000
-"""Versions of a key were made a minute apart, the newest a minute before the estate."""
+"""A key's versions are dated a minute apart, the newest a minute before the estate is built."""
 KIT_CONTAINER: Final = "drengine-kit"
 BACKUP_USER: Final = "7b127d3c-77bd-4e3e-bbe0-dbb8971fa7f8"
 
 
 def register(lab: Lab, spec: EstateSpec) -> None:
-    """Make subscription and operator known, so that the operator can sign in."""
+    """Register the subscriptions and the operator, so that the operator can sign in."""
     identity = LabHome(lab.home).identity()
     with lab.store.transaction() as tx:
         entra.register_app(tx, identity.client_id, identity.object_id, identity.client_secret)
@@ -63,28 +63,32 @@ def register(lab: Lab, spec: EstateSpec) -> None:
         governance.register(tx, identity, spec, lab.settings)
 
 
-def _add_scopes(tx: Tx, first: str, spec: EstateSpec) -> None:
-    """Make the subscriptions and resource groups of an estate known."""
+def _add_scopes(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
+    """Register the subscriptions and resource groups of an estate."""
     for subscription in spec.subscriptions:
         arm_scope.add_subscription(tx, subscription)
-    places = {
+    groups = {
         (MAIN, spec.resource_group),
-        (MAIN, f"{spec.resource_group}-rehearsal"),  # a copy's own
+        (MAIN, f"{spec.resource_group}-rehearsal"),  # for the rehearsal HSM
         (spec.storage_subscription, spec.resource_group),
     }
     for part in (spec, *spec.others):
-        own = spec.resource_group if part is spec else part.source_hsm
-        users: list[InstanceSpec | ConsumerSpec] = [*part.instances, *part.sql_servers]
-        users += part.consumers
-        places |= {(MAIN, own), *((one.subscription, one.resource_group or own) for one in users)}
+        default_group = spec.resource_group if part is spec else part.source_hsm
+        groups.add((MAIN, default_group))
+        consumer_specs: list[InstanceSpec | ConsumerSpec] = [*part.instances, *part.sql_servers]
+        consumer_specs += part.consumers
+        for consumer in consumer_specs:
+            groups.add((consumer.subscription, consumer.resource_group or default_group))
     for account in spec.dns_zone_accounts:
-        places.add((account.subscription, account.resource_group or spec.resource_group))
-    places |= governance.resource_groups(spec)
-    if STANDBY in {name.lower() for name, _ in places}:
+        groups.add((account.subscription, account.resource_group or spec.resource_group))
+    groups |= governance.resource_groups(spec)
+    if STANDBY in {name.lower() for name, _ in groups}:
         arm_scope.add_subscription(tx, SubscriptionSpec(STANDBY))
-    places.add((spec.standby_subscription, arm_scope.STANDBY_GROUP))
-    for name, group in sorted(places):
-        arm_scope.add_groups(tx, [group], spec.location, arm_scope.subscription_id(first, name))
+    groups.add((spec.standby_subscription, arm_scope.STANDBY_GROUP))
+    for name, group in sorted(groups):
+        arm_scope.add_groups(
+            tx, [group], spec.location, arm_scope.subscription_id(main_subscription, name)
+        )
 
 
 def _write_meta(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> None:
@@ -110,46 +114,47 @@ def is_built(lab: Lab) -> bool:
 
 
 def build(lab: Lab, spec: EstateSpec) -> None:
-    """Build the estate."""
+    """Create all resources of the estate, take the first backup, and mark the estate as built."""
     identity = LabHome(lab.home).identity()
-    _make_rsa_keys(lab, spec)
-    wrapping = [lab.keys.take(CUSTODIAN_BITS) for _ in range(spec.custodians)]
+    _generate_rsa_keys(lab, spec)
+    custodian_keys = [lab.keys.take(CUSTODIAN_BITS) for _ in range(spec.custodians)]
     folder = LabHome(lab.home).custodians
-    certificates = _write_custodians(folder, wrapping)
+    certificates = _write_custodians(folder, custodian_keys)
     domain = new_domain()
-    file = wrap_domain(domain, certificates, spec.required)
-    (folder / f"{spec.source_hsm}.security-domain.json").write_text(file)
+    wrapped_domain = wrap_domain(domain, certificates, spec.required)
+    (folder / f"{spec.source_hsm}.security-domain.json").write_text(wrapped_domain)
     with lab.store.transaction() as tx:
-        principal = _build_storage(tx, identity, spec)
+        backup_principal = _build_storage(tx, identity, spec)
         parts = (spec, *spec.others)
-        hsm, *_ = made = [_build_hsm(tx, identity, part) for part in parts]
-        for part, one in zip(parts, made, strict=True):
-            state.set_domain(tx, one, domain)
-            state.store(tx, one)
+        built_hsms = [_build_hsm(tx, identity, part) for part in parts]
+        source_hsm = built_hsms[0]
+        for part, hsm in zip(parts, built_hsms, strict=True):
+            state.set_domain(tx, hsm, domain)
+            state.store(tx, hsm)
             _build_keys(lab, tx, part)
-            _assign_roles(tx, identity, part, principal)
+            _assign_roles(tx, identity, part, backup_principal)
             if part.second_region:
-                _extend_hsm(tx, one["arm_id"], part.second_region)
+                _extend_hsm(tx, hsm["arm_id"], part.second_region)
         consumers.build(tx, identity.subscription, identity.tenant, spec)
         _build_dns_zone_accounts(tx, identity.subscription, spec)
-        group_id = hsm["arm_id"].partition("/providers/")[0]
-        users = sql_estate.principal_ids(identity.subscription, spec)
-        who = {"operators": [identity.object_id], "instances": users}
-        vault_estate.build(lab, tx, spec, group_id, who)
+        group_id = source_hsm["arm_id"].partition("/providers/")[0]
+        instance_principals = sql_estate.principal_ids(identity.subscription, spec)
+        principals = {"operators": [identity.object_id], "instances": instance_principals}
+        vault_estate.build(lab, tx, spec, group_id, principals)
     for part in spec.others:
         sql_estate.build(lab, replace(part, resource_group=part.source_hsm))
         _take_backup(lab, part)
     sql_estate.build(lab, spec)
     with lab.store.transaction() as tx:
-        _build_network(lab, tx, spec, hsm["arm_id"])
-        governance.build(tx, identity, spec, lab.settings, principal)
-    backup = _take_backup(lab, spec)
+        _build_network(lab, tx, spec, source_hsm["arm_id"])
+        governance.build(tx, identity, spec, lab.settings, backup_principal)
+    backup_folder = _take_backup(lab, spec)
     with lab.store.transaction() as tx:
         meta = tx.get(arm_scope.META, arm_scope.ESTATE) or {}
         sas = blob.make_sas(tx, spec.storage_account, spec.container)
         meta |= {
             "built": True,
-            "folder": backup,
+            "folder": backup_folder,
             "sas": sas,
             "account": spec.storage_account,
             "second_account": spec.second_storage_account,
@@ -162,11 +167,11 @@ def build(lab: Lab, spec: EstateSpec) -> None:
 
 def _build_network(lab: Lab, tx: Tx, spec: EstateSpec, hsm_id: str) -> None:
     if spec.connectivity_subscription:
-        first = arm_scope.subscription_of(hsm_id)
-        connectivity = arm_scope.subscription_id(first, spec.connectivity_subscription)
-        dns = (
-            arm_scope.subscription_id(first, spec.dns_subscription) if spec.dns_subscription else ""
-        )
+        main_subscription = arm_scope.subscription_of(hsm_id)
+        connectivity = arm_scope.subscription_id(main_subscription, spec.connectivity_subscription)
+        dns = ""
+        if spec.dns_subscription:
+            dns = arm_scope.subscription_id(main_subscription, spec.dns_subscription)
         private_access.build_hub_and_spoke(tx, hsm_id, connectivity, dns)
     elif lab.settings.source_network == "private":
         private_access.close_hsm(tx, hsm_id, lab.settings.client_address)
@@ -178,36 +183,46 @@ def identity_id(subscription: str, spec: EstateSpec) -> str:
     return resource_id(subscription, spec.resource_group, kind, spec.identity)
 
 
-def _make_rsa_keys(lab: Lab, spec: EstateSpec) -> None:
-    """Make all RSA keys at once, on all threads of the pool."""
-    needed: dict[int, int] = {}
-    for key in (*spec.keys * spec.hsms, *(key for vault in spec.vaults for key in vault.keys)):
+def _generate_rsa_keys(lab: Lab, spec: EstateSpec) -> None:
+    """Generate all RSA keys of the estate at once, on all threads of the key pool."""
+    key_specs = list(spec.keys * spec.hsms)
+    for vault in spec.vaults:
+        key_specs += vault.keys
+    counts_by_size: dict[int, int] = {}
+    for key in key_specs:
         if key.kty == "RSA-HSM":
-            needed[key.size] = needed.get(key.size, 0) + key.versions
-    if most := spec.distinct_materials * spec.hsms:
-        needed = {size: min(count, most) for size, count in needed.items()}
+            counts_by_size[key.size] = counts_by_size.get(key.size, 0) + key.versions
+    limit = spec.distinct_materials * spec.hsms
     sizes = [CUSTODIAN_BITS] * spec.custodians
-    lab.keys.fill([*sizes, *(size for size, count in needed.items() for _ in range(count))])
+    for size, count in counts_by_size.items():
+        needed = min(count, limit) if limit else count
+        sizes += [size] * needed
+    lab.keys.fill(sizes)
 
 
 def _build_storage(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> str:
+    """Create the backup accounts and the identity that may write to them.
+
+    Return the principal id of that identity.
+    """
     kind = "Microsoft.Storage/storageAccounts"
     subscription = arm_scope.subscription_id(identity.subscription, spec.storage_subscription)
-    places = {
+    regions_and_skus = {
         spec.second_storage_account: (paired_region(spec.location), "Standard_LRS"),
         spec.storage_account: (spec.location, spec.storage_sku),
     }
     accounts = []
-    for name in filter(None, places):
-        (region, sku), group = places[name], spec.resource_group
-        accounts.append(resource_id(subscription, group, kind, name))
+    for name, (region, sku) in regions_and_skus.items():
+        if not name:
+            continue  # the estate has no second account
+        accounts.append(resource_id(subscription, spec.resource_group, kind, name))
         blob.create_account(tx, accounts[-1], region, sku=sku, private=spec.private_storage)
         blob.create_container(tx, name, spec.container)
     if spec.second_storage_account:
         blob.create_container(tx, spec.second_storage_account, KIT_CONTAINER)
     arm_id = identity_id(identity.subscription, spec)
-    found = tx.get(arm_subscription.IDENTITY, arm_id.lower())
-    principal = found["principalId"] if found else str(uuid.uuid4())
+    existing = tx.get(arm_subscription.IDENTITY, arm_id.lower())
+    principal = existing["principalId"] if existing else str(uuid.uuid4())
     document = {
         "id": arm_id,
         "name": spec.identity,
@@ -218,14 +233,14 @@ def _build_storage(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> str:
     }
     tx.put(arm_subscription.IDENTITY, arm_id.lower(), document)
     for account in accounts:
-        for who in (principal, identity.object_id):
-            arm_roles.assign_blobs(tx, account, who)
+        for object_id in (principal, identity.object_id):
+            arm_roles.assign_blobs(tx, account, object_id)
     return str(principal)
 
 
-def _build_dns_zone_accounts(tx: Tx, first: str, spec: EstateSpec) -> None:
+def _build_dns_zone_accounts(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
     for account in spec.dns_zone_accounts:
-        subscription = arm_scope.subscription_id(first, account.subscription)
+        subscription = arm_scope.subscription_id(main_subscription, account.subscription)
         group = account.resource_group or spec.resource_group
         arm_id = resource_id(subscription, group, "Microsoft.Storage/storageAccounts", account.name)
         blob.create_account(tx, arm_id, account.location, sku="Standard_LRS")
@@ -234,6 +249,7 @@ def _build_dns_zone_accounts(tx: Tx, first: str, spec: EstateSpec) -> None:
 
 
 def _build_hsm(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> dict[str, Any]:
+    """Create an HSM and return its data-plane document as active; the caller stores that."""
     group = spec.resource_group
     arm_id = resource_id(identity.subscription, group, hsms.PROVIDER, spec.source_hsm)
     body = {
@@ -268,52 +284,62 @@ def _extend_hsm(tx: Tx, hsm_id: str, region: str) -> None:
 
 
 def _build_keys(lab: Lab, tx: Tx, spec: EstateSpec) -> None:
-    used: dict[int, list[bytes]] = {}
+    materials_by_size: dict[int, list[bytes]] = {}
     hsm = spec.source_hsm.lower()
     for key in spec.keys:
         versions = []
         for number in range(key.versions):
-            made_ms = tx.now_ms - (key.versions - number) * KEY_SPACING_MS
-            material = _material(lab, spec, key, used)
-            versions.append(keystore.new_version(key.kty, material, made_ms))
-        # not by add_version, which counts the keys that are there: 5,000 times is slow
+            created_ms = tx.now_ms - (key.versions - number) * KEY_SPACING_MS
+            material = _next_material(lab, spec, key, materials_by_size)
+            versions.append(keystore.new_version(key.kty, material, created_ms))
+        # add_version counts the existing keys each time, which is slow for 5,000 keys.
         tx.put(
             keystore.KEY, keystore.key_id(hsm, key.name), {"name": key.name, "versions": versions}
         )
 
 
-def _material(lab: Lab, spec: EstateSpec, key: KeySpec, used: dict[int, list[bytes]]) -> bytes:
-    """Return fresh material, or what was used before where the estate repeats it."""
-    most = spec.distinct_materials
-    if not most or key.kty != "RSA-HSM":
+def _next_material(
+    lab: Lab, spec: EstateSpec, key: KeySpec, materials_by_size: dict[int, list[bytes]]
+) -> bytes:
+    """Return the material for a new key version.
+
+    Once `distinct_materials` RSA keys of a size exist, they are reused in turn.
+    """
+    limit = spec.distinct_materials
+    if not limit or key.kty != "RSA-HSM":
         return keystore.generate_material(lab, key.kty, key.size, key.crv)
-    made = used.setdefault(key.size, [])
-    if len(made) < most:
-        made.append(keystore.generate_material(lab, key.kty, key.size, key.crv))
-        return made[-1]
-    made.append(made.pop(0))
-    return made[-1]
+    materials = materials_by_size.setdefault(key.size, [])
+    if len(materials) < limit:
+        material = keystore.generate_material(lab, key.kty, key.size, key.crv)
+    else:
+        material = materials.pop(0)
+    materials.append(material)
+    return material
 
 
-def _assign_roles(tx: Tx, identity: LabIdentity, spec: EstateSpec, principal: str) -> None:
+def _assign_roles(tx: Tx, identity: LabIdentity, spec: EstateSpec, backup_principal: str) -> None:
     hsm = spec.source_hsm.lower()
-    extra = str(uuid.uuid5(uuid.UUID(identity.tenant), "second administrator"))
+    second_administrator = str(uuid.uuid5(uuid.UUID(identity.tenant), "second administrator"))
     assignments = [
         (identity.object_id, roles.CRYPTO_USER, "/keys"),
-        (extra, roles.ADMINISTRATOR, "/"),
-        (principal, BACKUP_USER, "/"),
+        (second_administrator, roles.ADMINISTRATOR, "/"),
+        (backup_principal, BACKUP_USER, "/"),
     ]
-    users = [
+    consumer_principals = [
         *sql_estate.principal_ids(identity.subscription, spec),
         *consumers.principal_ids(identity.subscription, spec),
     ]
-    assignments += [(one, roles.SERVICE_ENCRYPTION_USER, "/keys") for one in users]
-    for who, definition, scope in assignments:
-        roles.assign(tx, hsm, principal_id=who, definition=definition, scope=scope, immediate=True)
+    assignments += [
+        (principal, roles.SERVICE_ENCRYPTION_USER, "/keys") for principal in consumer_principals
+    ]
+    for principal, definition, scope in assignments:
+        roles.assign(
+            tx, hsm, principal_id=principal, definition=definition, scope=scope, immediate=True
+        )
 
 
 def _take_backup(lab: Lab, spec: EstateSpec) -> str:
-    """Take a full backup with the code that requests use, without waiting for its time."""
+    """Take a full backup at once, with the code that requests use; return its folder."""
     uri = f"https://{spec.storage_account}.blob.core.windows.net/{spec.container}"
     with lab.store.transaction() as tx:
         hsm = tx.get(state.HSM, spec.source_hsm.lower()) or {}
@@ -324,9 +350,9 @@ def _take_backup(lab: Lab, spec: EstateSpec) -> str:
         )
     operations.run(lab, payload)
     with lab.store.transaction() as tx:
-        ended = tx.get(operations.JOB_DOC, f"{spec.source_hsm.lower()}/backup/{job['jobId']}")
-    if ended is None or ended["status"] != "Succeeded":
-        raise InternalError(f"building the estate: its backup ended as {ended}.")
+        final_job = tx.get(operations.JOB_DOC, f"{spec.source_hsm.lower()}/backup/{job['jobId']}")
+    if final_job is None or final_job["status"] != "Succeeded":
+        raise InternalError(f"building the estate: its backup ended as {final_job}.")
     return folder
 
 
@@ -334,7 +360,7 @@ VALID_DAYS: Final = 3650
 
 
 def _write_custodians(folder: Path, private_keys: Sequence[bytes]) -> list[x509.Certificate]:
-    """Write each custodian's key and certificate, and all certificates; return these."""
+    """Write the custodians' keys, certificates and PEM bundle; return the certificates."""
     folder.mkdir(mode=0o700, exist_ok=True)
     certificates = []
     for number, der in enumerate(private_keys, start=1):

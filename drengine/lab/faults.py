@@ -1,15 +1,15 @@
-"""Inject faults: rules that change answers of the lab, by endpoint, count and seed.
+"""Inject faults: rules that change the lab's responses, by endpoint, count and seed.
 
-A rule fits requests by host, method and path. It acts `before` the service sees the
-request (nothing happens), or `after` it has (the effect is there, only the answer is
-changed). Rules are in the store, so that a killed lab continues with them, and every request
-that one touched says so in the call log.
+A rule matches requests by host, method and path. It acts either before the service sees the
+request, so that nothing happens, or afterwards, so that the effect stays and only the response
+changes. Rules are stored, so a killed lab continues with them. The call log marks each request
+that a rule kept from its service.
 
 Rules:
-- a request that only asks for the authentication challenge is left alone, so that a count
-  of one hits the call that was meant;
-- what is random follows from the rule's seed and the number of the request it fits;
-- faults that change the estate (a region lost, an identity deleted) are disasters.
+- A request that only asks for the authentication challenge is ignored, so that a count of one
+  hits the intended request.
+- Random hits follow from the rule's seed and the number of the matching request.
+- Faults that change the estate (a lost region, a deleted identity) are in `disasters`.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ _DELIVERIES: Final[Mapping[str, DeliveryKind]] = {
     "broken-off": "break-off",
 }
 _HTML: Final = b"<html><head><title>502</title></head><body>Bad gateway</body></html>"
-_FOREIGN: Final = {"value": ["this", "answer", "belongs", "to", "another", "request"]}
+_FOREIGN_BODY: Final = {"value": ["this", "answer", "belongs", "to", "another", "request"]}
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One fault."""
+    """A fault to inject, and the requests that it hits."""
 
     kind: Kind
     host: str = ".*"
@@ -70,13 +70,13 @@ class Rule:
     path: str = ".*"
     """Regular expression for the complete path."""
     who: Literal["clients", "instances", "all"] = "clients"
-    """Whose requests: those of clients, or the ones that instances make to HSMs."""
+    """Whose requests match: those of clients, those that instances send to HSMs, or both."""
     count: int = 1
-    """How many requests it hits; 0 means all."""
+    """How many requests the rule hits; 0 means all."""
     skip: int = 0
-    """How many fitting requests pass before."""
+    """How many matching requests pass before the first hit."""
     probability: float = 1.0
-    """Of each fitting request after those."""
+    """The chance that a matching request is hit, after the skipped ones."""
     seed: int = 0
     """Decides which requests `probability` hits."""
     status: int = 503
@@ -86,7 +86,7 @@ class Rule:
     message: str = "This error was injected by the lab."
     """The error text in the body."""
     retry_after: str = ""
-    """Sent as `Retry-After`, whatever it says."""
+    """Sent unchecked as `Retry-After`."""
     retry_after_ms: str = ""
     """Sent as `retry-after-ms`."""
     seconds: float = 5.0
@@ -94,20 +94,21 @@ class Rule:
     old: str = ""
     """`replace-text`: what to replace in the body."""
     new: str = ""
-    """`replace-text`: by what."""
+    """`replace-text`: the replacement."""
     id: str = ""
     seen: int = 0
     hit: int = 0
 
     def fits(self, request: Request) -> bool:
-        """Return whether the rule is about this request."""
+        """Return whether the rule matches the sender, method, host and path of a request."""
         principal = request.principal
         is_instance = principal is not None and principal.kind == "identity"
-        if self.who != "all" and is_instance != (self.who == "instances"):
+        wants_instances = self.who == "instances"
+        if self.who != "all" and is_instance != wants_instances:
             return False
         return all(
-            re.fullmatch(pattern, found, re.IGNORECASE)
-            for pattern, found in (
+            re.fullmatch(pattern, text, re.IGNORECASE)
+            for pattern, text in (
                 (self.method, request.method),
                 (self.host, request.host),
                 (self.path, request.path),
@@ -116,7 +117,7 @@ class Rule:
 
     @property
     def spent(self) -> bool:
-        """Whether it has hit as many requests as `count` allows."""
+        """Whether the rule has hit as many requests as `count` allows."""
         return bool(self.count) and self.hit >= self.count
 
 
@@ -125,11 +126,11 @@ _HSM: Final = r".*\.managedhsm\.azure\.net"
 _ARM: Final = r"management\.azure\.com"
 
 
-def _at(method: str, host: str, path: str) -> dict[str, Any]:
+def _request_members(method: str, host: str, path: str) -> dict[str, Any]:
     return {"method": method, "host": host, "path": path}
 
 
-def _answer(status: int, code: str, message: str) -> dict[str, Any]:
+def _error_members(status: int, code: str, message: str) -> dict[str, Any]:
     return {"status": status, "code": code, "message": message}
 
 
@@ -137,8 +138,8 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "backup-409-accepted": (
         "POST /backup answers 409 although the backup runs (azure-cli#33783)",
         {"kind": "status-after"}
-        | _at("POST", _HSM, "/backup")
-        | _answer(409, "Conflict", "Another backup operation is in progress"),
+        | _request_members("POST", _HSM, "/backup")
+        | _error_members(409, "Conflict", "Another backup operation is in progress"),
     ),
     "poll-401": (
         "one poll is asked for a fresh token (az 2.77 to 2.88 then send the POST again)",
@@ -147,8 +148,8 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "poll-504": (
         "one poll of Resource Manager answers 504 GatewayTimeout (recorded 2023-07)",
         {"kind": "status"}
-        | _at("GET", _ARM, ".*/(managedHsmOperationResults|.*AzureAsyncOperation)/.*")
-        | _answer(
+        | _request_members("GET", _ARM, ".*/(managedHsmOperationResults|.*AzureAsyncOperation)/.*")
+        | _error_members(
             504,
             "GatewayTimeout",
             "The gateway did not receive a response from 'Microsoft.KeyVault' within the specified "
@@ -158,8 +159,8 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "upload-error-succeeded": (
         "the upload of the security domain answers 500 although it continues (azure-cli#15065)",
         {"kind": "status-after"}
-        | _at("POST", _HSM, "/securitydomain/upload")
-        | _answer(500, "InternalServerError", "Unknown error"),
+        | _request_members("POST", _HSM, "/securitydomain/upload")
+        | _error_members(500, "InternalServerError", "Unknown error"),
     ),
     "status-word": (
         "the security domain's status says Succeeded for Success (azure-cli#17263)",
@@ -175,25 +176,25 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "failed-without-error": (
         "a failed job has no error object (azure-cli#18049)",
         {"kind": "lro-failed", "code": "", "count": 0}
-        | _at("GET", _HSM, "/(backup|restore)/.*/pending"),
+        | _request_members("GET", _HSM, "/(backup|restore)/.*/pending"),
     ),
     "unknown-role": (
         "a role assignment is refused once for an unknown role (terraform azurerm#24790)",
         {"kind": "status"}
-        | _at("PUT", _HSM, ".*/roleAssignments/.*")
-        | _answer(400, "BadParameter", "Unkown role definition"),
+        | _request_members("PUT", _HSM, ".*/roleAssignments/.*")
+        | _error_members(400, "BadParameter", "Unkown role definition"),
     ),
     "no-capacity": (
         "no HSM can be created in a region (terraform azurerm#20855)",
         {"kind": "status", "count": 0}
-        | _at("PUT", _ARM, ".*/managedHSMs/[^/]+")
-        | _answer(503, "503", "Pool creation is disabled in this region"),
+        | _request_members("PUT", _ARM, ".*/managedHSMs/[^/]+")
+        | _error_members(503, "503", "Pool creation is disabled in this region"),
     ),
     "region-error": (
         "a change of an HSM answers 500; sent again, it is taken (recorded 2026)",
         {"kind": "status"}
-        | _at("PATCH", _ARM, ".*/managedHSMs/[^/]+")
-        | _answer(500, "InternalError", "An internal error occurred."),
+        | _request_members("PATCH", _ARM, ".*/managedHSMs/[^/]+")
+        | _error_members(500, "InternalError", "An internal error occurred."),
     ),
     "throttled": (
         "429 with Retry-After",
@@ -215,13 +216,14 @@ NAMED: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
         },
     ),
 }
-"""Known behaviour and defects of the service and its SDKs: why, and the rule for it."""
+"""Known behaviour and defects of the service and its SDKs: name -> description and rule."""
 
 
 def rule_from(document: Mapping[str, Any]) -> Rule:
-    """Return the rule that a document describes; `name` chooses a named fault.
+    """Return the rule that a document describes; its member `name` selects a named fault.
 
-    An unknown name, kind or member is a `ValueError`, and so is what is no regular expression.
+    Raises:
+        ValueError: a name, kind or member is unknown, or a pattern is not a regular expression.
     """
     members = dict(document)
     name = members.pop("name", None)
@@ -229,7 +231,7 @@ def rule_from(document: Mapping[str, Any]) -> Rule:
         if name not in NAMED:
             raise ValueError(f"unknown fault {name!r}; there are {', '.join(sorted(NAMED))}")
         members = {**NAMED[name][1], **members}
-    unknown = sorted(set(members) - {one.name for one in fields(Rule)})
+    unknown = sorted(set(members) - {field.name for field in fields(Rule)})
     if unknown:
         raise ValueError(f"unknown members of a fault: {', '.join(unknown)}")
     if members.get("kind") not in get_args(Kind):
@@ -250,30 +252,31 @@ class FaultBook:
         self._store = store
         self._lock = threading.Lock()
         with store.transaction() as tx:
-            self._rules = {key: Rule(**found) for key, found in tx.find(RULE)}
+            self._rules = {key: Rule(**document) for key, document in tx.find(RULE)}
 
     def rules(self) -> list[dict[str, Any]]:
-        """Return all rules, with how often they were seen and hit."""
+        """Return all rules, with how many requests each has matched and hit."""
         with self._lock:
-            return [asdict(one) for one in self._rules.values()]
+            return [asdict(rule) for rule in self._rules.values()]
 
     def add(self, tx: Tx, rule: Rule) -> None:
-        """Write a rule; it holds from now on."""
+        """Store a rule; it applies from now on."""
         tx.put(RULE, rule.id, asdict(rule))
         with self._lock:
             self._rules = {**self._rules, rule.id: rule}
 
     def clear(self, tx: Tx) -> int:
-        """Forget all rules and return how many there were."""
+        """Remove all rules and return how many there were."""
         with self._lock:
-            count, self._rules = len(self._rules), {}
+            count = len(self._rules)
+            self._rules = {}
         for key, _ in tx.find(RULE):
             tx.delete(RULE, key)
         return count
 
     def take(self, request: Request) -> Rule | None:
-        """Return the rule that hits this request, and count it."""
-        if not self._rules or not _is_meant(request):
+        """Return the first rule that hits this request, or None; update the rules' counters."""
+        if not self._rules or not _can_be_hit(request):
             return None
         chosen = None
         with self._lock:
@@ -292,31 +295,33 @@ class FaultBook:
         return chosen
 
     def job_rule(self, name: str) -> Rule | None:
-        """Return the rule that lets a backup, restore or the like fail after its 202."""
+        """Return the rule that makes a job such as a backup fail after its 202, or None."""
         for rule in self._rules.values():
             if rule.kind == "job-failed" and not rule.spent and re.fullmatch(rule.path, name):
                 return rule
         return None
 
     def count(self, tx: Tx, rule: Rule) -> None:
-        """Count a hit of a rule inside a transaction that is open already."""
+        """Count a hit of a rule, in a transaction that is already open."""
         counted = replace(rule, seen=rule.seen + 1, hit=rule.hit + 1)
         with self._lock:
             self._rules[rule.id] = counted
         tx.put(RULE, rule.id, asdict(counted))
 
     def resolves(self, host: str) -> bool:
-        """Return whether no rule keeps this name from being resolved."""
-        return host == "lab.drengine.invalid" or not any(  # else no one could end the fault
+        """Return False if a `dns` rule keeps this host name from resolving."""
+        if host == "lab.drengine.invalid":
+            return True  # otherwise nobody could clear the fault
+        return not any(
             rule.kind == "dns" and not rule.spent and re.fullmatch(rule.host, host, re.IGNORECASE)
             for rule in self._rules.values()
         )
 
 
-def _is_meant(request: Request) -> bool:
-    """Return whether a request is more than the question for a challenge."""
-    identified = "authorization" in request.headers or "sig" in request.query
-    return identified or request.host.startswith("login.")
+def _can_be_hit(request: Request) -> bool:
+    """Return False for a request that only asks for the authentication challenge."""
+    has_credentials = "authorization" in request.headers or "sig" in request.query
+    return has_credentials or request.host.startswith("login.")
 
 
 def _is_hit(rule: Rule) -> bool:
@@ -328,9 +333,9 @@ def _is_hit(rule: Rule) -> bool:
 
 
 def answer_before(rule: Rule) -> Response:
-    """Return the answer of a rule that keeps the request from its service."""
+    """Return the response for a rule that keeps the request from reaching its service."""
     if rule.kind == "status":
-        return _error(rule)
+        return _error_response(rule)
     if rule.kind == "lro-vanished":
         text = "The operation with the specified Id does not exist."
         body = {"error": {"code": "OperationIdNotFound", "message": text}}
@@ -339,46 +344,48 @@ def answer_before(rule: Rule) -> Response:
 
 
 def answer_after(rule: Rule, request: Request, response: Response) -> Response:
-    """Return the changed answer to a request that its service has answered."""
+    """Return the service's response as the rule changes it."""
     delivery = _DELIVERIES.get(rule.kind)
     if delivery is not None:
         return replace(response, delivery=Delivery(delivery, rule.seconds))
     if rule.kind in {"lro-stuck", "lro-failed"}:
-        return _rewritten_poll(rule, request, response)
+        return _rewrite_poll(rule, request, response)
     if rule.kind == "status-after":
-        return _error(rule)
+        return _error_response(rule)
     if rule.kind == "retry-after":
         return replace(response, headers={**response.headers, **_retry_headers(rule)})
-    return _other_body(rule, response)
+    return _replace_body(rule, response)
 
 
-def _other_body(rule: Rule, response: Response) -> Response:
+def _replace_body(rule: Rule, response: Response) -> Response:
     if rule.kind == "truncated-json":
         return replace(response, body=response.body[: len(response.body) // 2])
     if rule.kind == "foreign-json":
-        return json_response(response.status, _FOREIGN, _without_type(response))
+        return json_response(
+            response.status, _FOREIGN_BODY, _headers_without_content_type(response)
+        )
     if rule.kind == "html":
         return Response(response.status, {"content-type": "text/html"}, _HTML)
     return replace(response, body=response.body.replace(rule.old.encode(), rule.new.encode()))
 
 
-def _without_type(response: Response) -> dict[str, str]:
+def _headers_without_content_type(response: Response) -> dict[str, str]:
     return {name: value for name, value in response.headers.items() if name != "content-type"}
 
 
 def _retry_headers(rule: Rule) -> dict[str, str]:
-    found = {"retry-after": rule.retry_after, "retry-after-ms": rule.retry_after_ms}
-    return {name: value for name, value in found.items() if value}
+    headers = {"retry-after": rule.retry_after, "retry-after-ms": rule.retry_after_ms}
+    return {name: value for name, value in headers.items() if value}
 
 
-def _error(rule: Rule) -> Response:
+def _error_response(rule: Rule) -> Response:
     body = {"error": {"code": rule.code, "message": rule.message}}
     headers = _retry_headers(rule)
     return json_response(rule.status, body, headers)
 
 
-def _rewritten_poll(rule: Rule, request: Request, response: Response) -> Response:
-    """Return a poll that never ends, or one that failed."""
+def _rewrite_poll(rule: Rule, request: Request, response: Response) -> Response:
+    """Change a poll's response so that the operation never ends, or has failed."""
     try:
         body = json.loads(response.body or b"null")
     except ValueError:
@@ -388,8 +395,8 @@ def _rewritten_poll(rule: Rule, request: Request, response: Response) -> Respons
         changed["status"] = "InProgress" if rule.kind == "lro-stuck" else "Failed"
         if rule.kind == "lro-failed":
             changed["error"] = {"code": rule.code, "message": rule.message} if rule.code else None
-        return json_response(response.status, changed, _without_type(response))
+        return json_response(response.status, changed, _headers_without_content_type(response))
     if rule.kind == "lro-failed":
-        return _error(rule)
+        return _error_response(rule)
     location = f"https://{request.host}{request.raw_target}"
-    return Response(202, {**_without_type(response), "location": location})
+    return Response(202, {**_headers_without_content_type(response), "location": location})

@@ -1,4 +1,4 @@
-"""Build the groups, role assignments and locks of an estate, and check what they refer to."""
+"""Build the groups, role assignments and locks of an estate, and check their references."""
 
 from __future__ import annotations
 
@@ -17,93 +17,108 @@ from drengine.lab.hsm import roles as local_roles
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.service import resource_id
 from drengine.lab.settings import Settings
-from drengine.lab.spec import IDENTITY, MAIN, NAMED_SCOPES, OPERATOR, STANDBY, EstateSpec, RoleSpec
+from drengine.lab.spec import IDENTITY, MAIN, NAMED_SCOPES, OPERATOR, STANDBY, EstateSpec
 from drengine.lab.sql.names import principal_of
 from drengine.lab.store import Tx
 
-_LOCAL: Final = {name: role for role, (name, _) in local_roles.BUILT_IN.items()}
-_ON_KEYS: Final = (local_roles.CRYPTO_USER, local_roles.SERVICE_ENCRYPTION_USER)
-_LEVELS: Final = ("CanNotDelete", "ReadOnly")
-_OF_NETWORK: Final = {"hubs": "virtualnetworks", "dns-zones": "privatednszones"}
+_LOCAL_ROLES: Final = {name: role for role, (name, _) in local_roles.BUILT_IN.items()}
+_ROLES_ON_KEYS: Final = (local_roles.CRYPTO_USER, local_roles.SERVICE_ENCRYPTION_USER)
+_LOCK_LEVELS: Final = ("CanNotDelete", "ReadOnly")
+_NETWORK_SCOPES: Final = {"hubs": "virtualnetworks", "dns-zones": "privatednszones"}
 
 Mistake = tuple[tuple[str | int, ...], str]
 
 
 def mistakes(spec: EstateSpec) -> Iterator[Mistake]:
     """Yield the place and a description of each reference to something that doesn't exist."""
-    members = [OPERATOR, IDENTITY, *(one.name for one in spec.instances)]
+    possible_members = [OPERATOR, IDENTITY, *(instance.name for instance in spec.instances)]
     for number, group in enumerate(spec.entra_groups):
-        if group.name in members:
+        if group.name in possible_members:
             yield ("entra_groups", number, "name"), f"{group.name!r} is a principal already."
         for index, member in enumerate(group.members):
-            yield from _among(("entra_groups", number, "members", index), member, members)
-    principals = [*members, *(group.name for group in spec.entra_groups)]
-    for number, one in enumerate(spec.roles):
-        yield from _among(("roles", number, "principal"), one.principal, principals)
-        yield from _among(
-            ("roles", number, "role"), one.role, [*azure_roles.ROLES.values(), *_LOCAL]
+            yield from _check_choice(
+                ("entra_groups", number, "members", index), member, possible_members
+            )
+    principals = [*possible_members, *(group.name for group in spec.entra_groups)]
+    for number, assignment in enumerate(spec.roles):
+        yield from _check_choice(("roles", number, "principal"), assignment.principal, principals)
+        yield from _check_choice(
+            ("roles", number, "role"), assignment.role, [*azure_roles.ROLES.values(), *_LOCAL_ROLES]
         )
-        if one.role in _LOCAL:
-            yield from _among(("roles", number, "scope"), one.scope, ["hsm"])
-        yield from _scope_mistakes(spec, ("roles", number, "scope"), one.scope)
+        if assignment.role in _LOCAL_ROLES:
+            yield from _check_choice(("roles", number, "scope"), assignment.scope, ["hsm"])
+        yield from _check_scope(spec, ("roles", number, "scope"), assignment.scope)
     for number, lock in enumerate(spec.locks):
-        yield from _among(("locks", number, "level"), lock.level, list(_LEVELS))
-        yield from _scope_mistakes(spec, ("locks", number, "scope"), lock.scope)
+        yield from _check_choice(("locks", number, "level"), lock.level, list(_LOCK_LEVELS))
+        yield from _check_scope(spec, ("locks", number, "scope"), lock.scope)
 
 
-def _among(where: tuple[str | int, ...], value: str, known: list[str]) -> Iterator[Mistake]:
-    if value not in known:
-        yield where, f"expected one of {', '.join(known)}; found {value!r}."
-
-
-def _scope_mistakes(
-    spec: EstateSpec, where: tuple[str | int, ...], scope: str
+def _check_choice(
+    where: tuple[str | int, ...], value: str, allowed: list[str]
 ) -> Iterator[Mistake]:
+    """Yield a mistake if `value` is not in `allowed`."""
+    if value not in allowed:
+        yield where, f"expected one of {', '.join(allowed)}; found {value!r}."
+
+
+def _check_scope(spec: EstateSpec, where: tuple[str | int, ...], scope: str) -> Iterator[Mistake]:
     subscription, _, group = scope.removeprefix("/").partition("/")
     if scope.startswith("/") and "/" not in group:
-        known = dict.fromkeys([MAIN, STANDBY, *(one.name for one in spec.subscriptions)])
-        yield from _among(where, subscription, list(known))
+        subscriptions = dict.fromkeys(
+            [MAIN, STANDBY, *(subscription_spec.name for subscription_spec in spec.subscriptions)]
+        )
+        yield from _check_choice(where, subscription, list(subscriptions))
     elif scope not in NAMED_SCOPES:
         forms = f"{', '.join(NAMED_SCOPES)}, /SUBSCRIPTION or /SUBSCRIPTION/RESOURCE-GROUP"
         yield where, f"expected {forms}; found {scope!r}."
-    elif scope in _OF_NETWORK and not spec.connectivity_subscription:
+    elif scope in _NETWORK_SCOPES and not spec.connectivity_subscription:
         yield where, f"the scope {scope!r} needs a 'connectivity_subscription'."
 
 
 def resource_groups(spec: EstateSpec) -> set[tuple[str, str]]:
     """Return subscription and name of the resource groups that roles and locks name."""
-    scopes = [*(one.scope for one in spec.roles), *(one.scope for one in spec.locks)]
+    scopes = [assignment.scope for assignment in spec.roles] + [lock.scope for lock in spec.locks]
     parts = (scope[1:].partition("/") for scope in scopes if scope.startswith("/"))
     return {(subscription, group) for subscription, _, group in parts if group}
 
 
 def _members(spec: EstateSpec, principal: str) -> tuple[str, ...]:
+    """Return the members of a group; any other principal is its own only member."""
     groups = {group.name: group.members for group in spec.entra_groups}
     return groups.get(principal, (principal,))
 
 
 def _limits_operator(spec: EstateSpec) -> bool:
     """Return whether the estate lists the operator's Azure roles."""
-    return any(OPERATOR in _members(spec, x.principal) for x in spec.roles if x.role not in _LOCAL)
+    return any(
+        OPERATOR in _members(spec, assignment.principal)
+        for assignment in spec.roles
+        if assignment.role not in _LOCAL_ROLES
+    )
 
 
 def _object_ids(identity: LabIdentity, spec: EstateSpec) -> dict[str, str]:
-    tenant, first = uuid.UUID(identity.tenant), identity.subscription
-    return {
-        **{
-            x.name: principal_of(subscription_id(first, x.subscription), x.name)
-            for x in spec.instances
-        },
-        **{x.name: str(uuid.uuid5(tenant, f"group {x.name}")) for x in spec.entra_groups},
-        OPERATOR: identity.object_id,
-    }
+    """Return the object ids of the instances, the groups and the operator, by name."""
+    tenant = uuid.UUID(identity.tenant)
+    ids = {}
+    for instance in spec.instances:
+        subscription = subscription_id(identity.subscription, instance.subscription)
+        ids[instance.name] = principal_of(subscription, instance.name)
+    for group in spec.entra_groups:
+        ids[group.name] = str(uuid.uuid5(tenant, f"group {group.name}"))
+    ids[OPERATOR] = identity.object_id
+    return ids
 
 
 def administrators(identity: LabIdentity, spec: EstateSpec) -> list[str]:
     """Return the initial administrators of an HSM: those of `roles`, else the operator."""
     ids = _object_ids(identity, spec)
-    named = [x.principal for x in spec.roles if _LOCAL.get(x.role) == local_roles.ADMINISTRATOR]
-    return [ids[name] for name in named if name in ids] or [identity.object_id]
+    names = [
+        assignment.principal
+        for assignment in spec.roles
+        if _LOCAL_ROLES.get(assignment.role) == local_roles.ADMINISTRATOR
+    ]
+    return [ids[name] for name in names if name in ids] or [identity.object_id]
 
 
 def register(tx: Tx, identity: LabIdentity, spec: EstateSpec, settings: Settings) -> None:
@@ -127,37 +142,40 @@ def build(
     for group in spec.entra_groups:
         members = [ids[name] for name in group.members]
         tx.put(entra.GROUP_KIND, ids[group.name], {"name": group.name, "members": members})
-    lacking = {one.strip() for one in settings.operator_lacks.split(",")}
-
-    def is_given(one: RoleSpec) -> bool:
-        return one.role not in lacking or OPERATOR not in _members(spec, one.principal)
-
+    withheld_roles = {name.strip() for name in settings.operator_lacks.split(",")}
     hsm = spec.source_hsm.lower()
     _revoke_defaults(tx, spec, ids)
-    for one in filter(is_given, spec.roles):
-        who = ids[one.principal]
-        if role := _LOCAL.get(one.role):
-            scope = "/keys" if role in _ON_KEYS else "/"
-            local_roles.assign(
-                tx, hsm, principal_id=who, definition=role, scope=scope, immediate=True
-            )
+    for assignment in spec.roles:
+        if assignment.role in withheld_roles and OPERATOR in _members(spec, assignment.principal):
             continue
-        for scope in _scope_ids(tx, identity.subscription, spec, one.scope):
-            azure_roles.assign(tx, one.role, who, scope)
+        principal = ids[assignment.principal]
+        if role := _LOCAL_ROLES.get(assignment.role):
+            scope = "/keys" if role in _ROLES_ON_KEYS else "/"
+            local_roles.assign(
+                tx, hsm, principal_id=principal, definition=role, scope=scope, immediate=True
+            )
+        else:
+            for scope in _scope_ids(tx, identity.subscription, spec, assignment.scope):
+                azure_roles.assign(tx, assignment.role, principal, scope)
     for lock in spec.locks:
         for scope in _scope_ids(tx, identity.subscription, spec, lock.scope):
             extensions.add_lock(tx, scope, lock.level)
     if spec.log_workspace:
         kind = "Microsoft.OperationalInsights/workspaces"
-        place = resource_id(identity.subscription, spec.resource_group, kind, spec.log_workspace)
+        workspace_id = resource_id(
+            identity.subscription, spec.resource_group, kind, spec.log_workspace
+        )
         (hsm_id,) = _scope_ids(tx, identity.subscription, spec, "hsm")
-        extensions.add_audit_log(tx, hsm_id, place)
+        extensions.add_audit_log(tx, hsm_id, workspace_id)
 
 
 def _revoke_defaults(tx: Tx, spec: EstateSpec, ids: dict[str, str]) -> None:
-    """Take the default roles from principals whose roles the estate lists."""
-    local = [one.principal for one in spec.roles if one.role in _LOCAL]
-    listed = {ids[name] for one in local for name in (one, *_members(spec, one))}
+    """Remove the default roles of the principals whose roles the estate lists."""
+    listed = set()
+    for role_spec in spec.roles:
+        if role_spec.role in _LOCAL_ROLES:
+            names = (role_spec.principal, *_members(spec, role_spec.principal))
+            listed.update(ids[name] for name in names)
     for key, assignment in list(local_roles.assignments(tx, spec.source_hsm.lower())):
         if assignment["principal"] in listed:
             tx.delete(local_roles.ASSIGNMENT, key)
@@ -165,30 +183,40 @@ def _revoke_defaults(tx: Tx, spec: EstateSpec, ids: dict[str, str]) -> None:
         azure_roles.revoke_all(tx, ids[OPERATOR])
 
 
-def _scope_ids(tx: Tx, first: str, spec: EstateSpec, scope: str) -> list[str]:
+def _scope_ids(tx: Tx, main_subscription: str, spec: EstateSpec, scope: str) -> list[str]:
     """Return the resource ids that a scope of the estate stands for."""
     if scope.startswith("/"):
         name, _, group = scope[1:].partition("/")
-        below = f"/resourceGroups/{group}" if group else ""
-        return [f"/subscriptions/{subscription_id(first, name)}{below}"]
+        group_path = f"/resourceGroups/{group}" if group else ""
+        return [f"/subscriptions/{subscription_id(main_subscription, name)}{group_path}"]
     if scope == "kit":  # the lab enforces data roles only for a whole account
         accounts = tx.find(ARM_ACCOUNTS)
-        return [one["id"] for _, one in accounts if one["name"] == spec.second_storage_account]
-    if scope == "backups":
-        customers = {account.name for account in spec.storage_accounts}
-        customers |= {account.name for account in spec.dns_zone_accounts}
-        return [one["id"] for _, one in tx.find(ARM_ACCOUNTS) if one["name"] not in customers]
-    if scope in _OF_NETWORK:
-        names = filter(None, (spec.connectivity_subscription, spec.dns_subscription))
-        prefixes = {f"/subscriptions/{subscription_id(first, name)}/" for name in names}
-        found = [
-            one["id"]
-            for prefix in sorted(prefixes)
-            for key, one in tx.find(RESOURCE, prefix)
-            if key.rpartition("/")[0].endswith(f"/microsoft.network/{_OF_NETWORK[scope]}")
+        return [
+            account["id"]
+            for _, account in accounts
+            if account["name"] == spec.second_storage_account
         ]
-        return sorted({x.partition("/providers/")[0] for x in found}) if scope == "hubs" else found
+    if scope == "backups":
+        other_accounts = {account.name for account in spec.storage_accounts}
+        other_accounts |= {account.name for account in spec.dns_zone_accounts}
+        return [
+            account["id"]
+            for _, account in tx.find(ARM_ACCOUNTS)
+            if account["name"] not in other_accounts
+        ]
+    if scope in _NETWORK_SCOPES:
+        names = filter(None, (spec.connectivity_subscription, spec.dns_subscription))
+        prefixes = {f"/subscriptions/{subscription_id(main_subscription, name)}/" for name in names}
+        resource_ids = [
+            resource["id"]
+            for prefix in sorted(prefixes)
+            for key, resource in tx.find(RESOURCE, prefix)
+            if key.rpartition("/")[0].endswith(f"/microsoft.network/{_NETWORK_SCOPES[scope]}")
+        ]
+        if scope == "hubs":  # stands for the resource groups of the hub networks
+            return sorted({hub_id.partition("/providers/")[0] for hub_id in resource_ids})
+        return resource_ids
     kind, name = hsms.PROVIDER, spec.source_hsm
     if scope == IDENTITY:
         kind, name = "Microsoft.ManagedIdentity/userAssignedIdentities", spec.identity
-    return [resource_id(first, spec.resource_group, kind, name)]
+    return [resource_id(main_subscription, spec.resource_group, kind, name)]

@@ -1,9 +1,9 @@
-"""The lab home: one folder (0700) that holds everything of a lab.
+"""The lab home: one folder (0700) that holds all files of a lab.
 
 ```
-lab.db  clock.json  settings.json  estate.json   state, virtual time, choices, specification
-ca.pem  tls/                                     the lab's authority (tls/ca.key is 0600)
-identity.json                                    made-up ids and the client secret (0600)
+lab.db  clock.json  settings.json  estate.json   state, virtual time, settings, specification
+ca.pem  tls/                                     the lab's CA (tls/ca.key is 0600)
+identity.json                                    generated ids and the client secret (0600)
 custodians/                                      certificates, keys (0600), security domain
 azure/                                           AZURE_CONFIG_DIR of the operator
 server.json  server.lock  server.log             the running server
@@ -38,7 +38,7 @@ class LabIdentity:
 
 
 class LabHome:
-    """The files of one lab home; the head of this module says what they are."""
+    """The files of one lab home, as listed in the module's docstring."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -53,13 +53,13 @@ class LabHome:
         self.log = root / "server.log"
 
     def make(self) -> None:
-        """Make the folder, for its owner only."""
+        """Create the folder, accessible only to its owner."""
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.root.chmod(0o700)
         self.azure_config.mkdir(mode=0o700, exist_ok=True)
 
     def require(self) -> None:
-        """Check that this is a lab home."""
+        """Raise `InputFileError` unless the folder is a lab home."""
         if not (self.root / "identity.json").exists():
             raise InputFileError(
                 f"looking for a lab in {self.root}: there is none.",
@@ -67,7 +67,7 @@ class LabHome:
             )
 
     def identity(self) -> LabIdentity:
-        """Return the lab's ids; they are made up at the first call and stay."""
+        """Return the lab's ids; the first call generates and stores them."""
         file = self.root / "identity.json"
         if not file.exists():
             fresh = LabIdentity(
@@ -81,21 +81,21 @@ class LabHome:
         return LabIdentity(**json.loads(file.read_bytes()))
 
     def server_document(self) -> dict[str, Any]:
-        """Return what the server last wrote about itself, empty if it never did."""
+        """Return the content of `server.json`; empty if it is missing or unreadable."""
         with suppress(FileNotFoundError, ValueError):
             return dict(json.loads(self.server.read_bytes()))
         return {}
 
     def write_server(self, document: dict[str, Any]) -> None:
-        """Replace what the server says about itself."""
+        """Replace `server.json` atomically."""
         temporary = self.server.with_name(f".server.{os.getpid()}")
         temporary.write_text(json.dumps(document))
         temporary.replace(self.server)
 
     def lock(self) -> int | None:
-        """Take the lock of the running server; None where another process has it.
+        """Take the server's lock and return its descriptor; None if another process holds it.
 
-        The lock dies with the process that holds it, also when it is killed.
+        The lock is released when its process exits, even if the process is killed.
         """
         descriptor = os.open(self.root / "server.lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:

@@ -18,7 +18,7 @@ Auth: TypeAlias = Literal["none", "arm", "hsm", "vault", "storage"]
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """Who a valid bearer token speaks for."""
+    """The caller that a valid bearer token identifies."""
 
     object_id: str
     app_id: str
@@ -46,26 +46,26 @@ class Request:
     """From a valid bearer token; None if there is none or it is not valid."""
 
     def json(self) -> Any:
-        """Return the body as JSON."""
+        """Return the parsed body; raise a 400 if it is not JSON."""
         try:
             return json.loads(self.body)
         except (ValueError, RecursionError):
             raise LabFault(400, "BadParameter", "The request body is not valid JSON.") from None
 
     def json_object(self) -> dict[str, Any]:
-        """Return the body as a JSON object."""
-        found = self.json()
-        if not isinstance(found, dict):
+        """Return the parsed body; raise a 400 unless it is an object with well-typed members."""
+        document = self.json()
+        if not isinstance(document, dict):
             raise LabFault(400, "BadParameter", "The request body must be a JSON object.")
-        wrong = misfit(found)
-        if wrong:
-            raise LabFault(400, "BadParameter", wrong)
-        return found
+        problem = misfit(document)
+        if problem:
+            raise LabFault(400, "BadParameter", problem)
+        return document
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """How an answer reaches the client, if a fault changes that.
+    """How a response reaches the client; fault rules can change this.
 
     `reset` sends nothing and resets the connection, `withhold` lets the client wait and then closes
     it, `drip` sends the body in small pieces, `break-off` closes in the middle of the body.
@@ -77,7 +77,7 @@ class Delivery:
 
 
 NORMAL: Final = Delivery()
-MOST_DIGITS: Final = 15
+_MAX_DIGITS: Final = 15
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,14 +104,14 @@ class LabFault(Exception):
 
 
 class Unreachable(Exception):
-    """Raised by a handler whose host cannot be reached: the connection is reset."""
+    """Raised by a handler whose host cannot be reached; the connection is then reset."""
 
 
 class NotReadyYet(Exception):
     """Raised by a handler that needs slow work done outside its transaction.
 
     The dispatcher rolls the transaction back, runs `work`, and calls the handler again.
-    That is how a 4096-bit key is made without keeping every other request waiting.
+    This lets a 4096-bit key be generated without blocking every other request.
     """
 
     def __init__(self, work: Callable[[], object]) -> None:
@@ -120,13 +120,13 @@ class NotReadyYet(Exception):
 
 
 def whole_number(text: str) -> int | None:
-    """Return a number from a query or a header, None if the text is not one."""
-    fits = text.isascii() and text.isdigit() and len(text) <= MOST_DIGITS
-    return int(text) if fits else None
+    """Parse a non-negative integer from a query or a header; None if the text isn't one."""
+    is_number = text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS
+    return int(text) if is_number else None
 
 
 def json_response(status: int, body: object, headers: Mapping[str, str] | None = None) -> Response:
-    """Return `body` as compact JSON."""
+    """Return a response with `body` as compact JSON."""
     return Response(
         status=status,
         headers={"content-type": "application/json; charset=utf-8", **(headers or {})},

@@ -1,10 +1,10 @@
-"""Runs scheduled work when virtual time reaches it.
+"""Run scheduled jobs when virtual time reaches them.
 
 Rules:
-- At least once: a job is removed only after it has returned; a lab that was killed runs
-  it again. Jobs are therefore idempotent.
-- A job that raises is tried again, with growing pauses; after `MAX_FAILURES` it is
-  dropped, which the call log shows as the effect `job.failed`.
+- A job runs at least once. It is removed only after it has returned, so a lab that was killed
+  runs it again. Jobs must therefore be idempotent.
+- A job that raises is retried with growing pauses. After `MAX_FAILURES` it is dropped, which
+  the call log shows as the effect `job.failed`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from drengine.lab.service import Lab
 from drengine.lab.store import Job
 
 MAX_FAILURES: Final = 8
-LONGEST_NAP_SECONDS: Final = 0.25
+MAX_SLEEP_SECONDS: Final = 0.25
 """The clock may be set from outside, so no thread sleeps longer than this."""
 
-_AT_ONCE: Final = 16
-"""So many jobs are read at a time: each instance has one, and each that ends wakes the thread."""
+_BATCH_SIZE: Final = 16
+"""How many jobs are read at a time. Each instance has one; a job that ends wakes the thread."""
 
 
 class JobRunner:
@@ -41,11 +41,11 @@ class JobRunner:
         lab.store.on_schedule = self._wake.set
 
     def start(self) -> None:
-        """Begin to run jobs."""
+        """Start the thread that waits for due jobs."""
         threading.Thread(target=self._watch, name="jobs", daemon=True).start()
 
     def stop(self) -> None:
-        """Begin no more jobs."""
+        """Stop starting jobs, without waiting for those that are running."""
         self._stopping = True
         self._wake.set()
         self._workers.shutdown(wait=False, cancel_futures=True)
@@ -53,25 +53,26 @@ class JobRunner:
     def _watch(self) -> None:
         while not self._stopping:
             try:
-                nap = self._begin_due()
+                sleep_seconds = self._start_due_jobs()
             except Exception:  # noqa: BLE001 - without this thread no operation ever ends
                 traceback.print_exc(file=sys.stderr)
-                nap = LONGEST_NAP_SECONDS
-            self._wake.wait(nap)
+                sleep_seconds = MAX_SLEEP_SECONDS
+            self._wake.wait(sleep_seconds)
             self._wake.clear()
 
-    def _begin_due(self) -> float:
+    def _start_due_jobs(self) -> float:
+        """Start the jobs that are due, and return how many wall seconds to sleep."""
         with self._lab.store.transaction() as tx:
-            waiting = tx.jobs(_AT_ONCE)
-        nap = LONGEST_NAP_SECONDS
-        for job in waiting:
+            jobs = tx.jobs(_BATCH_SIZE)
+        sleep_seconds = MAX_SLEEP_SECONDS
+        for job in jobs:
             delay = self._lab.clock.wall_delay(job.due_ms)
             if delay > 0:
-                return min(nap, delay)
-            self._begin(job)
-        return nap
+                return min(sleep_seconds, delay)
+            self._start_job(job)
+        return sleep_seconds
 
-    def _begin(self, job: Job) -> None:
+    def _start_job(self, job: Job) -> None:
         with self._lock:
             if job.id in self._running or self._stopping:
                 return
@@ -93,6 +94,7 @@ class JobRunner:
             self._wake.set()
 
     def _defer(self, job: Job) -> None:
+        """Schedule a failed job again, or drop it after `MAX_FAILURES`."""
         with self._lab.store.transaction() as tx:
             if job.failures + 1 >= MAX_FAILURES:
                 tx.finish_job(job.id)

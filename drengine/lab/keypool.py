@@ -1,8 +1,8 @@
-"""RSA keys made ahead of need, in background threads, never inside a transaction.
+"""RSA keys that are generated in advance, in background threads, never inside a transaction.
 
-Making an RSA key takes 20 milliseconds to several seconds; the interpreter lock is free
-meanwhile, so other requests continue. A handler asks `take`; if the pool is empty it raises
-`NotReadyYet` with `fill`, and is called again when there is a key.
+Generating an RSA key takes 20 milliseconds to several seconds. The interpreter lock is free
+meanwhile, so other requests continue. A handler calls `take`; if the pool is empty, that raises
+`NotReadyYet`, and the handler is called again once a key is ready.
 """
 
 from __future__ import annotations
@@ -31,19 +31,23 @@ class KeyPool:
         self._lock = threading.Lock()
 
     def take(self, bits: int) -> bytes:
-        """Return a key that no other caller gets, or raise `NotReadyYet`, whose work makes one."""
+        """Remove a key from the pool and return it.
+
+        Raises:
+            NotReadyYet: the pool has no key of this size; the exception's work generates one.
+        """
         with self._lock:
             if self._ready[bits]:
                 return self._ready[bits].popleft()
         raise NotReadyYet(lambda: self.fill([bits]))
 
     def fill(self, sizes: Sequence[int]) -> None:
-        """Make keys of several sizes, the largest first, and wait for them."""
+        """Generate a key for each of the sizes, the largest first, and wait for them."""
         for future in [self._start(bits) for bits in sorted(sizes, reverse=True)]:
             future.result()
 
     def fill_in_background(self, bits: int) -> None:
-        """Begin to make a key if none is ready; return at once."""
+        """Start to generate a key if none is ready, without waiting for it."""
         with self._lock:
             is_ready = bool(self._ready[bits])
         if not is_ready:
@@ -59,5 +63,5 @@ class KeyPool:
             self._ready[bits].append(der)
 
     def close(self) -> None:
-        """Stop making keys."""
+        """Stop generating keys."""
         self._executor.shutdown(wait=False, cancel_futures=True)

@@ -20,32 +20,34 @@ _ZONE: Final = ZONES["managedhsm.azure.net"]
 
 
 def close_hsm(tx: Tx, hsm_id: str, client_address: str) -> None:
-    """Let only one address and the instances reach an HSM."""
-    network.put_resource(tx, _zone(hsm_id), {"location": "global"})
+    """Make an HSM private: only `client_address` and the instances' endpoints reach it."""
+    network.put_resource(tx, _zone_id(hsm_id), {"location": "global"})
     add_endpoints(tx, hsm_id, [instance for _, instance in tx.find(sql.INSTANCES)])
     tx.put(*LAYOUT, {})
-    document = _hsm(tx, hsm_id)
+    document = _require_hsm(tx, hsm_id)
     acls = {"bypass": "None", "defaultAction": "Deny", "ipRules": [{"value": client_address}]}
-    own = document["resource"]["properties"]
-    own["networkAcls"] = {**own["networkAcls"], **acls}
+    properties = document["resource"]["properties"]
+    properties["networkAcls"] = {**properties["networkAcls"], **acls}
     tx.put(hsms.HSM, hsm_id.lower(), document)
 
 
 def build_hub_and_spoke(
     tx: Tx, hsm_id: str, connectivity_subscription_id: str, dns_subscription_id: str = ""
 ) -> None:
-    """Put an HSM behind a hub in each region of the instances, and the operator into one hub.
+    """Put an HSM behind a hub in each region of the instances, and the operator in one hub.
 
-    That is the hub of the first region other than the HSM's. The endpoints get the HSM's tags.
-    The zone of the operator's hub is in the subscription for DNS, if there is one.
+    The operator's hub is that of the first region other than the HSM's. Its DNS zone is in the
+    DNS subscription, if one is given. The endpoints get the HSM's tags.
     """
-    home = _hsm(tx, hsm_id)["resource"]["location"]
-    places = sorted({one["location"] for _, one in tx.find(sql.INSTANCES)} - {home})
-    region = places[0] if places else home
+    hsm_region = _require_hsm(tx, hsm_id)["resource"]["location"]
+    other_regions = sorted(
+        {instance["location"] for _, instance in tx.find(sql.INSTANCES)} - {hsm_region}
+    )
+    region = other_regions[0] if other_regions else hsm_region
     layout = {"subscription": connectivity_subscription_id, "region": region}
     if dns_subscription_id:
-        scope.add_groups(tx, ["rg-dns"], home, dns_subscription_id)
-        layout["zone"] = _zone(f"/subscriptions/{dns_subscription_id}/resourceGroups/rg-dns")
+        scope.add_groups(tx, ["rg-dns"], hsm_region, dns_subscription_id)
+        layout["zone"] = _zone_id(f"/subscriptions/{dns_subscription_id}/resourceGroups/rg-dns")
     hub, _ = _put_hub(tx, layout, region)
     tx.put(*LAYOUT, {**layout, "network": hub.lower()})
     connect_to_hubs(tx, hsm_id)
@@ -56,13 +58,16 @@ def connect_to_hubs(tx: Tx, hsm_id: str) -> bool:
     layout = tx.get(*LAYOUT) or {}
     if not layout.get("network"):
         return False
-    document = _hsm(tx, hsm_id)
-    own = document["resource"]["properties"]
+    document = _require_hsm(tx, hsm_id)
+    properties = document["resource"]["properties"]
     acls = {"bypass": "AzureServices", "defaultAction": "Deny", "ipRules": []}
-    own |= {"publicNetworkAccess": "Disabled", "networkAcls": {**own["networkAcls"], **acls}}
+    properties |= {
+        "publicNetworkAccess": "Disabled",
+        "networkAcls": {**properties["networkAcls"], **acls},
+    }
     tx.put(hsms.HSM, hsm_id.lower(), document)
-    instances = [one for _, one in tx.find(sql.INSTANCES)]
-    for region in sorted({layout["region"], *(one["location"] for one in instances)}):
+    instances = [instance for _, instance in tx.find(sql.INSTANCES)]
+    for region in sorted({layout["region"], *(instance["location"] for instance in instances)}):
         hub, zone = _put_hub(tx, layout, region)
         for instance in instances:
             if instance["location"] == region:
@@ -73,20 +78,20 @@ def connect_to_hubs(tx: Tx, hsm_id: str) -> bool:
 
 
 def _put_hub(tx: Tx, layout: dict[str, Any], region: str) -> tuple[str, str]:
-    """Create a region's resource group, hub and zone unless they exist; return the last two."""
+    """Create a region's resource group, hub and zone unless they exist; return hub and zone ids."""
     subscription = layout["subscription"]
     group = f"/subscriptions/{subscription}/resourceGroups/rg-hub-{region}"
-    hub = f"{_provider(group)}/virtualNetworks/vnet-hub-{region}"
-    zone = _zone(hub)
+    hub = f"{_network_provider_path(group)}/virtualNetworks/vnet-hub-{region}"
+    zone = _zone_id(hub)
     if region == layout["region"]:
         zone = layout.get("zone", zone)
     if tx.get(RESOURCE, hub.lower()) is not None:
         return hub, zone
     scope.add_groups(tx, [f"rg-hub-{region}"], region, subscription)
-    hubs = sum(key.rpartition("/")[2].startswith("vnet-hub-") for key, _ in tx.find(RESOURCE))
-    first = f"10.{100 + hubs}.0"
-    subnet = {"name": "endpoints", "properties": {"addressPrefix": f"{first}.0/24"}}
-    space = {"addressSpace": {"addressPrefixes": [f"{first}.0/16"]}, "subnets": [subnet]}
+    hub_count = sum(key.rpartition("/")[2].startswith("vnet-hub-") for key, _ in tx.find(RESOURCE))
+    octets = f"10.{100 + hub_count}.0"
+    subnet = {"name": "endpoints", "properties": {"addressPrefix": f"{octets}.0/24"}}
+    space = {"addressSpace": {"addressPrefixes": [f"{octets}.0/16"]}, "subnets": [subnet]}
     network.put_resource(tx, hub, {"location": region, "properties": space})
     network.put_resource(tx, zone, {"location": "global"})
     _put_link(tx, zone, "hub", hub)
@@ -94,13 +99,14 @@ def _put_hub(tx: Tx, layout: dict[str, Any], region: str) -> tuple[str, str]:
 
 
 def _put_spoke(tx: Tx, hub: str, zone: str, spoke: str) -> None:
-    # names repeat across subscriptions
+    # Networks in different subscriptions can have the same name.
+    """Peer an instance's network with a hub, and link it to the hub's DNS zone."""
     name = f"{spoke.rpartition('/')[2]}-{scope.subscription_of(spoke)[:8]}"
     spoke = (tx.get(RESOURCE, spoke) or {"id": spoke})["id"]
     _put_link(tx, zone, name, spoke)
-    for here, there, label in ((hub, spoke, name), (spoke, hub, "hub")):
-        peering = {"remoteVirtualNetwork": {"id": there}, "peeringState": "Connected"}
-        network.put_resource(tx, f"{here}/virtualNetworkPeerings/{label}", {"properties": peering})
+    for local, remote, label in ((hub, spoke, name), (spoke, hub, "hub")):
+        peering = {"remoteVirtualNetwork": {"id": remote}, "peeringState": "Connected"}
+        network.put_resource(tx, f"{local}/virtualNetworkPeerings/{label}", {"properties": peering})
 
 
 def _put_link(tx: Tx, zone: str, name: str, vnet: str) -> None:
@@ -109,14 +115,17 @@ def _put_link(tx: Tx, zone: str, name: str, vnet: str) -> None:
 
 
 def _put_hub_endpoint(tx: Tx, hub: str, zone: str, hsm: dict[str, Any], *, by_hand: bool) -> None:
-    """Create an HSM's endpoint in a hub, with a zone group or a record that was written by hand."""
+    """Create an HSM's endpoint in a hub, unless it exists.
+
+    With `by_hand` its DNS record is written directly; otherwise a DNS zone group manages it.
+    """
     region = tx.require(RESOURCE, hub.lower(), LookupError(hub))["location"]
     label = f"pe-{hsm['name']}-{region}"
-    path = f"{_provider(hub)}/privateEndpoints/{label}"
+    path = f"{_network_provider_path(hub)}/privateEndpoints/{label}"
     if tx.get(RESOURCE, path.lower()) is not None:
         return
     tags = {key: text for key, text in hsm["tags"].items() if not key.startswith("drengine-")}
-    body = _endpoint(hsm["id"], label, hub, region)
+    body = _endpoint_body(hsm["id"], label, hub, region)
     address = endpoints.put_endpoint(tx, path, {**body, "tags": {**tags, "managed-by": "network"}})
     if by_hand:
         record = {"ttl": 3600, "aRecords": [{"ipv4Address": address}]}
@@ -127,7 +136,7 @@ def _put_hub_endpoint(tx: Tx, hub: str, zone: str, hsm: dict[str, Any], *, by_ha
     endpoints.put_zone_group(tx, f"{path}/privateDnsZoneGroups/default", group)
 
 
-def _endpoint(hsm_id: str, label: str, vnet: str, region: str) -> dict[str, Any]:
+def _endpoint_body(hsm_id: str, label: str, vnet: str, region: str) -> dict[str, Any]:
     target = {"privateLinkServiceId": hsm_id, "groupIds": ["managedhsm"]}
     properties = {
         "subnet": {"id": f"{vnet}/subnets/endpoints"},
@@ -136,33 +145,44 @@ def _endpoint(hsm_id: str, label: str, vnet: str, region: str) -> dict[str, Any]
     return {"location": region, "properties": properties}
 
 
-def _hsm(tx: Tx, hsm_id: str) -> dict[str, Any]:
+def _require_hsm(tx: Tx, hsm_id: str) -> dict[str, Any]:
     return tx.require(hsms.HSM, hsm_id.lower(), LookupError(f"{hsm_id} does not exist"))
 
 
 def add_endpoints(tx: Tx, hsm_id: str, instances: Iterable[sql.Doc]) -> None:
-    """Let instances reach an HSM privately, if the estate is private."""
-    zone, name = _zone(hsm_id), hsm_id.rpartition("/")[2]
-    if connect_to_hubs(tx, hsm_id) or tx.get(RESOURCE, zone.lower()) is None:
+    """Give instances private access to an HSM; does nothing if the estate isn't private."""
+    if connect_to_hubs(tx, hsm_id):
         return
+    zone = _zone_id(hsm_id)
+    if tx.get(RESOURCE, zone.lower()) is None:
+        return  # the HSM is public
+    name = hsm_id.rpartition("/")[2]
     for instance in instances:
-        vnet, label = sql.network_of(instance), f"{instance['name']}-{name}"
-        link_name, beside = instance["name"], hsm_id
+        vnet = sql.network_of(instance)
+        label = f"{instance['name']}-{name}"
+        link_name = instance["name"]
+        sibling_id = hsm_id
         if not scope.is_same(instance["id"], hsm_id):
-            # an endpoint is in the subscription of its network, and names repeat across these
+            # An endpoint is in its network's subscription, and names repeat across subscriptions.
             link_name += f"-{scope.subscription_of(vnet)[:8]}"
-            beside = instance["id"]
+            sibling_id = instance["id"]
         _put_link(tx, zone, link_name, vnet)
-        body = _endpoint(hsm_id, label, vnet, instance["location"])
-        endpoints.put_endpoint(tx, f"{_provider(beside)}/privateEndpoints/{label}", body)
-    found = [one["address"] for _, one in tx.find(CONNECTION, f"{hsm_id.lower()}/")]
-    record = {"ttl": 10, "aRecords": [{"ipv4Address": address} for address in found]}
+        body = _endpoint_body(hsm_id, label, vnet, instance["location"])
+        endpoints.put_endpoint(
+            tx, f"{_network_provider_path(sibling_id)}/privateEndpoints/{label}", body
+        )
+    addresses = [
+        connection["address"] for _, connection in tx.find(CONNECTION, f"{hsm_id.lower()}/")
+    ]
+    record = {"ttl": 10, "aRecords": [{"ipv4Address": address} for address in addresses]}
     network.put_resource(tx, f"{zone}/A/{name.lower()}", {"properties": record})
 
 
-def _provider(beside: str) -> str:
-    return f"{beside.partition('/providers/')[0]}/providers/Microsoft.Network"
+def _network_provider_path(sibling_id: str) -> str:
+    """Return the path of Microsoft.Network in the resource group of `sibling_id`."""
+    return f"{sibling_id.partition('/providers/')[0]}/providers/Microsoft.Network"
 
 
-def _zone(hsm_id: str) -> str:
-    return f"{_provider(hsm_id)}/privateDnsZones/{_ZONE}"
+def _zone_id(sibling_id: str) -> str:
+    """Return the id of the private DNS zone for HSMs in the resource group of `sibling_id`."""
+    return f"{_network_provider_path(sibling_id)}/privateDnsZones/{_ZONE}"

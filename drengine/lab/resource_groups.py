@@ -1,8 +1,8 @@
-"""Deletes resource groups with everything in them.
+"""Delete resource groups with everything in them.
 
-HSMs and vaults are deleted softly: they can be recovered into a group of the same name, or
-purged. Everything else is gone. A group that holds an HSM extended to a second region is not
-deleted, as that HSM is not.
+HSMs and vaults are soft-deleted: they can be recovered into a group of the same name, or
+purged. Everything else is deleted permanently. A group with an HSM that is extended to a second
+region can't be deleted, because that HSM can't.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from drengine.lab.store import Tx
 
 OPERATION: Final = "arm.group.operation"
 DELETE: Final = "arm.group.delete"
-_GONE: Final = (
+_PERMANENTLY_DELETED_KINDS: Final = (
     *(CONNECTION, RESOURCE, sql.DATABASES, sql.KEYS, sql.INSTANCES, sql.SERVERS),
     *("arm.identity", disk_sets.KIND),
 )
 
 
-def _delete(call: Call) -> Response:
+def _begin_delete(call: Call) -> Response:
     name = call.match["group"]
     key = scope.group_key(call.tx, call.match["subscription"], name)
-    found = call.tx.require(scope.GROUP, key, scope.missing_group(name))
+    group = call.tx.require(scope.GROUP, key, scope.missing_group(name))
     prefix = f"/subscriptions/{call.match['subscription']}/resourceGroups/{name}/".lower()
-    for _, one in call.tx.find(hsms.HSM, prefix):
-        if one["resource"]["properties"]["regions"]:
-            hsm = one["resource"]["name"]
+    for _, document in call.tx.find(hsms.HSM, prefix):
+        if document["resource"]["properties"]["regions"]:
+            hsm = document["resource"]["name"]
             raise LabFault(
                 409,
                 "ResourceGroupDeletionBlocked",
@@ -46,11 +46,11 @@ def _delete(call: Call) -> Response:
     call.tx.put(OPERATION, operation, {"done": False})
     due_ms = call.tx.now_ms + int(call.lab.settings.delete_group * 1000)
     call.tx.schedule(DELETE, {"operation": operation, "group": key, "prefix": prefix}, due_ms)
-    call.effect, call.target = "arm.group.delete", found["name"]
-    return _accepted(call, operation)
+    call.effect, call.target = "arm.group.delete", group["name"]
+    return _accepted_response(call, operation)
 
 
-def _accepted(call: Call, operation: str) -> Response:
+def _accepted_response(call: Call, operation: str) -> Response:
     version = call.request.query.get("api-version", "2024-11-01")
     url = (
         f"https://{call.request.host}/subscriptions/{call.match['subscription']}"
@@ -59,18 +59,18 @@ def _accepted(call: Call, operation: str) -> Response:
     return Response(202, addresses.poll_headers(call, location=url))
 
 
-def _result(call: Call) -> Response:
+def _poll_delete(call: Call) -> Response:
     operation = call.match["operation"].lower()
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
-    found = call.tx.require(OPERATION, operation, missing)
-    return Response(200) if found["done"] else _accepted(call, operation)
+    operation_state = call.tx.require(OPERATION, operation, missing)
+    return Response(200) if operation_state["done"] else _accepted_response(call, operation)
 
 
 def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
-    """Delete a group and what is in it."""
+    """Job: delete a resource group and everything in it."""
     with lab.store.transaction() as tx:
-        found = tx.get(OPERATION, payload["operation"])
-        if found is None or found["done"]:
+        operation = tx.get(OPERATION, payload["operation"])
+        if operation is None or operation["done"]:
             return
         tx.put(OPERATION, payload["operation"], {"done": True})
         prefix = payload["prefix"]
@@ -79,7 +79,7 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
         for _, document in list(tx.find(VAULT, prefix)):
             vaults.soft_delete(tx, document)
         _drop_failover_groups(tx, prefix)
-        for kind in _GONE:
+        for kind in _PERMANENTLY_DELETED_KINDS:
             for key, _ in list(tx.find(kind, prefix)):
                 tx.delete(kind, key)
         for key, account in list(tx.find("arm.storage", prefix)):
@@ -91,12 +91,12 @@ def delete_job(lab: Lab, payload: dict[str, Any]) -> None:
 
 def _drop_failover_groups(tx: Tx, prefix: str) -> None:
     """Drop the failover groups that lose a member; the other member stays."""
-    for host, found in list(tx.find(sql.HOSTS)):
-        if found["instance"].startswith(prefix):
+    for host, host_record in list(tx.find(sql.HOSTS)):
+        if host_record["instance"].startswith(prefix):
             tx.delete(sql.HOSTS, host)
     for key, group in list(tx.find(sql.GROUPS)):
         members = (group["primary"], group["secondary"])
-        if not any(one.startswith(prefix) for one in members):
+        if not any(member.startswith(prefix) for member in members):
             continue
         tx.delete(sql.GROUPS, key)
         for member in members:
@@ -105,6 +105,6 @@ def _drop_failover_groups(tx: Tx, prefix: str) -> None:
 
 JOBS: Final = {DELETE: delete_job}
 ROUTES: Final = arm_routes(
-    ("DELETE", SUBSCRIPTION + "/resourceGroups/(?P<group>[^/]+)", _delete),
-    ("GET", SUBSCRIPTION + "/operationresults/(?P<operation>[0-9a-f-]{36})", _result),
+    ("DELETE", SUBSCRIPTION + "/resourceGroups/(?P<group>[^/]+)", _begin_delete),
+    ("GET", SUBSCRIPTION + "/operationresults/(?P<operation>[0-9a-f-]{36})", _poll_delete),
 )

@@ -54,7 +54,7 @@ def open_lab(home: LabHome) -> Lab:
 
 
 def listen(lab: Lab, home: LabHome, port: int) -> LabServer:
-    """Return a server on the requested port, else on the last one, else on any."""
+    """Return a server on `port`; if that is 0, on the previous port or else on any free one."""
     dispatcher = Dispatcher(lab, ROUTES)
     lab.https.resolves = dispatcher.resolves
     if port:
@@ -75,23 +75,23 @@ def serve(
 ) -> int:
     """Serve the lab until a signal stops it; return the exit code.
 
-    `notify` gets `listening`, then `ready`. `until_closed` is a pipe: serve no longer than its
-    other end is open.
+    `notify` is called with `listening`, then with `ready`. `until_closed` is the read end of a
+    pipe: the server also stops when the other end is closed.
     """
     lock = home.lock()
     if lock is None:
         sys.stderr.write(f"another server runs the lab in {home.root}\n")
         return 7
     lab = open_lab(home)
-    estate_spec = _specification(home)
+    estate_spec = _read_estate_spec(home)
     server = listen(lab, home, port)
     lab.https.port = server.port
     estate.register(lab, estate_spec)
     threading.Thread(target=server.serve_forever, name="accept", daemon=True).start()
-    about: dict[str, object] = {"pid": os.getpid(), "port": server.port, "ready": False}
+    server_document: dict[str, object] = {"pid": os.getpid(), "port": server.port, "ready": False}
     if with_console:
-        about["console"] = f"http://127.0.0.1:{console.start(lab)}/"
-    home.write_server(about)
+        server_document["console"] = f"http://127.0.0.1:{console.start(lab)}/"
+    home.write_server(server_document)
     notify("listening")
     if not estate.is_built(lab):
         estate.build(lab, estate_spec)
@@ -99,7 +99,7 @@ def serve(
     lab.store.history_ms = int(lab.settings.graph_lag * 1000)
     runner = JobRunner(lab, JOBS)
     runner.start()
-    home.write_server({**about, "ready": True})
+    home.write_server({**server_document, "ready": True})
     notify("ready")
     lab.keys.fill_in_background(EXCHANGE_BITS)
     _wait_for_signal(until_closed)
@@ -110,7 +110,7 @@ def serve(
     return 0
 
 
-def _specification(home: LabHome) -> spec.EstateSpec:
+def _read_estate_spec(home: LabHome) -> spec.EstateSpec:
     if not home.estate.exists():
         return spec.EstateSpec()
     return spec.from_document(json.loads(home.estate.read_bytes()))
@@ -140,19 +140,22 @@ def main() -> int:
     parser.add_argument("--until-closed", type=int, metavar="FD", help="end when FD is closed")
     options = parser.parse_args()
     os.umask(0o077)
-    notify = _detach(options.detach) if options.detach is not None else _say
+    notify = _detach(options.detach) if options.detach is not None else _print_state
     home = LabHome(options.home.resolve())
     return serve(
         home, options.port, notify, with_console=options.console, until_closed=options.until_closed
     )
 
 
-def _say(state: str) -> None:
+def _print_state(state: str) -> None:
     sys.stderr.write(f"{state}\n")
 
 
 def _detach(descriptor: int) -> Callable[[str], None]:
-    """Continue in a child without a parent; report to a pipe, which closes if this ends."""
+    """Fork and let the parent exit; return a function that reports states to a pipe.
+
+    The pipe is closed after `ready`, or when this process exits.
+    """
     if os.fork():
         os._exit(0)
 
@@ -167,5 +170,5 @@ def _detach(descriptor: int) -> Callable[[str], None]:
 if __name__ == "__main__":
     code = main()
     sys.stderr.flush()
-    # threads that still make keys or answer must not keep a stopped lab alive
+    # Threads that still generate keys or handle requests must not keep a stopped lab alive.
     os._exit(code)

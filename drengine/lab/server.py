@@ -1,11 +1,11 @@
-"""The lab's one port: a CONNECT proxy that ends TLS itself, and direct TLS.
+"""The lab's single port: a CONNECT proxy that terminates TLS itself, and direct TLS.
 
-The first byte of a connection decides: 0x16 begins a TLS handshake, anything else is an
-HTTP head that must ask for a tunnel. There is no code here that connects to anything:
-what is not a host of the lab, on port 443, is refused with 403 and recorded.
+The first byte of a connection decides: 0x16 begins a TLS handshake, and anything else is an HTTP
+head that must request a tunnel. This module never opens a connection. A request for anything but
+a host of the lab on port 443 is refused with 403 and logged.
 
-HTTP/1.1 with keep-alive; the framing is h11's. One thread per connection. What is not
-HTTP, is too long, or stops half-way gets an answer in the envelope of the host's service.
+The server speaks HTTP/1.1 with keep-alive, framed by h11, with one thread per connection. A request
+that is malformed, too long or incomplete gets an error in the format of the host's service.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ TLS_HANDSHAKE: Final = b"\x16"
 MAX_BODY_BYTES: Final = 64 * 1024 * 1024
 MAX_HEAD_BYTES: Final = 64 * 1024
 IDLE_SECONDS: Final = 600.0
-HALF_SECONDS: Final = 30.0
-"""What has begun (a head, a handshake, a body) must continue within this time."""
+STALL_SECONDS: Final = 30.0
+"""The timeout for each read once a head, a handshake or a body has begun."""
 CHUNK: Final = 256 * 1024
 BACKLOG: Final = 512
 DRIPS: Final = 20
@@ -63,7 +63,7 @@ class LabServer:
                 connection, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._converse, args=(connection,), daemon=True).start()
+            threading.Thread(target=self._serve_connection, args=(connection,), daemon=True).start()
 
     def close(self) -> None:
         """Stop listening; open connections end with the process."""
@@ -71,46 +71,51 @@ class LabServer:
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
-    def _converse(self, connection: socket.socket) -> None:
+    def _serve_connection(self, connection: socket.socket) -> None:
         with contextlib.closing(connection), contextlib.suppress(OSError, h11.ProtocolError):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.settimeout(IDLE_SECONDS)
-            first = connection.recv(1, socket.MSG_PEEK)
-            connection.settimeout(HALF_SECONDS)
-            if first == TLS_HANDSHAKE:
-                self._speak_tls(connection, None)
-            elif first:
-                self._speak_proxy(connection)
+            first_byte = connection.recv(1, socket.MSG_PEEK)
+            connection.settimeout(STALL_SECONDS)
+            if first_byte == TLS_HANDSHAKE:
+                self._serve_tls(connection, None)
+            elif first_byte:
+                self._serve_proxy(connection)
 
-    def _speak_proxy(self, connection: socket.socket) -> None:
+    def _serve_proxy(self, connection: socket.socket) -> None:
         method, target, is_service = _read_proxy_head(connection)
         host, _, port = target.rpartition(":")
         host = host.lower()
         if method != "CONNECT":
             self._refuse(connection, target.split("?")[0], method, 403, "not a tunnel")
-        elif port != "443" or not self._dispatcher.knows_host(host):
+            return
+        if port != "443" or not self._dispatcher.knows_host(host):
             self._refuse(connection, target, method, 403, "not a host of the lab")
-        elif not self._dispatcher.resolves(host):
+            return
+        if not self._dispatcher.resolves(host):
             self._refuse(connection, target, method, 502, "no such name")
-        elif not is_service and (reason := self._dispatcher.why_no_path(host)):
-            self._refuse(connection, target, method, 502, reason)
-        else:
-            connection.sendall(b"HTTP/1.1 200 Connection established\r\nx-drengine-lab: 1\r\n\r\n")
-            self._speak_tls(connection, host)
+            return
+        if not is_service:  # the lab's own services don't connect from the operator's network
+            reason = self._dispatcher.why_no_path(host)
+            if reason:
+                self._refuse(connection, target, method, 502, reason)
+                return
+        connection.sendall(b"HTTP/1.1 200 Connection established\r\nx-drengine-lab: 1\r\n\r\n")
+        self._serve_tls(connection, host)
 
     def _refuse(
         self, connection: socket.socket, target: str, method: str, status: int, reason: str
     ) -> None:
         self._dispatcher.log_refused(target[:300], method, status, reason)
-        words = {403: "Forbidden", 502: "Bad Gateway"}[status]
+        phrase = {403: "Forbidden", 502: "Bad Gateway"}[status]
         body = f"drengine lab: {reason}\n".encode()
         head = (
-            f"HTTP/1.1 {status} {words}\r\nx-drengine-lab: 1\r\ncontent-type: text/plain\r\n"
+            f"HTTP/1.1 {status} {phrase}\r\nx-drengine-lab: 1\r\ncontent-type: text/plain\r\n"
             f"content-length: {len(body)}\r\nconnection: close\r\n\r\n"
         )
         connection.sendall(head.encode() + body)
 
-    def _speak_tls(self, connection: socket.socket, tunnel_host: str | None) -> None:
+    def _serve_tls(self, connection: socket.socket, tunnel_host: str | None) -> None:
         names = [tunnel_host or ""]
         if tunnel_host is None:
             context = self._direct_context(names)
@@ -120,7 +125,7 @@ class LabServer:
             self._serve_requests(tls, names[0])
 
     def _direct_context(self, names: list[str]) -> ssl.SSLContext:
-        """Return a context that takes certificate and host name from what the client asks for."""
+        """Return a context that selects its certificate by SNI and puts that host in `names`."""
 
         def choose(tls: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> int | None:
             host = (name or "").lower()
@@ -142,49 +147,50 @@ class LabServer:
             try:
                 raw = _read_request(tls, connection, host)
             except Unreadable as problem:
-                self._answer_unreadable(tls, connection, host, problem.status)
+                self._refuse_unreadable(tls, connection, host, problem.status)
                 return
             if raw is None:
                 return
-            answer = self._dispatcher.answer(raw)
-            if answer.delivery.kind == "normal":
-                _send(tls, connection, answer, head_only=raw.method == "HEAD")
+            response = self._dispatcher.answer(raw)
+            if response.delivery.kind == "normal":
+                _send(tls, connection, response, head_only=raw.method == "HEAD")
             else:
-                _send_faulty(tls, connection, answer)
+                _send_faulty(tls, connection, response)
                 return
             if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
                 return
             connection.start_next_cycle()
 
-    def _answer_unreadable(
+    def _refuse_unreadable(
         self, tls: ssl.SSLSocket, connection: h11.Connection, host: str, status: int
     ) -> None:
         if connection.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
-        answer = self._dispatcher.unreadable(host, status)
-        closing = replace(answer, headers={**answer.headers, "connection": "close"})
+        response = self._dispatcher.unreadable(host, status)
+        closing = replace(response, headers={**response.headers, "connection": "close"})
         _send(tls, connection, closing, head_only=False)
-        # what still comes is read and dropped, else the close would reset the answer away
-        until = time.monotonic() + LINGER_SECONDS
+        # Read and drop the rest of the request; otherwise closing would reset the connection
+        # before the client has read the response.
+        deadline = time.monotonic() + LINGER_SECONDS
         tls.settimeout(LINGER_SECONDS)
         with contextlib.suppress(OSError):
-            while tls.recv(CHUNK) and time.monotonic() < until:
+            while tls.recv(CHUNK) and time.monotonic() < deadline:
                 pass
 
 
 def _read_proxy_head(connection: socket.socket) -> tuple[str, str, bool]:
-    """Return method, target and whether a service of the lab sent them.
+    """Return the method, the target, and whether a service of the lab sent the request.
 
     The head is read only up to the blank line: TLS may follow at once.
     """
     head = bytearray()
     while not head.endswith(b"\r\n\r\n"):
-        waiting = connection.recv(MAX_HEAD_BYTES, socket.MSG_PEEK)
-        if not waiting or len(head) > MAX_HEAD_BYTES:
+        peeked = connection.recv(MAX_HEAD_BYTES, socket.MSG_PEEK)
+        if not peeked or len(head) > MAX_HEAD_BYTES:
             raise ConnectionError("the head broke off")
-        end = (bytes(head[-3:]) + waiting).find(b"\r\n\r\n")
+        end = (bytes(head[-3:]) + peeked).find(b"\r\n\r\n")
         overlap = min(len(head), 3)
-        size = len(waiting) if end < 0 else end + 4 - overlap
+        size = len(peeked) if end < 0 else end + 4 - overlap
         head += connection.recv(size)
     line = bytes(head).split(b"\r\n", 1)[0].decode("latin-1")
     method, _, rest = line.partition(" ")
@@ -192,7 +198,11 @@ def _read_proxy_head(connection: socket.socket) -> tuple[str, str, bool]:
 
 
 def _next_event(tls: ssl.SSLSocket, connection: h11.Connection) -> object:
-    """Return the next event of the request."""
+    """Return the next h11 event, reading from the socket as needed.
+
+    Raises:
+        Unreadable: the request is malformed, or stalls after it has begun.
+    """
     while True:
         try:
             event = connection.next_event()
@@ -201,21 +211,22 @@ def _next_event(tls: ssl.SSLSocket, connection: h11.Connection) -> object:
         if event is not h11.NEED_DATA:
             return event
         if connection.they_are_waiting_for_100_continue:
-            go_on = h11.InformationalResponse(status_code=100, headers=[])
-            tls.sendall(connection.send(go_on) or b"")
-        waits = connection.their_state is h11.IDLE and connection.trailing_data[0] == b""
-        tls.settimeout(IDLE_SECONDS if waits else HALF_SECONDS)
+            continue_response = h11.InformationalResponse(status_code=100, headers=[])
+            tls.sendall(connection.send(continue_response) or b"")
+        is_idle = connection.their_state is h11.IDLE and connection.trailing_data[0] == b""
+        tls.settimeout(IDLE_SECONDS if is_idle else STALL_SECONDS)
         try:
             connection.receive_data(tls.recv(CHUNK))
         except ssl.SSLEOFError:
             connection.receive_data(b"")
         except TimeoutError:
-            if waits:
+            if is_idle:
                 raise
             raise Unreadable(408) from None
 
 
 def _read_request(tls: ssl.SSLSocket, connection: h11.Connection, host: str) -> RawRequest | None:
+    """Read one complete request; return None if the client closed the connection."""
     event = _next_event(tls, connection)
     if not isinstance(event, h11.Request):
         return None
@@ -231,20 +242,20 @@ def _read_request(tls: ssl.SSLSocket, connection: h11.Connection, host: str) -> 
         else:
             return None
     headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
-    named = headers.get("host", host).lower().removesuffix(":443")
+    host_header = headers.get("host", host).lower().removesuffix(":443")
     target = event.target.decode("latin-1")
     # The certificate's name and the Host header agree, so a tunnel to one host
     # can never be used to speak to another.
     return RawRequest(
         method=event.method.decode("latin-1"),
-        host=named if named == host else "invalid",
+        host=host_header if host_header == host else "invalid",
         target=target,
         headers=headers,
         body=bytes(body),
     )
 
 
-def _head(connection: h11.Connection, response: Response) -> bytes:
+def _encode_head(connection: h11.Connection, response: Response) -> bytes:
     headers = [(name, value) for name, value in response.headers.items()]
     if "content-length" not in response.headers and response.status not in _NO_BODY:
         headers.append(("content-length", str(len(response.body))))
@@ -252,7 +263,7 @@ def _head(connection: h11.Connection, response: Response) -> bytes:
 
 
 def _send_faulty(tls: ssl.SSLSocket, connection: h11.Connection, response: Response) -> None:
-    """Send an answer as a fault requires; the connection cannot be used afterwards."""
+    """Send a response as its fault rule requires; the connection is unusable afterwards."""
     delivery = response.delivery
     if delivery.kind == "withhold":
         time.sleep(delivery.seconds)
@@ -260,9 +271,9 @@ def _send_faulty(tls: ssl.SSLSocket, connection: h11.Connection, response: Respo
         # a zero linger time makes the close a reset instead of an orderly end
         tls.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     elif delivery.kind == "break-off":
-        tls.sendall(_head(connection, response) + response.body[: len(response.body) // 2])
+        tls.sendall(_encode_head(connection, response) + response.body[: len(response.body) // 2])
     else:
-        tls.sendall(_head(connection, response))
+        tls.sendall(_encode_head(connection, response))
         size = max(1, len(response.body) // DRIPS)
         for start in range(0, len(response.body), size):
             time.sleep(delivery.seconds / DRIPS)
@@ -272,7 +283,7 @@ def _send_faulty(tls: ssl.SSLSocket, connection: h11.Connection, response: Respo
 def _send(
     tls: ssl.SSLSocket, connection: h11.Connection, response: Response, *, head_only: bool
 ) -> None:
-    wire = _head(connection, response)
+    wire = _encode_head(connection, response)
     if response.body and not head_only and response.status not in _NO_BODY:
         wire += connection.send(h11.Data(data=response.body)) or b""
     wire += connection.send(h11.EndOfMessage()) or b""

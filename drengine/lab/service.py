@@ -1,8 +1,8 @@
-"""What a service of the lab is made of: a tuple of `Route`s.
+"""The building blocks of a lab service, which is a tuple of `Route`s.
 
-A handler gets a `Call` (the request, an open transaction, the lab) and returns a
-`Response`, or raises `LabFault`, which the route renders in the envelope of its own
-service. Functions that handlers call raise it too; status and code are where it is raised.
+A handler gets a `Call` (the request, an open transaction and the lab). It returns a `Response`
+or raises `LabFault`, which the route renders in its service's error format. Functions that
+handlers call also raise `LabFault`, and choose its status and code themselves.
 
 This module does no input or output.
 """
@@ -52,7 +52,7 @@ class Lab:
     tenant: str
 
     def token_for_identity(self, principal_id: str, audience: str) -> str:
-        """Return a bearer of a managed identity, for a service that calls another one."""
+        """Return a managed identity's bearer token, for a service that calls another one."""
         return mint_token(
             tenant=self.tenant,
             object_id=principal_id,
@@ -65,7 +65,7 @@ class Lab:
 
 @dataclass(slots=True)
 class Call:
-    """One request on its way through a handler."""
+    """The context in which a handler processes one request."""
 
     lab: Lab
     tx: Tx
@@ -74,14 +74,15 @@ class Call:
     effect: str | None = None
     """Set by the handler: names what changed, for the call log (`hsm.create`)."""
     target: str | None = None
-    """Set by the handler: names what it was changed on."""
+    """Set by the handler: names the resource that changed."""
     done: list[Any] = field(default_factory=list)
-    """What `outside` has done for this request."""
+    """Holds the result of `outside`, once its work has run for this request."""
 
     def outside(self, work: Callable[[], T]) -> T:
-        """Return the result of work that calls other services of the lab; once in a handler.
+        """Return the result of `work`, which may call other services of the lab.
 
-        It is done while no transaction is open. Then the handler runs again, from its start.
+        The first call raises `NotReadyYet`: the work runs while no transaction is open, and then
+        the handler runs again from its start. A handler can use this only once.
         """
         if not self.done:
             raise NotReadyYet(lambda: self.done.append(work()))
@@ -90,18 +91,21 @@ class Call:
     @property
     def principal(self) -> Principal:
         """The caller; only for routes whose `auth` is not `none`."""
-        found = self.request.principal
-        if found is None:
+        principal = self.request.principal
+        if principal is None:
             raise LabFault(401, "Unauthorized", "The request has no valid bearer token.")
-        return found
+        return principal
 
     def resource_id(self, kind: str) -> str:
         """Return the id of the resource of a type that the request's path names."""
-        part = self.match
-        return resource_id(part["subscription"], part["group"], kind, part["name"])
+        match = self.match
+        return resource_id(match["subscription"], match["group"], kind, match["name"])
 
     def retry_headers(self, *, own: bool = False) -> dict[str, str]:
-        """Return how soon to poll again; `own`: the service itself asks for a wait here."""
+        """Return the headers that say how soon to poll again, if any.
+
+        `own` means that the real service sends `Retry-After` with this response.
+        """
         settings = self.lab.settings
         if settings.retry_after_ms is not None:
             return {"retry-after-ms": str(settings.retry_after_ms)}
@@ -115,11 +119,11 @@ Handler: TypeAlias = Callable[[Call], Response]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """Which requests a handler answers.
+    """The requests that a handler serves.
 
-    `host` and `path` are regular expressions for the complete host name, in lower case and without
-    port, and the complete decoded path, in any case. `auth` is what is checked before the handler,
-    and `fault` renders a `LabFault` in the envelope of the service.
+    `host` is a regular expression for the complete host name, in lower case and without a port.
+    `path` is one for the complete decoded path, ignoring case. `auth` names the token that is
+    checked before the handler runs, and `fault` renders a `LabFault` in the service's format.
     """
 
     host: str

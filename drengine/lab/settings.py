@@ -1,7 +1,7 @@
-"""The lab's settings: durations, and every choice that Microsoft's documents leave open.
+"""The lab's settings: durations, and each behaviour that Microsoft doesn't document.
 
-Durations are in virtual seconds. A field marked *open* is about something that is not
-known of the real service; a careful client must be right under each of its values.
+Durations are in virtual seconds. A field marked *open* is about behaviour of the real service that
+is unknown; a careful client must work with each of its values.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from drengine.lab import built_in_roles
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """One immutable set of choices; `settings.json` in the lab home holds the differences."""
+    """The immutable settings of a lab, stored in `settings.json` in the lab home."""
 
     strict: bool = False
     """All at once: the strictest reading of Microsoft's documents (`STRICT`). Settings that are
@@ -277,7 +277,7 @@ STRICT: Final[dict[str, Any]] = {
     "sends_retry_after": True,
     "operation_address_length": 5600,
 }
-"""What the setting `strict` means."""
+"""The values that the setting `strict` implies."""
 
 
 def with_strict(requested: Mapping[str, Any]) -> dict[str, Any]:
@@ -298,26 +298,28 @@ def load_settings(file: Path) -> Settings:
 
 
 def from_document(document: dict[str, Any]) -> Settings:
-    """Return the settings that differ from the defaults as `document` says.
+    """Return the default settings, overridden by the members of `document`.
 
-    A setting that does not exist, or a value that it cannot have, is a `ValueError`.
+    Raises:
+        ValueError: a setting doesn't exist, or has an invalid value.
     """
-    known = {field.name for field in fields(Settings)}
-    unknown = sorted(set(document) - known)
+    names = {field.name for field in fields(Settings)}
+    unknown = sorted(set(document) - names)
     if unknown:
         raise ValueError(f"unknown lab settings: {', '.join(unknown)}")
     for name, value in document.items():
-        wrong = misfit(name, value)
-        if wrong:
-            raise ValueError(f"the lab setting {name}: {wrong.removesuffix('.')}")
+        problem = misfit(name, value)
+        if problem:
+            raise ValueError(f"the lab setting {name}: {problem.removesuffix('.')}")
     return Settings(**with_strict(document))
 
 
 def misfit(name: str, value: Any) -> str:
-    """Return why a setting cannot have a value, empty if it can."""
+    """Return why a setting cannot have a value; empty if it can."""
     if name not in _TYPES:
-        near = difflib.get_close_matches(name, _TYPES, 1)
-        return "there is no such setting" + (f"; did you mean {near[0]}?" if near else ".")
+        close_matches = difflib.get_close_matches(name, _TYPES, 1)
+        ending = f"; did you mean {close_matches[0]}?" if close_matches else "."
+        return "there is no such setting" + ending
     if name == "operator_roles" and isinstance(value, str):
         try:
             built_in_roles.actions_of(value)
@@ -326,23 +328,33 @@ def misfit(name: str, value: Any) -> str:
     kind = _TYPES[name]
     if get_origin(kind) is Literal:
         choices = get_args(kind)
-        fits = any(value == one and type(value) is type(one) for one in choices)
-        shown = ", ".join(map(repr, choices))
-        return "" if fits else f"expected one of {shown}, found {value!r}."
+        if any(value == choice and type(value) is type(choice) for choice in choices):
+            return ""
+        return f"expected one of {', '.join(map(repr, choices))}, found {value!r}."
     if kind in {float, int} or kind == int | None:
-        absent = value is None and kind == int | None
-        number = isinstance(value, int) or (kind is float and isinstance(value, float))
-        fits = absent or (number and not isinstance(value, bool) and 0 <= value < float("inf"))
-        return "" if fits else f"expected a number, zero or more, found {value!r}."
+        if _is_valid_number(kind, value):
+            return ""
+        return f"expected a number, zero or more, found {value!r}."
     expected = {bool: "true or false", str: "text"}[kind]
     return "" if isinstance(value, kind) else f"expected {expected}, found {value!r}."
+
+
+def _is_valid_number(kind: Any, value: Any) -> bool:
+    """Return whether a value is finite, not negative, and of a setting's numeric type."""
+    if value is None:
+        return bool(kind == int | None)
+    if isinstance(value, bool):
+        return False
+    if isinstance(value, int) or (kind is float and isinstance(value, float)):
+        return 0 <= value < float("inf")
+    return False
 
 
 _TYPES: Final = get_type_hints(Settings)
 
 
 def save_settings(file: Path, settings: Settings) -> None:
-    """Write all settings, by replacing the file."""
+    """Write all settings, replacing the file atomically."""
     temporary = file.with_name(f".{file.name}.{os.getpid()}")
     temporary.write_text(json.dumps(asdict(settings), indent=2) + "\n")
     temporary.replace(file)

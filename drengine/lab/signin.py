@@ -1,8 +1,7 @@
-"""Signs the lab's operator in: `python -m drengine.lab.signin`, in the lab's environment.
+"""Sign in the lab's operator: `python -m drengine.lab.signin`, in the lab's environment.
 
-It writes the same profile as `az login --service-principal`, through the library that
-the Azure command line is made of, so that no command line needs to be installed. It does
-nothing outside a lab: the environment must name one.
+This writes the same profile as `az login --service-principal`. It uses the Azure CLI's core
+library, so the CLI itself need not be installed. It fails unless the environment names a lab.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from typing import Any
 def sign_in() -> None:
     """Write the operator's profile into AZURE_CONFIG_DIR, in the environment of a lab.
 
-    The token is really fetched. The subscription is written as known, because the library lists
-    subscriptions only where another, larger package is installed.
+    A token is really fetched. The subscription is written directly, because the library can list
+    subscriptions only if another, larger package is installed.
     """
     from azure.cli.core import _profile, get_default_cli  # noqa: PLC0415 - heavy
 

@@ -1,8 +1,8 @@
-"""What an estate is made of: names, places and sizes, as plain values.
+"""The specification of an estate: names, locations and sizes, as plain values.
 
-The default is one HSM, one failover group of two instances, and one instance alone.
-Every estate of the lab has names that real Azure cannot have: an HSM with `--` and a
-storage account with `-`.
+The default is one HSM, one failover group of two instances, and one standalone instance.
+Every estate has names that real Azure doesn't allow: an HSM with `--` and a storage account
+with `-`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class RoleSpec:
 
     role: str
     principal: str
-    """The name of a group, or what a group can have as a member."""
+    """The name of a group, `OPERATOR`, `IDENTITY`, or the name of a managed instance."""
     scope: str
 
 
@@ -114,7 +114,7 @@ class VaultSpec:
     location: str
     keys: tuple[KeySpec, ...] = ()
     copy_of: str = ""
-    """Name of the vault whose keys it holds, too."""
+    """The name of another vault, whose keys this vault also holds."""
     purge_protection: bool = True
 
 
@@ -156,7 +156,7 @@ class GroupSpec:
 
 @dataclass(frozen=True, slots=True)
 class EstateSpec:
-    """Everything that `drengine.lab.estate.build` makes."""
+    """Everything that `drengine.lab.estate.build` creates."""
 
     resource_group: str = "contoso-dr"
     source_hsm: str = "contoso--hsm"
@@ -174,9 +174,9 @@ class EstateSpec:
     custodians: int = 3
     required: int = 2
     purge_protection: bool = False
-    """Of the source HSM."""
+    """Whether the source HSM has purge protection."""
     distinct_materials: int = 0
-    """So many different RSA keys for each size; 0 gives every version its own."""
+    """How many different RSA keys of each size are generated; 0 gives every version its own."""
     keys: tuple[KeySpec, ...] = (
         KeySpec("sqlmi-tde", versions=3),
         KeySpec("sqlmi-tde-hr", size=3072),
@@ -197,16 +197,16 @@ class EstateSpec:
     vaults: tuple[VaultSpec, ...] = ()
     disk_encryption_sets: tuple[ConsumerSpec, ...] = ()
     storage_accounts: tuple[ConsumerSpec, ...] = ()
-    """Of customers; `storage_account` has the backups."""
+    """The accounts that are consumers; the backups are in `storage_account`."""
     dns_zone_accounts: tuple[DnsZoneAccountSpec, ...] = ()
     sql_servers: tuple[InstanceSpec, ...] = ()
     """SQL Database servers."""
     hsms: int = 1
-    """How many HSMs there are with such keys and instances: the source, and `others`."""
+    """How many HSMs have these keys and instances: the source and `others`."""
     subscriptions: tuple[SubscriptionSpec, ...] = ()
-    """Besides `MAIN`."""
+    """The subscriptions besides `MAIN`."""
     storage_subscription: str = MAIN
-    """Of the account that has the backups."""
+    """The subscription of the account that has the backups."""
     standby_subscription: str = STANDBY
     """Where the disaster `standby-apart` puts the standby."""
     connectivity_subscription: str = ""
@@ -214,7 +214,7 @@ class EstateSpec:
     dns_subscription: str = ""
     """If set, the DNS zone with the HSM's hand-written record is there instead."""
     tags: dict[str, str] = field(default_factory=dict)
-    """Of the source HSM."""
+    """The tags of the source HSM."""
     entra_groups: tuple[EntraGroupSpec, ...] = ()
     roles: tuple[RoleSpec, ...] = ()
     """If the operator has an Azure role here, it has no others."""
@@ -225,32 +225,38 @@ class EstateSpec:
     @property
     def instances(self) -> list[InstanceSpec]:
         """All managed instances."""
-        members = [one for group in self.groups for one in (group.primary, group.secondary)]
+        members = [
+            instance for group in self.groups for instance in (group.primary, group.secondary)
+        ]
         return [*self.standalone, *members]
 
     @property
     def others(self) -> list[EstateSpec]:
-        """The parts of the other HSMs, whose names end in their number; custodians are shared."""
-        return [self._other(f"-{number}") for number in range(2, self.hsms + 1)]
+        """The specifications of the other HSMs; names end in a number, custodians are shared."""
+        return [self._copy_with_suffix(f"-{number}") for number in range(2, self.hsms + 1)]
 
-    def _other(self, end: str) -> EstateSpec:
-        def named(one: InstanceSpec) -> InstanceSpec:
-            return replace(one, name=one.name + end)
+    def _copy_with_suffix(self, suffix: str) -> EstateSpec:
+        """Return another HSM with its own copies of the managed instances that use the source."""
+
+        def rename(instance: InstanceSpec) -> InstanceSpec:
+            return replace(instance, name=instance.name + suffix)
 
         return replace(
             self,
-            source_hsm=self.source_hsm + end,
+            source_hsm=self.source_hsm + suffix,
             groups=tuple(
                 replace(
-                    one,
-                    name=one.name + end,
-                    primary=named(one.primary),
-                    secondary_name=one.secondary_name + end,
+                    group,
+                    name=group.name + suffix,
+                    primary=rename(group.primary),
+                    secondary_name=group.secondary_name + suffix,
                 )
-                for one in self.groups
-                if not one.primary.vault
+                for group in self.groups
+                if not group.primary.vault
             ),
-            standalone=tuple(named(one) for one in self.standalone if not one.vault),
+            standalone=tuple(
+                rename(instance) for instance in self.standalone if not instance.vault
+            ),
             disk_encryption_sets=(),
             storage_accounts=(),
             sql_servers=(),
@@ -258,7 +264,7 @@ class EstateSpec:
 
     @property
     def consumers(self) -> tuple[ConsumerSpec, ...]:
-        """What uses keys of the source HSM and holds no databases."""
+        """The consumers of the source HSM's keys that hold no databases."""
         return (*self.disk_encryption_sets, *self.storage_accounts)
 
 
@@ -266,28 +272,31 @@ def from_document(document: dict[str, Any]) -> EstateSpec:
     """Return the specification that a JSON document describes; missing parts are the defaults.
 
     A member `scale` with `keys`, `versions`, `instances` and `databases` describes an estate of
-    that size, whose keys repeat their material. An unknown name is a `TypeError`, and a size beyond
-    what a lab takes a `ValueError`.
+    that size, whose keys repeat their material.
+
+    Raises:
+        TypeError: a member is unknown.
+        ValueError: a size is beyond the lab's limits.
     """
-    parts = _members(EstateSpec, document)
+    parts = _convert_members(EstateSpec, document)
     scale = parts.pop("scale", None)
-    return EstateSpec(**parts) if scale is None else replace(scaled(**scale), **parts)
+    return EstateSpec(**parts) if scale is None else replace(scaled_estate(**scale), **parts)
 
 
 _types_of: Final = cache(get_type_hints)
 
 
-def _members(kind: type, document: dict[str, Any]) -> dict[str, Any]:
+def _convert_members(kind: type, document: dict[str, Any]) -> dict[str, Any]:
     types = _types_of(kind)
-    return {name: _typed(types.get(name), value) for name, value in document.items()}
+    return {name: _convert_value(types.get(name), value) for name, value in document.items()}
 
 
-def _typed(kind: Any, value: Any) -> Any:
-    """Return a value of a JSON document as the type that a specification has there."""
+def _convert_value(kind: Any, value: Any) -> Any:
+    """Convert a JSON value to the type `kind`: lists to tuples, objects to dataclasses."""
     if get_origin(kind) is tuple:
-        return tuple(_typed(get_args(kind)[0], one) for one in value)
-    is_part = isinstance(kind, type) and is_dataclass(kind)
-    return kind(**_members(kind, value)) if is_part else value
+        return tuple(_convert_value(get_args(kind)[0], child) for child in value)
+    is_spec_class = isinstance(kind, type) and is_dataclass(kind)
+    return kind(**_convert_members(kind, value)) if is_spec_class else value
 
 
 MOST_HSMS: Final = 50
@@ -297,10 +306,10 @@ MOST_INSTANCES: Final = 300
 MOST_VERSIONS: Final = 100
 MOST_DATABASES: Final = 5000
 MOST_CONSUMERS: Final = 1000
-"""Of each kind."""
+"""The limit for each kind of consumer."""
 
 
-def scaled(
+def scaled_estate(
     *,
     keys: int = 50,
     instances: int = 20,
@@ -310,55 +319,63 @@ def scaled(
     storage_accounts: int = 0,
     sql_servers: int = 0,
 ) -> EstateSpec:
-    """Return an estate of a size: pairs of instances in failover groups, one key a group.
+    """Return an estate of a given size: failover groups of two instances, each with a key.
 
-    An odd instance is in no group. The databases are spread evenly over the instances that are not
-    a secondary; each of these has one at least. Each of the other services uses one of the keys,
-    and an SQL server has one database.
+    With an odd number, the last instance is standalone. The databases are spread evenly over the
+    instances that are not secondaries, at least one each. Every other consumer uses one of the
+    keys, and each SQL server has one database.
+
+    Raises:
+        ValueError: a size is out of range, or there are too few databases or keys.
     """
-    for count, most in (
+    for count, limit in (
         (keys, MOST_KEYS),
         (instances, MOST_INSTANCES),
         (databases, MOST_DATABASES),
         (versions, MOST_VERSIONS),
     ):
-        if not 1 <= count <= most:
-            raise ValueError(f"an estate takes 1 to {most} of these, not {count}")
+        if not 1 <= count <= limit:
+            raise ValueError(f"an estate takes 1 to {limit} of these, not {count}")
     for count in (disk_encryption_sets, storage_accounts, sql_servers):
         if not 0 <= count <= MOST_CONSUMERS:
             raise ValueError(f"an estate takes 0 to {MOST_CONSUMERS} of these, not {count}")
-    holders = (instances + 1) // 2
-    if databases < holders or keys < holders:
-        raise ValueError(f"{instances} instances need {holders} databases and keys at least")
-    names = [f"key-{number:04}" for number in range(keys)]
+    primary_count = (instances + 1) // 2
+    if databases < primary_count or keys < primary_count:
+        raise ValueError(f"{instances} instances need {primary_count} databases and keys at least")
+    key_names = [f"key-{number:04}" for number in range(keys)]
     primaries = [
         InstanceSpec(
             f"sqlmi-{number:03}-a",
             "westeurope",
-            tuple(f"db-{one:04}" for one in range(number, databases, holders)),
-            names[number],
+            tuple(
+                f"db-{database_number:04}"
+                for database_number in range(number, databases, primary_count)
+            ),
+            key_names[number],
         )
-        for number in range(holders)
+        for number in range(primary_count)
     ]
-    pairs = primaries[: instances // 2]
+    paired = primaries[: instances // 2]
+    groups = tuple(
+        GroupSpec(f"fog-{number:03}", primary, f"sqlmi-{number:03}-b", "northeurope")
+        for number, primary in enumerate(paired)
+    )
+    servers = tuple(
+        InstanceSpec(server.name, server.location, ("app",), server.key)
+        for server in _numbered_consumers("contoso-sql", sql_servers, key_names)
+    )
     return EstateSpec(
         distinct_materials=8,
-        keys=tuple(KeySpec(name, versions=versions) for name in names),
-        groups=tuple(
-            GroupSpec(f"fog-{number:03}", one, f"sqlmi-{number:03}-b", "northeurope")
-            for number, one in enumerate(pairs)
-        ),
-        standalone=tuple(primaries[len(pairs) :]),
-        disk_encryption_sets=_consumers("disks", disk_encryption_sets, names),
-        storage_accounts=_consumers("contoso-data", storage_accounts, names),
-        sql_servers=tuple(
-            InstanceSpec(one.name, one.location, ("app",), one.key)
-            for one in _consumers("contoso-sql", sql_servers, names)
-        ),
+        keys=tuple(KeySpec(name, versions=versions) for name in key_names),
+        groups=groups,
+        standalone=tuple(primaries[len(paired) :]),
+        disk_encryption_sets=_numbered_consumers("disks", disk_encryption_sets, key_names),
+        storage_accounts=_numbered_consumers("contoso-data", storage_accounts, key_names),
+        sql_servers=servers,
     )
 
 
-def _consumers(prefix: str, count: int, keys: list[str]) -> tuple[ConsumerSpec, ...]:
+def _numbered_consumers(prefix: str, count: int, keys: list[str]) -> tuple[ConsumerSpec, ...]:
     return tuple(
         ConsumerSpec(f"{prefix}-{number:03}", "westeurope", keys[number % len(keys)])
         for number in range(count)

@@ -10,24 +10,24 @@ from drengine.lab.arm.scope import standby_group
 from drengine.lab.recovered_elsewhere import link_keys, make_second_hsm
 from drengine.lab.store import Tx
 
-_ENDING: Final = "-standby"
+_STANDBY_SUFFIX: Final = "-standby"
 
 
 def build_standby(tx: Tx, target: str) -> dict[str, Any]:
-    """Make the standby, link its keys to every instance, and return its name.
+    """Create a standby as `mhsm-standby-build` leaves it, with its keys on every instance.
 
-    That is `target`, by default the source's with `-standby`.
+    The standby is named `target`, by default the source's name with `-standby`.
     """
-    return _build(tx, target)
+    return _create_standby(tx, target)
 
 
 def build_standby_apart(tx: Tx, target: str) -> dict[str, Any]:
-    """Do the same in the standby's subscription."""
-    return _build(tx, target, standby_group(tx))
+    """Create a standby as `build_standby` does, but in the standby's subscription."""
+    return _create_standby(tx, target, standby_group(tx))
 
 
-def _build(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
-    source, name = make_second_hsm(tx, target, _ENDING, group)
+def _create_standby(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
+    source, name = make_second_hsm(tx, target, _STANDBY_SUFFIX, group)
     link_keys(tx, source, name)
     tags = {
         "drengine-standby-of": source,
@@ -36,6 +36,8 @@ def _build(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
     }
     for key, document in list(tx.find(hsms.HSM)):
         if document["resource"]["name"] == name:
-            own = {**(document["resource"].get("tags") or {}), **tags}
-            tx.put(hsms.HSM, key, {**document, "resource": {**document["resource"], "tags": own}})
+            all_tags = {**(document["resource"].get("tags") or {}), **tags}
+            tx.put(
+                hsms.HSM, key, {**document, "resource": {**document["resource"], "tags": all_tags}}
+            )
     return {"target": name}

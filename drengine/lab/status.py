@@ -15,16 +15,26 @@ from drengine.lab.store import Tx, reading
 
 
 def describe(lab: LabHome) -> dict[str, Any]:
-    """Return the document; it is read from files, so the lab need not run."""
-    identity, server, clock = lab.identity(), lab.server_document(), LabClock(lab.clock)
+    """Return the lab's status document. It is read from files, so the lab need not be running."""
+    identity = lab.identity()
+    server = lab.server_document()
+    clock = LabClock(lab.clock)
     running = lab.is_running()
     with reading(lab.database, clock.now_ms()) as tx:
         meta = tx.get(scope.META, scope.ESTATE) or {}
-        attached = tx.get(subscription.IDENTITY, str(meta.get("identity", "")).lower()) or {}
+        backup_identity = tx.get(subscription.IDENTITY, str(meta.get("identity", "")).lower()) or {}
         sql = sql_estate.describe(tx)
-        source = _source(tx, meta)
-        subscriptions, standby_group = scope.subscriptions(tx), scope.standby_group(tx)
-        others = consumers.describe(tx)
+        source = _describe_source_hsm(tx, meta)
+        subscriptions = scope.subscriptions(tx)
+        standby_group = scope.standby_group(tx)
+        other_consumers = consumers.describe(tx)
+    storage = {
+        name: meta.get(name)
+        for name in ("account", "second_account", "container", "sas", "kit_container")
+    }
+    storage["subscription"] = scope.subscription_id(
+        identity.subscription, meta.get("storage_subscription", MAIN)
+    )
     return {
         "home": str(lab.root),
         "running": running,
@@ -39,39 +49,42 @@ def describe(lab: LabHome) -> dict[str, Any]:
         "standby_group": standby_group,
         "subscriptions": subscriptions,
         "source_hsm": source,
-        "security_domain": _security_domain(lab, meta),
-        "storage": {
-            **{name: meta.get(name) for name in ("account", "second_account", "container", "sas")},
-            "kit_container": meta.get("kit_container"),
-            "subscription": scope.subscription_id(
-                identity.subscription, meta.get("storage_subscription", MAIN)
-            ),
-        },
+        "security_domain": _describe_security_domain(lab, meta),
+        "storage": storage,
         "backup": {"folder": meta.get("folder")},
         "identity": {
-            "id": attached.get("id"),
-            "principal_id": attached.get("principalId"),
-            "client_id": attached.get("clientId"),
+            "id": backup_identity.get("id"),
+            "principal_id": backup_identity.get("principalId"),
+            "client_id": backup_identity.get("clientId"),
         },
         "console": server.get("console") if running else None,
         "clock": {"now_ms": clock.now_ms(), "speed": clock.speed},
         **sql,
-        "consumers": others,
+        "consumers": other_consumers,
     }
 
 
-def _source(tx: Tx, meta: dict[str, Any]) -> dict[str, Any]:
+def _describe_source_hsm(tx: Tx, meta: dict[str, Any]) -> dict[str, Any]:
     name = str(meta.get("source_hsm", ""))
     is_there = any(
         document["resource"]["name"].lower() == name.lower() for _, document in tx.find(hsms.HSM)
     )
     is_deleted = tx.get(hsms.DELETED, name.lower()) is not None
-    state = "there" if is_there else "deleted" if is_deleted else "purged"
-    place = {part: meta.get(part) for part in ("location", "subscription")}
-    return {"name": meta.get("source_hsm"), **place, "state": state}
+    if is_there:
+        state = "there"
+    elif is_deleted:
+        state = "deleted"
+    else:
+        state = "purged"
+    return {
+        "name": meta.get("source_hsm"),
+        "location": meta.get("location"),
+        "subscription": meta.get("subscription"),
+        "state": state,
+    }
 
 
-def _security_domain(lab: LabHome, meta: dict[str, Any]) -> dict[str, Any]:
+def _describe_security_domain(lab: LabHome, meta: dict[str, Any]) -> dict[str, Any]:
     numbers = range(1, int(meta.get("custodians", 0)) + 1)
     folder = lab.custodians
     return {

@@ -1,11 +1,11 @@
-"""The lab's state: documents, large bytes, jobs and the call log, in one SQLite file.
+"""The lab's state: documents, blobs, jobs and the call log, in one SQLite file.
 
 Rules:
 - One writer at a time. Every effect and the row of the call log that names it commit in
   one transaction, so a killed lab has either both or neither.
-- An answer leaves only after the commit.
-- `synchronous=NORMAL` in WAL mode: what was committed survives the death of the process,
-  though not always a power cut. The lab promises no more.
+- A response is sent only after the commit.
+- With `synchronous=NORMAL` in WAL mode, a commit survives the death of the process, but not
+  always a power cut.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ WITH_HISTORY: Final = frozenset(
         "arm.network",
     }
 )
-"""The kinds that Resource Graph shows late, so that their earlier states are needed."""
+"""The kinds that Resource Graph shows with a delay, so their earlier states are kept."""
 
-_LAST: Final = "\U0010ffff"
+_HIGHEST_CHARACTER: Final = "\U0010ffff"
 """Sorts after every possible key."""
 
 
@@ -101,7 +101,7 @@ class Job:
 
 
 class Tx:
-    """An open transaction. Not to be kept after the `with` block that gave it."""
+    """An open transaction, valid only inside the `with` block that opened it."""
 
     def __init__(self, connection: sqlite3.Connection, now_ms: int, history_ms: int = 0) -> None:
         self._sql = connection
@@ -118,15 +118,15 @@ class Tx:
 
     def require(self, kind: str, key: str, missing: Exception) -> dict[str, Any]:
         """Return the document; raise `missing` if there is none."""
-        found = self.get(kind, key)
-        if found is None:
+        document = self.get(kind, key)
+        if document is None:
             raise missing
-        return found
+        return document
 
     def put(self, kind: str, key: str, doc: dict[str, Any]) -> None:
         """Write the document, replacing one of the same kind and key."""
         text = json.dumps(doc, separators=(",", ":"))
-        self._remember(kind, key)
+        self._save_history(kind, key)
         self._sql.execute(
             "INSERT INTO docs VALUES (?, ?, ?) ON CONFLICT DO UPDATE SET doc = excluded.doc",
             (kind, key, text),
@@ -134,11 +134,11 @@ class Tx:
 
     def delete(self, kind: str, key: str) -> bool:
         """Remove the document; return whether there was one."""
-        self._remember(kind, key)
+        self._save_history(kind, key)
         cursor = self._sql.execute("DELETE FROM docs WHERE kind = ? AND key = ?", (kind, key))
         return cursor.rowcount > 0
 
-    def _remember(self, kind: str, key: str) -> None:
+    def _save_history(self, kind: str, key: str) -> None:
         """Keep the present state of a document, or its absence, for `history_ms`."""
         if self.history_ms and kind in WITH_HISTORY:
             oldest = self.now_ms - self.history_ms
@@ -151,7 +151,7 @@ class Tx:
 
     @contextmanager
     def in_the_past(self) -> Iterator[None]:
-        """Read, in this block, the kinds `WITH_HISTORY` as they were `history_ms` ago."""
+        """Within this block, read the kinds in `WITH_HISTORY` as they were `history_ms` ago."""
         changes = self._sql.execute(
             "SELECT kind, key, doc FROM history WHERE until_ms > ? ORDER BY seq DESC",
             (self.now_ms - self.history_ms,),
@@ -172,14 +172,15 @@ class Tx:
     ) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yield the documents of a kind whose key starts with `prefix`, ordered by key.
 
-        The rows are read before the first is yielded, so the caller may write meanwhile. They begin
-        after the key `after`; a `limit` of -1 means all. Their JSON contains the text `having`.
+        The rows are read before the first is yielded, so the caller may write meanwhile. Only keys
+        greater than `after`, and only documents whose JSON contains `having`, are included.
+        A `limit` of -1 means all.
         """
         sql = (
             "SELECT key, doc FROM docs WHERE kind = ? AND key >= ? AND key < ? AND key > ?"
             " AND instr(doc, ?) ORDER BY key LIMIT ?"
         )
-        bounds = (kind, prefix, prefix + _LAST, after, having, limit)
+        bounds = (kind, prefix, prefix + _HIGHEST_CHARACTER, after, having, limit)
         for key, doc in self._sql.execute(sql, bounds).fetchall():
             yield key, json.loads(doc)
 
@@ -187,28 +188,28 @@ class Tx:
         """Return how many documents of a kind have a key that starts with `prefix`."""
         row = self._sql.execute(
             "SELECT count(*) FROM docs WHERE kind = ? AND key >= ? AND key < ?",
-            (kind, prefix, prefix + _LAST),
+            (kind, prefix, prefix + _HIGHEST_CHARACTER),
         ).fetchone()
         return int(row[0])
 
     def put_blob(self, key: str, data: bytes) -> None:
-        """Write large bytes under a key of their own table."""
+        """Write a blob. Blobs have their own table, so their keys are separate."""
         self._sql.execute(
             "INSERT INTO blobs VALUES (?, ?) ON CONFLICT DO UPDATE SET data = excluded.data",
             (key, data),
         )
 
     def get_blob(self, key: str) -> bytes | None:
-        """Return the bytes, or None if there are none."""
+        """Return a blob, or None if there is none."""
         row = self._sql.execute("SELECT data FROM blobs WHERE key = ?", (key,)).fetchone()
         return None if row is None else bytes(row[0])
 
     def delete_blob(self, key: str) -> bool:
-        """Remove the bytes; return whether there were any."""
+        """Remove a blob; return whether there was one."""
         return self._sql.execute("DELETE FROM blobs WHERE key = ?", (key,)).rowcount > 0
 
     def schedule(self, job: str, payload: dict[str, Any], due_ms: int) -> int:
-        """Have the job run, at least once, when virtual time reaches `due_ms`."""
+        """Schedule a job to run at least once from the virtual time `due_ms`; return its id."""
         cursor = self._sql.execute(
             "INSERT INTO jobs (job, payload, due_ms) VALUES (?, ?, ?)",
             (job, json.dumps(payload, separators=(",", ":")), int(due_ms)),
@@ -216,11 +217,11 @@ class Tx:
         self.scheduled = True
         return int(cursor.lastrowid or 0)
 
-    def jobs(self, most: int = -1) -> list[Job]:
-        """Return the jobs that have not been finished, or so many, the earliest due first."""
+    def jobs(self, limit: int = -1) -> list[Job]:
+        """Return at most `limit` unfinished jobs, the earliest due first; -1 means all."""
         rows = self._sql.execute(
             "SELECT id, job, payload, due_ms, failures FROM jobs ORDER BY due_ms, id LIMIT ?",
-            (most,),
+            (limit,),
         ).fetchall()
         return [Job(row[0], row[1], json.loads(row[2]), row[3], row[4]) for row in rows]
 
@@ -229,7 +230,7 @@ class Tx:
         self._sql.execute("DELETE FROM jobs WHERE id = ?", (job_id,))
 
     def defer_job(self, job_id: int, due_ms: int) -> None:
-        """Have a job that failed run again later."""
+        """Count a failure of a job and schedule it again."""
         self._sql.execute(
             "UPDATE jobs SET due_ms = ?, failures = failures + 1 WHERE id = ?", (due_ms, job_id)
         )
@@ -259,7 +260,7 @@ class Tx:
         return [dict(zip(names, row, strict=True)) for row in rows]
 
     def log_effect(self, effect: str, target: str, detail: dict[str, Any]) -> None:
-        """Append a row for an effect that is not a direct request, as the outcome of a job."""
+        """Append a row for an effect without a request, such as the outcome of a job."""
         text = json.dumps(detail, separators=(",", ":"), sort_keys=True)
         self.log_call(
             CallRow("", "", "", "", 0, effect=effect, target=target, authorised=True, detail=text)
@@ -287,18 +288,18 @@ class Store:
     def transaction(self) -> Iterator[Tx]:
         """Open a transaction; commit on success, roll back on any exception.
 
-        A second one in the same thread is a `RuntimeError`: it would wait for itself.
+        Opening a second one in the same thread raises `RuntimeError`, because it would deadlock.
         """
         if self._owner == threading.get_ident():
             raise RuntimeError("a transaction is already open in this thread")
         with self._lock:
             self._owner = threading.get_ident()
             try:
-                yield from self._run()
+                yield from self._begin_and_commit()
             finally:
                 self._owner = None
 
-    def _run(self) -> Iterator[Tx]:
+    def _begin_and_commit(self) -> Iterator[Tx]:
         self._sql.execute("BEGIN IMMEDIATE")
         tx = Tx(self._sql, self._now_ms(), self.history_ms)
         try:
@@ -316,20 +317,20 @@ class Store:
             self._sql.close()
 
 
-def _read_only(path: Path) -> closing[sqlite3.Connection]:
+def _connect_read_only(path: Path) -> closing[sqlite3.Connection]:
     return closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=5))
 
 
 @contextmanager
 def reading(path: Path, now_ms: int) -> Iterator[Tx]:
     """Open the file for reading only, also while a lab runs; a write in it fails."""
-    with _read_only(path) as connection:
+    with _connect_read_only(path) as connection:
         yield Tx(connection, now_ms)
 
 
 def read_calls(path: Path, after: int = 0) -> list[dict[str, Any]]:
     """Read the call log from the file, also while a lab runs."""
-    with _read_only(path) as connection:
+    with _connect_read_only(path) as connection:
         connection.row_factory = sqlite3.Row
         rows = connection.execute(
             "SELECT * FROM calls WHERE seq > ? ORDER BY seq LIMIT 100000", (after,)

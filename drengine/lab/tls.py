@@ -1,8 +1,8 @@
 """The lab's private certificate authority and the server certificates it issues.
 
-The authority belongs to one lab home and is made there. Its private key never leaves
-that folder, and programs trust it only if the environment of that lab says so.
-Certificates carry what `VERIFY_X509_STRICT` asks for.
+Each lab home creates its own CA. The private key never leaves that folder, and programs trust
+the CA only in that lab's environment. Certificates have the extensions that
+`VERIFY_X509_STRICT` requires.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ LEAF_DAYS: Final = 397
 
 
 class TrustAnchor:
-    """The authority of one lab home."""
+    """The certificate authority of one lab home."""
 
     def __init__(self, home: Path) -> None:
         self.ca_file = home / "ca.pem"
@@ -36,7 +36,7 @@ class TrustAnchor:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         self._lock = threading.Lock()
         self._contexts: dict[str, ssl.SSLContext] = {}
-        self._key, self._certificate = self._load_or_make()
+        self._key, self._certificate = self._load_or_create_ca()
         self._leaf_key = ec.generate_private_key(ec.SECP256R1())
 
     def context_for(self, host: str) -> ssl.SSLContext:
@@ -47,7 +47,7 @@ class TrustAnchor:
                 context = self._contexts[host] = self._make_context(host)
             return context
 
-    def _load_or_make(self) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
+    def _load_or_create_ca(self) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
         key_file = self._folder / "ca.key"
         if key_file.exists() and self.ca_file.exists():
             key = serialization.load_pem_private_key(key_file.read_bytes(), None)
@@ -55,13 +55,13 @@ class TrustAnchor:
                 raise TypeError(f"{key_file} must hold an elliptic-curve key")
             return key, x509.load_pem_x509_certificate(self.ca_file.read_bytes())
         fresh = ec.generate_private_key(ec.SECP256R1())
-        certificate = _authority_certificate(fresh)
+        certificate = _create_ca_certificate(fresh)
         write_private(key_file, private_bytes(fresh))
         self.ca_file.write_bytes(certificate.public_bytes(Encoding.PEM))
         return fresh, certificate
 
     def _make_context(self, host: str) -> ssl.SSLContext:
-        chain = self._leaf(host).public_bytes(Encoding.PEM)
+        chain = self._issue_certificate(host).public_bytes(Encoding.PEM)
         file = self._folder / f"leaf-{threading.get_ident()}.pem"
         write_private(file, chain + private_bytes(self._leaf_key))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -74,7 +74,7 @@ class TrustAnchor:
             file.unlink()
         return context
 
-    def _leaf(self, host: str) -> x509.Certificate:
+    def _issue_certificate(self, host: str) -> x509.Certificate:
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host[:64])])
         builder = certificate_builder(name, self._certificate.subject, LEAF_DAYS)
         public_key = self._leaf_key.public_key()
@@ -104,7 +104,7 @@ def private_bytes(key: PrivateKeyTypes, encoding: Encoding = Encoding.PEM) -> by
 def certificate_builder(
     subject: x509.Name, issuer: x509.Name, days: int
 ) -> x509.CertificateBuilder:
-    """Return a certificate that is valid for some days and lacks key and signature."""
+    """Return a builder for a certificate valid for `days`; the caller adds a key and signs."""
     now = dt.datetime.now(dt.UTC)
     return (
         x509.CertificateBuilder()
@@ -116,7 +116,7 @@ def certificate_builder(
     )
 
 
-def _authority_certificate(key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+def _create_ca_certificate(key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "drengine lab authority")])
     subject_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     return (

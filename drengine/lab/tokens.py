@@ -1,8 +1,8 @@
-"""Makes bearer tokens and reads them again.
+"""Create and read the lab's bearer tokens.
 
-Tokens are unsigned (`alg: none`): every client treats a token as opaque, and nothing
-outside this lab accepts one. A token is good here if its issuer, tenant, audience and
-times fit; `exp` is wall-clock time, because clients renew by their own clock.
+Tokens are unsigned (`alg: none`): clients treat a token as opaque, and nothing outside this lab
+accepts one. A token is valid here if its tenant, audience and times are right. `exp` is
+wall-clock time, because clients renew tokens by their own clock.
 """
 
 from __future__ import annotations
@@ -51,22 +51,29 @@ def mint_token(
         "ver": "1.0",
         "uti": uuid.uuid4().hex[:22],
         "lab_kind": kind,
-        **({"groups": list(groups)} if groups else {}),
     }
-    return f"{_segment({'typ': 'JWT', 'alg': 'none'})}.{_segment(claims)}."
+    if groups:
+        claims["groups"] = list(groups)
+    return f"{_encode_segment({'typ': 'JWT', 'alg': 'none'})}.{_encode_segment(claims)}."
 
 
 def read_bearer(authorization: str, tenant: str) -> Principal | None:
-    """Return whom an `Authorization` header speaks for, or None if it does not hold."""
+    """Return the principal of an `Authorization` header.
+
+    Return None if it has no bearer token, or the token is malformed, from another tenant, or not
+    valid at this time.
+    """
     scheme, _, token = authorization.partition(" ")
     if scheme.lower() != "bearer":
         return None
-    claims = _claims(token)
+    claims = _decode_claims(token)
     now = time.time()
     if claims is None or claims.get("tid") != tenant:
         return None
-    begins, ends = claims.get("nbf", 0), claims.get("exp", 0)
-    if not all(isinstance(one, int | float) for one in (begins, ends)) or not begins <= now < ends:
+    not_before, expires = claims.get("nbf", 0), claims.get("exp", 0)
+    if not isinstance(not_before, int | float) or not isinstance(expires, int | float):
+        return None
+    if not not_before <= now < expires:
         return None
     return Principal(
         object_id=str(claims.get("oid", "")),
@@ -78,16 +85,17 @@ def read_bearer(authorization: str, tenant: str) -> Principal | None:
 
 
 def is_for(principal: Principal, auth: Auth) -> bool:
-    """Return whether the token was issued for the service that asks."""
+    """Return whether the principal's token was issued for the service `auth`."""
     return principal.audience.rstrip("/") in AUDIENCES[auth]
 
 
-def _segment(document: object) -> str:
+def _encode_segment(document: object) -> str:
     raw = json.dumps(document, separators=(",", ":")).encode()
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
-def _claims(token: str) -> dict[str, Any] | None:
+def _decode_claims(token: str) -> dict[str, Any] | None:
+    """Return the claims of an unsigned token; None for anything else."""
     parts = token.strip().split(".")
     if len(parts) != 3 or parts[2]:  # noqa: PLR2004 - a token has three parts, the last is empty
         return None
@@ -98,5 +106,7 @@ def _claims(token: str) -> dict[str, Any] | None:
         )
     except (ValueError, RecursionError):
         return None
-    fits = isinstance(claims, dict) and isinstance(header, dict) and header.get("alg") == "none"
-    return claims if fits else None
+    is_unsigned = (
+        isinstance(claims, dict) and isinstance(header, dict) and header.get("alg") == "none"
+    )
+    return claims if is_unsigned else None

@@ -112,7 +112,7 @@ def measure() -> list[Figure]:
         found.append(Figure("start to the first answer", seconds, "s", at_most=1.5))
         answered = requests_a_second(home)
         found.append(Figure("authorised requests", answered, "/s", at_least=300))
-    large = spec.scaled(keys=5000, instances=200, databases=5000)
+    large = spec.scaled_estate(keys=5000, instances=200, databases=5000)
     with running(fast=True, estate=large) as (home, built):
         found.append(Figure("5,000 keys and databases: first start", built, "s"))
         time.sleep(10)  # several check cycles of all instances

@@ -14,7 +14,7 @@ import pytest
 from drengine.cli.crash import record_crash
 from drengine.drills import drill
 from drengine.drills.keys_back import KeysBack
-from drengine.lab.commands import KEPT
+from drengine.lab.commands import INHERITED_VARIABLES
 from drengine.model.ids import RunId
 
 REASONS = ("the run is stopped", "restore: refused\nby the service")
@@ -169,7 +169,7 @@ def test_a_drill_that_crashes_leaves_its_report_in_out(
     def crash(_request: object, _watching: object) -> None:
         bug = RuntimeError("nobody expected this")
         if inside:
-            for name in set(os.environ) - set(KEPT):
+            for name in set(os.environ) - set(INHERITED_VARIABLES):
                 monkeypatch.delenv(name)
             raise record_crash(bug)
         raise bug

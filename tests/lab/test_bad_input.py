@@ -366,7 +366,7 @@ def impatient(lab: Any, dispatcher: Dispatcher) -> Iterator[int]:
     """A port of the same lab that waits half a second only, and takes small bodies."""
     anchor = open_lab(LabHome(lab.home)).tls
     patch = pytest.MonkeyPatch()
-    patch.setattr(server, "HALF_SECONDS", 0.5)
+    patch.setattr(server, "STALL_SECONDS", 0.5)
     patch.setattr(server, "LINGER_SECONDS", 0.1)
     patch.setattr(server, "MAX_BODY_BYTES", 8000)
     door = server.LabServer(dispatcher, anchor)

@@ -24,11 +24,11 @@ def test_a_backup_folder_has_the_letter_case_of_the_setting(case: str, name: str
 def test_a_deleted_hsm_has_its_tags_unless_they_are_dropped(settings: Settings, tags: Any) -> None:
     call: Any = SimpleNamespace(match={"subscription": "s"}, lab=SimpleNamespace(settings=settings))
     was = {"id": "/h", "name": "h", "location": "uksouth", "properties": {}, "tags": {"a": "b"}}
-    shown = hsm._shown_deleted(call, {"resource": was, "deleted_ms": 0, "purge_ms": 1})
+    shown = hsm._render_deleted(call, {"resource": was, "deleted_ms": 0, "purge_ms": 1})
     assert shown["properties"]["tags"] == tags
 
 
 def test_resource_manager_shows_an_activation_only_after_the_lag() -> None:
     active = {"phase": "active", "shown_active_ms": 150_000}
-    shown = [resource._activation(active, now_ms) for now_ms in (149_999, 150_000)]
+    shown = [resource._activation_status(active, now_ms) for now_ms in (149_999, 150_000)]
     assert shown == ["NotActivated", "Active"]

@@ -16,7 +16,7 @@ from drengine.drills.drill import DrillRequest, Watching, hold
 from drengine.drills.processes import Engine
 from drengine.evidence.bundle.layout import ATTACHED
 from drengine.lab import commands
-from drengine.lab.spec import scaled
+from drengine.lab.spec import scaled_estate
 from drengine.model.canonical import parse_canonical
 
 KEYS, INSTANCES, DATABASES = 1_200, 30, 60
@@ -32,7 +32,7 @@ def _silent(*_: Any) -> Iterator[Any]:
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # WeasyPrint's
 @pytest.mark.timeout(900)  # 130 s when nobody else uses the machine
 def test_a_bank_recovers_and_its_evidence_holds_every_key(tmp_path: Path) -> None:
-    estate = scaled(keys=KEYS, instances=INSTANCES, databases=DATABASES)
+    estate = scaled_estate(keys=KEYS, instances=INSTANCES, databases=DATABASES)
     request = DrillRequest(tmp_path / "evidence", estate=estate)
     held = hold(request, Watching(lambda _: None, _silent))
     # Whether so many instances are switched within the objective is another matter.
@@ -50,7 +50,7 @@ def test_a_bank_recovers_and_its_evidence_holds_every_key(tmp_path: Path) -> Non
 @pytest.mark.timeout(400)
 def test_an_inventory_of_150_instances_keeps_within_azures_budget(tmp_path: Path) -> None:
     home, out = tmp_path / "lab", tmp_path / "inventory.json"
-    estate = replace(scaled(keys=80, instances=150, databases=100), distinct_materials=1)
+    estate = replace(scaled_estate(keys=80, instances=150, databases=100), distinct_materials=1)
     commands.up(home, estate=estate, speed=1.0, settings={"arm_budgets": True})
     try:
         with closing(Engine(commands.env(home), tmp_path / "engine.log")) as engine:

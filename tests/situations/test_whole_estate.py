@@ -11,7 +11,7 @@ import pytest
 
 from drengine.drills.situations import SITUATIONS
 from drengine.lab import commands
-from drengine.lab.spec import scaled
+from drengine.lab.spec import scaled_estate
 
 RUNBOOK = "mhsm-standby-takeover"
 SMALL = {"instances": 4, "disk_encryption_sets": 4, "storage_accounts": 5, "sql_servers": 2}
@@ -38,7 +38,7 @@ def test_one_consumer_that_refuses_holds_up_no_other_and_is_on_the_closing_list(
         refusal = {"status": 400, "code": "OperationNotAllowed", "count": 0}
         commands.add_fault(lab, kind="status", method="PATCH", path=".*/disks-003", **refusal)
 
-    whole = scaled(**sizes)
+    whole = scaled_estate(**sizes)
     # Disks take only an HSM of their own region, and the standby is where the secondaries are.
     groups = tuple(replace(one, secondary_location="westeurope") for one in whole.groups)
     changed = replace(usual, estate=replace(whole, groups=groups), inputs=inputs)

@@ -18,77 +18,94 @@ from drengine.lab.arm.scope import subscription_of
 from drengine.lab.http_messages import LabFault, Request
 
 READS: Final = ("read", 250, 25)
+"""A kind of request, the size of its burst, and how many more are allowed per second."""
 WRITES: Final = ("write", 200, 10)
 DELETES: Final = ("delete", 200, 10)
-_KINDS: Final = {"GET": READS, "HEAD": READS, "DELETE": DELETES}
+_BUDGETS_BY_METHOD: Final = {"GET": READS, "HEAD": READS, "DELETE": DELETES}
 GRAPH_QUERIES: Final = 15
 GRAPH_SECONDS: Final = 5
-_GRAPH: Final = "/providers/microsoft.resourcegraph/"
+_GRAPH_PATH: Final = "/providers/microsoft.resourcegraph/"
 
 
 class Budgets:
-    """What every principal has left; `now_ms` returns the lab's time."""
+    """The requests that each principal may still send; `now_ms` returns the lab's time.
+
+    For each subscription, and for the tenant outside any, a principal may send a burst of requests
+    of each kind, and then a fixed number per second. Resource Graph allows a principal a fixed
+    number of queries per window of time.
+
+    Sources: "Understand how Azure Resource Manager throttles requests", "Guidance for throttled
+    requests in Azure Resource Graph".
+    """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._lock = threading.Lock()
-        self._left: dict[tuple[str, str, str], tuple[float, float]] = {}
+        self._remaining: dict[tuple[str, str, str], tuple[float, float]] = {}
         self._windows: dict[str, tuple[int, float]] = {}
 
     def take(self, request: Request, *, enforce: bool = True) -> None:
-        """Take one request from its sender's budget; without `enforce` nothing is counted."""
+        """Count a request against its sender's budget; raise a 429 if that is used up.
+
+        Without `enforce`, nothing is counted.
+        """
         if not enforce:
             return
-        if request.path.lower().startswith(_GRAPH):
-            self._take_query(_sender(request))
+        if request.path.lower().startswith(_GRAPH_PATH):
+            self._take_query(_sender_id(request))
             return
-        kind, most, per_second = _KINDS.get(request.method, WRITES)
-        who, subscription = _sender(request), subscription_of(request.path)
-        key, now = (subscription, who, kind), self._now_ms() / 1000
+        kind, burst, per_second = _BUDGETS_BY_METHOD.get(request.method, WRITES)
+        caller = _sender_id(request)
+        subscription = subscription_of(request.path)
+        key = (subscription, caller, kind)
+        now = self._now_ms() / 1000
         with self._lock:
-            left, at = self._left.get(key, (float(most), now))
-            left = min(most, left + max(now - at, 0.0) * per_second)
-            self._left[key] = (left - 1 if left >= 1 else left, now)
-        if left < 1:
-            seconds = math.ceil((1 - left) / per_second)
+            remaining, counted_at = self._remaining.get(key, (float(burst), now))
+            remaining = min(burst, remaining + max(now - counted_at, 0.0) * per_second)
+            self._remaining[key] = (remaining - 1 if remaining >= 1 else remaining, now)
+        if remaining < 1:
+            seconds = math.ceil((1 - remaining) / per_second)
             scope = "subscription" if subscription else "tenant"
             raise LabFault(
                 429,
                 f"{scope.title()}RequestsThrottled",
-                f"Number of '{kind}' requests for this {scope} and actor '{who}' exceeded. "
+                f"Number of '{kind}' requests for this {scope} and actor '{caller}' exceeded. "
                 f"Please try again after '{seconds}' seconds.",
                 {"retry-after": str(seconds)},
             )
 
     def headers(self, request: Request) -> dict[str, str]:
-        """Return the headers that say how much the sender of a request has left."""
-        who, subscription = _sender(request), subscription_of(request.path)
-        if request.path.lower().startswith(_GRAPH):
+        """Return the headers that report the remaining budget of a request's sender."""
+        caller = _sender_id(request)
+        subscription = subscription_of(request.path)
+        if request.path.lower().startswith(_GRAPH_PATH):
             now = self._now_ms() / 1000
-            queries, ends = self._window(who, now)
+            queries, window_end = self._window(caller, now)
             return {
                 "x-ms-user-quota-remaining": str(queries),
-                "x-ms-user-quota-resets-after": f"00:00:{math.ceil(ends - now):02}",
+                "x-ms-user-quota-resets-after": f"00:00:{math.ceil(window_end - now):02}",
             }
-        kind, most, _ = _KINDS.get(request.method, WRITES)
-        left, _at = self._left.get((subscription, who, kind), (most - 1, 0))
+        kind, burst, _ = _BUDGETS_BY_METHOD.get(request.method, WRITES)
+        remaining, _counted_at = self._remaining.get((subscription, caller, kind), (burst - 1, 0))
         scope = "subscription" if subscription else "tenant"
-        return {f"x-ms-ratelimit-remaining-{scope}-{kind}s": str(int(left))}
+        return {f"x-ms-ratelimit-remaining-{scope}-{kind}s": str(int(remaining))}
 
-    def _window(self, who: str, now: float) -> tuple[int, float]:
-        """Return how many queries a principal has left, and until when."""
-        left, ends = self._windows.get(who, (0, now))
-        return (left, ends) if now < ends else (GRAPH_QUERIES, now + GRAPH_SECONDS)
+    def _window(self, caller: str, now: float) -> tuple[int, float]:
+        """Return how many queries a principal has left, and when that window ends."""
+        remaining, window_end = self._windows.get(caller, (0, now))
+        return (remaining, window_end) if now < window_end else (GRAPH_QUERIES, now + GRAPH_SECONDS)
 
-    def _take_query(self, who: str) -> None:
+    def _take_query(self, caller: str) -> None:
         now = self._now_ms() / 1000
         with self._lock:
-            left, ends = self._window(who, now)
-            self._windows[who] = (max(left - 1, 0), ends)
-        if not left:
+            remaining, window_end = self._window(caller, now)
+            self._windows[caller] = (max(remaining - 1, 0), window_end)
+        if not remaining:
             text = "Too many queries. Try again when the quota has been reset."
-            raise LabFault(429, "RateLimiting", text, {"retry-after": str(math.ceil(ends - now))})
+            raise LabFault(
+                429, "RateLimiting", text, {"retry-after": str(math.ceil(window_end - now))}
+            )
 
 
-def _sender(request: Request) -> str:
+def _sender_id(request: Request) -> str:
     return request.principal.object_id if request.principal else ""

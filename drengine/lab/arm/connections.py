@@ -20,73 +20,77 @@ _TYPE: Final = "Microsoft.KeyVault/vaults/privateEndpointConnections"
 def of_hsm(tx: Tx, arm_id: str) -> list[dict[str, Any]]:
     """Return the connections of an HSM as its resource lists them."""
     return [
-        {"id": _id(one), **_etag(one), "properties": _properties(tx, one)}
-        for _, one in tx.find(CONNECTION, f"{arm_id.lower()}/")
+        {
+            "id": _connection_id(connection),
+            **_etag_member(connection),
+            "properties": _render_properties(tx, connection),
+        }
+        for _, connection in tx.find(CONNECTION, f"{arm_id.lower()}/")
     ]
 
 
 def forget(tx: Tx, arm_id: str) -> None:
-    """Remove the connections of an HSM that is deleted; its endpoints are Disconnected then."""
+    """Remove the connections of a deleted HSM; its endpoints then show as Disconnected."""
     for key, _ in tx.find(CONNECTION, f"{arm_id.lower()}/"):
         tx.delete(CONNECTION, key)
 
 
-def _etag(one: dict[str, Any]) -> dict[str, str]:
-    return {"etag": one["etag"]} if one["etag"] else {}
+def _etag_member(connection: dict[str, Any]) -> dict[str, str]:
+    """Return the `etag` member of a connection; empty if it has none."""
+    return {"etag": connection["etag"]} if connection["etag"] else {}
 
 
-def _id(one: dict[str, Any]) -> str:
-    return f"{one['target']}/privateEndpointConnections/{one['name']}"
+def _connection_id(connection: dict[str, Any]) -> str:
+    return f"{connection['target']}/privateEndpointConnections/{connection['name']}"
 
 
-def _properties(tx: Tx, one: dict[str, Any]) -> dict[str, Any]:
-    described = {"description": one["description"]} if one["description"] else {}
+def _render_properties(tx: Tx, connection: dict[str, Any]) -> dict[str, Any]:
+    state = {"status": connection["status"]}
+    if connection["description"]:
+        state["description"] = connection["description"]
+    state["actionsRequired"] = "None"
     return {
-        "provisioningState": "Succeeded" if tx.now_ms >= one["ready_ms"] else "Updating",
-        "privateEndpoint": {"id": one["endpoint"]},
-        "privateLinkServiceConnectionState": {
-            "status": one["status"],
-            **described,
-            "actionsRequired": "None",
-        },
+        "provisioningState": "Succeeded" if tx.now_ms >= connection["ready_ms"] else "Updating",
+        "privateEndpoint": {"id": connection["endpoint"]},
+        "privateLinkServiceConnectionState": state,
     }
 
 
-def _shown(tx: Tx, one: dict[str, Any]) -> dict[str, Any]:
+def _render(tx: Tx, connection: dict[str, Any]) -> dict[str, Any]:
     return {
-        "id": _id(one),
-        "name": one["name"],
+        "id": _connection_id(connection),
+        "name": connection["name"],
         "type": _TYPE,
-        "location": one["location"],
-        **_etag(one),
-        "properties": _properties(tx, one),
+        "location": connection["location"],
+        **_etag_member(connection),
+        "properties": _render_properties(tx, connection),
     }
 
 
-def _key(call: Call) -> str:
+def _store_key(call: Call) -> str:
     return call.request.path.lower().replace("/privateendpointconnections/", "/")
 
 
-def _find(call: Call) -> dict[str, Any]:
+def _require_connection(call: Call) -> dict[str, Any]:
     missing = LabFault(404, "404", "There is no such private endpoint connection.")
-    return call.tx.require(CONNECTION, _key(call), missing)
+    return call.tx.require(CONNECTION, _store_key(call), missing)
 
 
 def list_all(call: Call) -> Response:
-    """Answer the connections of an HSM."""
+    """Respond with the connections of an HSM."""
     arm_id = call.request.path.rpartition("/privateEndpointConnections")[0]
     return json_response(200, {"value": of_hsm(call.tx, arm_id)})
 
 
 def show(call: Call) -> Response:
-    """Answer a connection, or the poll of an operation on it."""
+    """Respond with a connection, or with the state of its deletion if that is being polled."""
     operation = _read_operation(call)
     if operation.get("code", "").endswith("delete"):
         if call.tx.now_ms < int(operation.get("due", 0)):
             url = f"https://{call.request.host}{call.request.raw_target}"
             return Response(202, poll_headers(call, location=url))
         return Response(204)
-    return json_response(200, _shown(call.tx, _find(call)), call.retry_headers())
+    return json_response(200, _render(call.tx, _require_connection(call)), call.retry_headers())
 
 
 def _read_operation(call: Call) -> dict[str, Any]:
@@ -106,40 +110,40 @@ def _operation_url(call: Call, code: str, due_ms: int) -> str:
 
 def put(call: Call) -> Response:
     """Approve or reject a connection."""
-    found = _find(call)
+    connection = _require_connection(call)
     properties = call.request.json_object().get("properties") or {}
     state = properties.get("privateLinkServiceConnectionState") or {}
     status = str(state.get("status"))
     if status not in {"Approved", "Rejected", "Pending"}:
         raise LabFault(400, "400", f"The status '{status}' is not one of a connection.")
     due_ms = call.tx.now_ms + int(call.lab.settings.approve_connection * 1000)
-    found |= {
+    connection |= {
         "status": status,
         "description": str(state.get("description") or ""),
         "etag": uuid.uuid4().hex,
         "ready_ms": due_ms,
     }
-    call.tx.put(CONNECTION, _key(call), found)
-    call.effect, call.target = f"hsm.connection.{status.lower()}", _id(found)
+    call.tx.put(CONNECTION, _store_key(call), connection)
+    call.effect, call.target = f"hsm.connection.{status.lower()}", _connection_id(connection)
     code = {"Approved": "approve", "Rejected": "reject"}.get(status, "change")
     headers = poll_headers(call, azure_asyncoperation=_operation_url(call, code, due_ms))
-    return json_response(200, _shown(call.tx, found), headers)
+    return json_response(200, _render(call.tx, connection), headers)
 
 
 def delete(call: Call) -> Response:
     """Remove a connection."""
-    found = call.tx.get(CONNECTION, _key(call))
-    if found is None:
+    connection = call.tx.get(CONNECTION, _store_key(call))
+    if connection is None:
         return Response(204)
-    call.tx.delete(CONNECTION, _key(call))
-    call.effect, call.target = "hsm.connection.delete", _id(found)
+    call.tx.delete(CONNECTION, _store_key(call))
+    call.effect, call.target = "hsm.connection.delete", _connection_id(connection)
     due_ms = call.tx.now_ms + int(call.lab.settings.approve_connection * 1000)
     return Response(202, poll_headers(call, location=_operation_url(call, "delete", due_ms)))
 
 
 def link_resources(call: Call) -> Response:
-    """Answer what of an HSM an endpoint can be connected to."""
-    item = {
+    """Respond with the HSM's sub-resources to which an endpoint can connect."""
+    link_resource = {
         "id": f"{call.request.path}/managedhsm",
         "name": "managedhsm",
         "type": "Microsoft.KeyVault/managedHSMs/privateLinkResources",
@@ -149,4 +153,4 @@ def link_resources(call: Call) -> Response:
             "requiredZoneNames": ["privatelink.managedhsm.azure.net"],
         },
     }
-    return json_response(200, {"value": [item]})
+    return json_response(200, {"value": [link_resource]})

@@ -23,7 +23,7 @@ EXTENSION: Final = "arm.extension"
 _LOCKS: Final = "/providers/microsoft.authorization/locks"
 _DENIALS: Final = "/providers/microsoft.authorization/denyassignments"
 _DIAGNOSTICS: Final = "Microsoft.Insights/diagnosticSettings"
-_LINKED: Final = {
+_DESTINATION_ACTIONS: Final = {
     "workspaceId": "Microsoft.OperationalInsights/workspaces/sharedKeys/action",
     "storageAccountId": "Microsoft.Storage/storageAccounts/listKeys/action",
     "eventHubAuthorizationRuleId": (
@@ -39,12 +39,12 @@ def require_unrestricted(tx: Tx, request: Request) -> None:
     if request.method in {"GET", "HEAD"} or _LOCKS in path or _DENIALS in path:
         return
     is_delete = request.method == "DELETE"
-    for scope, lock in _around(tx, path, _LOCKS):
+    for scope, lock in _find_related(tx, path, _LOCKS):
         level = lock["properties"].get("level")
-        # Deleting a resource group deletes the locked resources in it.
-        if (is_delete and level in {"CanNotDelete", "ReadOnly"}) or (
-            level == "ReadOnly" and _is_within(path, scope)
-        ):
+        # A lock below the path counts too: deleting a group deletes the locked resources in it.
+        blocks_delete = is_delete and level in {"CanNotDelete", "ReadOnly"}
+        blocks_write = level == "ReadOnly" and _is_within(path, scope)
+        if blocks_delete or blocks_write:
             raise LabFault(
                 409,
                 "ScopeLocked",
@@ -52,10 +52,13 @@ def require_unrestricted(tx: Tx, request: Request) -> None:
                 f" operation because following scope(s) are locked: '{scope}'. Please remove the"
                 " lock and try again.",
             )
-    for scope, denial in _around(tx, path, _DENIALS):
-        own = denial["properties"]
-        reaches = path == scope if own.get("doNotApplyToChildScopes") else _is_within(path, scope)
-        if reaches and _denies(tx, own, request):
+    for scope, denial in _find_related(tx, path, _DENIALS):
+        properties = denial["properties"]
+        if properties.get("doNotApplyToChildScopes"):
+            applies = path == scope
+        else:
+            applies = _is_within(path, scope)
+        if applies and _denies(tx, properties, request):
             raise LabFault(
                 403,
                 "DenyAssignmentAuthorizationFailed",
@@ -67,39 +70,47 @@ def require_unrestricted(tx: Tx, request: Request) -> None:
 def find_locked_scope(tx: Tx, resource_id: str) -> str:
     """Return the scope of a lock on a resource or above it; empty if there is none."""
     path = resource_id.lower()
-    return next((scope for scope, _ in _around(tx, path, _LOCKS) if _is_within(path, scope)), "")
+    return next(
+        (scope for scope, _ in _find_related(tx, path, _LOCKS) if _is_within(path, scope)), ""
+    )
 
 
 def _denies(tx: Tx, denial: dict[str, Any], request: Request) -> bool:
-    who = entra.with_groups(tx, request.principal.object_id if request.principal else "")
+    """Return whether a deny assignment covers the sender and the action of a request."""
+    caller_ids = entra.with_groups(tx, request.principal.object_id if request.principal else "")
     action = action_of(request.method, request.path).lower()
 
-    def ids(key: str) -> set[str]:
-        return {one.get("id") for one in denial.get(key) or ()}
+    def principal_ids(key: str) -> set[str]:
+        return {principal.get("id") for principal in denial.get(key) or ()}
 
-    def lists(permission: dict[str, Any], key: str) -> bool:
-        return any(fnmatchcase(action, one.lower()) for one in permission.get(key) or ())
+    def lists_action(permission: dict[str, Any], key: str) -> bool:
+        return any(fnmatchcase(action, pattern.lower()) for pattern in permission.get(key) or ())
 
-    if who & ids("excludePrincipals") or not {*who, _EVERYONE} & ids("principals"):
+    if caller_ids & principal_ids("excludePrincipals"):
         return False
-    permissions = denial.get("permissions") or ()
-    return any(lists(one, "actions") and not lists(one, "notActions") for one in permissions)
+    if not {*caller_ids, _EVERYONE} & principal_ids("principals"):
+        return False
+    return any(
+        lists_action(permission, "actions") and not lists_action(permission, "notActions")
+        for permission in denial.get("permissions") or ()
+    )
 
 
-def _around(tx: Tx, path: str, kind: str) -> list[tuple[str, dict[str, Any]]]:
+def _find_related(tx: Tx, path: str, kind: str) -> list[tuple[str, dict[str, Any]]]:
     """Return the locks or deny assignments at, above and below a path, each with its scope."""
     subscription = "/".join(path.split("/")[:3])
-    found = ((key.partition(f"{kind}/"), one) for key, one in tx.find(EXTENSION, subscription))
-    return [
-        (scope, one)
-        for (scope, is_of_kind, _), one in found
-        if is_of_kind and (_is_within(path, scope) or _is_within(scope, path))
-    ]
+    related = []
+    for key, extension in tx.find(EXTENSION, subscription):
+        scope, is_of_kind, _ = key.partition(f"{kind}/")
+        if is_of_kind and (_is_within(path, scope) or _is_within(scope, path)):
+            related.append((scope, extension))
+    return related
 
 
 def add_lock(tx: Tx, scope: str, level: str) -> None:
     """Lock a subscription, resource group or resource."""
-    kind, name = "Microsoft.Authorization/locks", level.lower()
+    kind = "Microsoft.Authorization/locks"
+    name = level.lower()
     path = f"{scope}/providers/{kind}/{name}"
     lock = {"id": path, "name": name, "type": kind, "properties": {"level": level}}
     tx.put(EXTENSION, path.lower(), lock)
@@ -108,19 +119,22 @@ def add_lock(tx: Tx, scope: str, level: str) -> None:
 def add_audit_log(tx: Tx, resource_id: str, workspace_id: str) -> None:
     """Give a resource a diagnostic setting that sends its audit log to a workspace."""
     path = f"{resource_id}/providers/{_DIAGNOSTICS}/audit"
-    own = {"workspaceId": workspace_id, "logs": [{"category": "AuditEvent", "enabled": True}]}
-    setting = {"id": path, "name": "audit", "type": _DIAGNOSTICS, "properties": own}
+    properties = {
+        "workspaceId": workspace_id,
+        "logs": [{"category": "AuditEvent", "enabled": True}],
+    }
+    setting = {"id": path, "name": "audit", "type": _DIAGNOSTICS, "properties": properties}
     tx.put(EXTENSION, path.lower(), setting)
 
 
 def remove_own(tx: Tx, resource_id: str) -> None:
     """Remove the locks, diagnostic settings and role assignments of a deleted resource."""
-    own = resource_id.lower()
+    scope = resource_id.lower()
     for kind in (_LOCKS, f"/providers/{_DIAGNOSTICS.lower()}"):
-        for key, _ in list(tx.find(EXTENSION, f"{own}{kind}/")):
+        for key, _ in list(tx.find(EXTENSION, f"{scope}{kind}/")):
             tx.delete(EXTENSION, key)
-    for key, one in list(tx.find(ASSIGNMENT)):
-        if one["scope"].lower() == own:
+    for key, assignment in list(tx.find(ASSIGNMENT)):
+        if assignment["scope"].lower() == scope:
             tx.delete(ASSIGNMENT, key)
 
 
@@ -128,7 +142,7 @@ def _is_within(path: str, scope: str) -> bool:
     return f"{path}/".startswith(f"{scope}/")
 
 
-def _key(call: Call) -> str:
+def _store_key(call: Call) -> str:
     # az writes two slashes before the type in the id of a lock's resource
     return call.request.path.lower().replace("//", "/")
 
@@ -136,64 +150,70 @@ def _key(call: Call) -> str:
 def _list(call: Call) -> Response:
     kind = f"/providers/{call.match['kind']}".lower()
     if kind in {_LOCKS, _DENIALS}:
-        found = _around(call.tx, _key(call).removesuffix(kind), kind)
+        extensions = _find_related(call.tx, _store_key(call).removesuffix(kind), kind)
     else:
-        found = list(call.tx.find(EXTENSION, f"{_key(call)}/"))
-    return json_response(200, {"value": [one for _, one in found]})
+        extensions = list(call.tx.find(EXTENSION, f"{_store_key(call)}/"))
+    return json_response(200, {"value": [extension for _, extension in extensions]})
 
 
 def _get(call: Call) -> Response:
     missing = LabFault(404, "ResourceNotFound", f"There is no '{call.match['name']}'.")
-    found = call.tx.require(EXTENSION, _key(call), missing)
-    return json_response(200, found)
+    extension = call.tx.require(EXTENSION, _store_key(call), missing)
+    return json_response(200, extension)
 
 
 def _require_same_region(tx: Tx, setting: str, destination: str) -> None:
     """Refuse a storage account or an event hub that is in another region than the HSM."""
     hsm = tx.get("arm.hsm", setting.lower().rpartition("/providers/")[0])
     # The lab has no event hubs. One counts as being in the region of its resource group.
-    subscription, group = scopes.subscription_of(destination), destination.split("/")[4:5]
-    place = tx.get("arm.storage", destination.lower()) or tx.get(
-        scopes.GROUP, scopes.group_key(tx, subscription, "".join(group))
+    subscription = scopes.subscription_of(destination)
+    group = "".join(destination.split("/")[4:5])
+    account_or_group = tx.get("arm.storage", destination.lower()) or tx.get(
+        scopes.GROUP, scopes.group_key(tx, subscription, group)
     )
-    if hsm is None or place is None:
+    if hsm is None or account_or_group is None:
         return
-    own, other = region_key(hsm["resource"]["location"]), region_key(place["location"])
-    if own != other:
-        text = f"Resources should be in the same region: the HSM is in '{own}', not in '{other}'."
+    hsm_region = region_key(hsm["resource"]["location"])
+    other_region = region_key(account_or_group["location"])
+    if hsm_region != other_region:
+        text = (
+            f"Resources should be in the same region: the HSM is in '{hsm_region}', "
+            f"not in '{other_region}'."
+        )
         raise LabFault(400, "BadRequest", text)
 
 
 def _put(call: Call) -> Response:
-    path, kind = call.request.path.replace("//", "/"), call.match["kind"]  # az parses the id
+    path = call.request.path.replace("//", "/")  # az parses the id
+    kind = call.match["kind"]
     properties = call.request.json_object().get("properties") or {}
-    for name, action in _LINKED.items():
+    for name, action in _DESTINATION_ACTIONS.items():
         if properties.get(name):
             require_linked(call, action, str(properties[name]))
     for name in ("storageAccountId", "eventHubAuthorizationRuleId"):
         if properties.get(name):
             _require_same_region(call.tx, path, str(properties[name]))
-    found: dict[str, Any] = {"id": path, "name": call.match["name"], "type": kind}
-    call.tx.put(EXTENSION, _key(call), {**found, "properties": properties})
+    extension = {"id": path, "name": call.match["name"], "type": kind, "properties": properties}
+    call.tx.put(EXTENSION, _store_key(call), extension)
     call.effect, call.target = "arm.extension.put", path
-    return json_response(200, {**found, "properties": properties})
+    return json_response(200, extension)
 
 
 def _delete(call: Call) -> Response:
-    was_there = call.tx.delete(EXTENSION, _key(call))
+    existed = call.tx.delete(EXTENSION, _store_key(call))
     call.effect, call.target = "arm.extension.delete", call.request.path
-    return Response(200 if was_there else 204)
+    return Response(200 if existed else 204)
 
 
-_KINDS: Final = (
+_COLLECTION_PATH: Final = (
     "/subscriptions/.+/providers/"
     "(?P<kind>(?i:Microsoft\\.Authorization/(?:locks|denyAssignments)"
     "|Microsoft\\.Insights/diagnosticSettings))"
 )
-_ONE: Final = _KINDS + "/(?P<name>[^/]+)"
+_EXTENSION_PATH: Final = _COLLECTION_PATH + "/(?P<name>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", _KINDS, _list),
-    ("GET", _ONE, _get),
-    ("PUT", _ONE, _put),
-    ("DELETE", _ONE, _delete),
+    ("GET", _COLLECTION_PATH, _list),
+    ("GET", _EXTENSION_PATH, _get),
+    ("PUT", _EXTENSION_PATH, _put),
+    ("DELETE", _EXTENSION_PATH, _delete),
 )

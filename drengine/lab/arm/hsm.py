@@ -20,9 +20,9 @@ from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
 
 OPERATION: Final = "arm.hsm.operation"
 RUNNING: Final = "arm.hsm.running"
-"""By name of the HSM: the operation that was begun last."""
+"""Maps the name of an HSM to its latest operation."""
 FINISH: Final = "arm.hsm.finish"
-_RESERVED: Final = (
+_NAME_RESERVED_MESSAGE: Final = (
     "A KV MHSM with the same name already exists in deleted state. "
     "You need to either recover or purge existing KV MHSM."
 )
@@ -30,31 +30,32 @@ _SERVICE_TAGS_SINCE: Final = "2026-05-15"
 _HEADERS: Final = {"x-ms-keyvault-service-version": "1.5.969.0", "cache-control": "no-cache"}
 
 
-def _json(status: int, body: object) -> Response:
+def _provider_response(status: int, body: object) -> Response:
     return json_response(status, body, _HEADERS)
 
 
-def _shown(call: Call, document: dict[str, Any]) -> dict[str, Any]:
-    """Return an HSM as the request's version of the API knows it."""
-    found = hsms.render(call.tx, document)
+def _render(call: Call, document: dict[str, Any]) -> dict[str, Any]:
+    """Return an HSM as the request's API version shows it."""
+    resource = hsms.render(call.tx, document)
     if call.request.query.get("api-version", "") < _SERVICE_TAGS_SINCE:
-        del found["properties"]["networkAcls"]["serviceTags"]
-    return found
+        del resource["properties"]["networkAcls"]["serviceTags"]
+    return resource
 
 
 def _arm_id(call: Call) -> str:
     return call.resource_id(hsms.PROVIDER)
 
 
-def _find(call: Call) -> dict[str, Any]:
+def _require_hsm(call: Call) -> dict[str, Any]:
+    """Return the HSM that the request names; raise a 404 if it is missing or not yet visible."""
     document = call.tx.get(hsms.HSM, _arm_id(call).lower())
     if document is None or call.tx.now_ms < document["visible_ms"]:
         raise hsms.not_found("managedHSMs", call.match["group"], call.match["name"])
     return document
 
 
-def _begin(call: Call, action: str, seconds: float, document: dict[str, Any]) -> Response:
-    """Write the operation, have it end after its time, and answer 202."""
+def _begin_operation(call: Call, action: str, seconds: float, document: dict[str, Any]) -> Response:
+    """Store a long operation, schedule its end in `seconds`, and return the 202."""
     operation = str(uuid.uuid4())
     resource = document["resource"]
     call.tx.put(
@@ -63,13 +64,13 @@ def _begin(call: Call, action: str, seconds: float, document: dict[str, Any]) ->
         {"action": action, "name": resource["name"].lower(), "id": resource["id"], "done": False},
     )
     call.tx.put(RUNNING, resource["name"].lower(), {"operation": operation})
-    due = call.tx.now_ms + int(seconds * 1000)
-    call.tx.schedule(FINISH, {"operation": operation}, due)
+    due_ms = call.tx.now_ms + int(seconds * 1000)
+    call.tx.schedule(FINISH, {"operation": operation}, due_ms)
     call.effect, call.target = f"hsm.{action}", resource["id"]
-    return _accepted(call, operation, resource["location"])
+    return _accepted_response(call, operation, resource["location"])
 
 
-def _accepted(call: Call, operation: str, location: str) -> Response:
+def _accepted_response(call: Call, operation: str, location: str) -> Response:
     version = call.request.query.get("api-version", "2023-07-01")
     url = (
         f"https://{call.request.host}/subscriptions/{call.match['subscription']}/providers"
@@ -80,6 +81,7 @@ def _accepted(call: Call, operation: str, location: str) -> Response:
 
 
 def _put(call: Call) -> Response:
+    """Recover, update or create an HSM."""
     body = call.request.json_object()
     if _is_recovery(call, body):
         return _recover(call, body)
@@ -88,50 +90,57 @@ def _put(call: Call) -> Response:
         return _update(call, existing, body)
     name = call.match["name"].lower()
     if call.tx.get(hsms.DELETED, name) is not None:
-        raise LabFault(409, "ConflictError", _RESERVED)
+        raise LabFault(409, "ConflictError", _NAME_RESERVED_MESSAGE)
     if call.tx.get(state.HSM, name) is not None:
         raise LabFault(409, "409", f"The name '{call.match['name']}' is already in use.")
     resource = hsms.new_resource(body, _arm_id(call), call.lab.tenant)
     require_sku(resource["sku"], call.request.query.get("api-version", ""))
     providers.require_offered(call, resource["location"])
     require_up(call.tx, resource["location"])
-    rights.require_assignable(call, _attached(body))
+    rights.require_assignable(call, _requested_identities(body))
     policies.require_allowed(call, body)
     _check_quota(call, resource["location"])
-    settings, now = call.lab.settings, call.tx.now_ms
-    # the exchange key takes seconds to make, and is needed soon
+    settings = call.lab.settings
+    now_ms = call.tx.now_ms
+    # The exchange key takes seconds to generate, and is needed soon.
     call.lab.keys.fill_in_background(domain.EXCHANGE_BITS)
     document = hsms.create(
         call.tx,
         resource,
         who=call.principal.object_id,
-        reachable_ms=now + int(min(settings.start_service, settings.create_hsm) * 1000),
-        ready_ms=now + int(settings.create_hsm * 1000),
-        visible_ms=now + settings.effect_visible_after_ms,
+        reachable_ms=now_ms + int(min(settings.start_service, settings.create_hsm) * 1000),
+        ready_ms=now_ms + int(settings.create_hsm * 1000),
+        visible_ms=now_ms + settings.effect_visible_after_ms,
     )
-    return _begin(call, "create", settings.create_hsm, document)
+    return _begin_operation(call, "create", settings.create_hsm, document)
 
 
-_FIRST: Final = frozenset({"Standard_B1", "Custom_B32", "Custom_B6", "Custom_C42", "Custom_C10"})
-_SECOND: Final = frozenset(f"Standard_B{size}v2" for size in (1, 5, 10, 15, 20))
-_SECOND_SINCE: Final = "2026-05-15"
+_ORIGINAL_SKUS: Final = frozenset(
+    {"Standard_B1", "Custom_B32", "Custom_B6", "Custom_C42", "Custom_C10"}
+)
+_V2_SKUS: Final = frozenset(f"Standard_B{size}v2" for size in (1, 5, 10, 15, 20))
+_V2_SKUS_SINCE: Final = "2026-05-15"
 
 
 def require_sku(sku: dict[str, Any], api_version: str) -> None:
-    """Check that a version of the API knows a SKU, and that its family is that of its name."""
+    """Raise a 400 unless the API version has the SKU, and its family matches its name."""
     name, family = str(sku["name"]), str(sku["family"])
-    known = _FIRST | _SECOND if api_version >= _SECOND_SINCE else _FIRST
-    if name not in known or name.partition("_")[2][:1] != family.upper():
+    offered = _ORIGINAL_SKUS | _V2_SKUS if api_version >= _V2_SKUS_SINCE else _ORIGINAL_SKUS
+    if name not in offered or name.partition("_")[2][:1] != family.upper():
         raise LabFault(400, "BadRequest", "The Managed HSM SKU is invalid.")
 
 
 def _check_quota(call: Call, location: str) -> None:
-    """Check that a region takes one more HSM."""
+    """Raise a 403 if the subscription's quota of HSMs in a region is used up."""
     settings = call.lab.settings
     kinds = (hsms.HSM, hsms.DELETED) if settings.quota_counts_deleted else (hsms.HSM,)
-    found = [one for kind in kinds for _, one in call.tx.find(kind)]
-    found = [one for one in found if scope.is_same(call.request.path, one["resource"]["id"])]
-    count = sum(one["resource"]["location"] == location for one in found)
+    count = 0
+    for kind in kinds:
+        for _, document in call.tx.find(kind):
+            resource = document["resource"]
+            is_in_subscription = scope.is_same(call.request.path, resource["id"])
+            if is_in_subscription and resource["location"] == location:
+                count += 1
     if count >= settings.hsm_quota:
         raise LabFault(
             403,
@@ -141,20 +150,21 @@ def _check_quota(call: Call, location: str) -> None:
         )
 
 
-def _attached(body: dict[str, Any]) -> list[str]:
+def _requested_identities(body: dict[str, Any]) -> list[str]:
     return list((body.get("identity") or {}).get("userAssignedIdentities") or ())
 
 
 def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Response:
-    rights.require_assignable(call, _attached(body))
+    rights.require_assignable(call, _requested_identities(body))
     if document["state"] != "Succeeded":
-        return _busy(call, document)
-    _check_protection(call, document["resource"], body)
+        return _respond_while_busy(call, document)
+    _check_purge_protection(call, document["resource"], body)
     action = regions.requested_action(call.tx, document, body)
-    seconds = call.lab.settings.update_hsm
-    if action != "update":
+    settings = call.lab.settings
+    if action == "update":
+        seconds = settings.update_hsm
+    else:
         regions.begin(document, body, action)
-        settings = call.lab.settings
         seconds = settings.add_region if action == "extend" else settings.remove_region
     document["resource"] = hsms.change(document["resource"], body)
     document["state"] = "Updating"
@@ -162,11 +172,11 @@ def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Respo
     document["modified_by"] = call.principal.object_id
     call.tx.put(hsms.HSM, document["resource"]["id"].lower(), document)
     network.log_if_open(call.tx, document["resource"]["name"])
-    return _begin(call, action, seconds, document)
+    return _begin_operation(call, action, seconds, document)
 
 
 def _merge_tags(call: Call) -> Response:
-    document = _find(call)
+    document = _require_hsm(call)
     resource = document["resource"]
     resource["tags"] = merge_requested_tags(call, resource.get("tags"))
     call.tx.put(hsms.HSM, resource["id"].lower(), document)
@@ -174,22 +184,25 @@ def _merge_tags(call: Call) -> Response:
     return respond_with_tags(call, resource["tags"])
 
 
-def _check_protection(call: Call, resource: dict[str, Any], body: dict[str, Any]) -> None:
-    """Refuse to protect an HSM without a security domain, where the settings say so."""
+def _check_purge_protection(call: Call, resource: dict[str, Any], body: dict[str, Any]) -> None:
+    """Refuse to enable purge protection before activation, if the settings say so."""
     hsm = call.tx.get(state.HSM, resource["name"].lower())
-    is_asked = (body.get("properties") or {}).get("enablePurgeProtection") is True
-    is_new = is_asked and not resource["properties"]["enablePurgeProtection"]
+    is_requested = (body.get("properties") or {}).get("enablePurgeProtection") is True
+    is_new = is_requested and not resource["properties"]["enablePurgeProtection"]
     refuses = call.lab.settings.protect_before_activation == "refuse"
     if refuses and is_new and hsm is not None and hsm["phase"] == state.NOT_ACTIVATED:
         raise LabFault(400, "400", "The Managed HSM is not activated.")
 
 
-def _busy(call: Call, document: dict[str, Any]) -> Response:
-    """Refuse, or take the request as the one that is being worked on."""
+def _respond_while_busy(call: Call, document: dict[str, Any]) -> Response:
+    """Refuse a change of a busy HSM with 409, or return the running operation's 202.
+
+    The setting `put_while_busy` decides.
+    """
     running = call.tx.get(RUNNING, document["resource"]["name"].lower())
     if call.lab.settings.put_while_busy == 409 or running is None:  # noqa: PLR2004 - a setting
         raise LabFault(409, "409", "Another operation on this Managed HSM is in progress.")
-    return _accepted(call, running["operation"], document["resource"]["location"])
+    return _accepted_response(call, running["operation"], document["resource"]["location"])
 
 
 def _is_recovery(call: Call, body: dict[str, Any]) -> bool:
@@ -206,22 +219,24 @@ def _recover(call: Call, body: dict[str, Any]) -> Response:
     deleted = call.tx.require(hsms.DELETED, name, missing)
     if not scope.is_same(call.request.path, deleted["resource"]["id"]):
         raise missing
-    return _begin(call, "recover", call.lab.settings.recover_hsm, deleted)
+    return _begin_operation(call, "recover", call.lab.settings.recover_hsm, deleted)
 
 
 def _list(call: Call) -> Response:
     prefix = call.request.path.partition("/providers/")[0].lower() + "/"
-    found = [
-        one for _, one in call.tx.find(hsms.HSM, prefix) if call.tx.now_ms >= one["visible_ms"]
+    resources = [
+        _render(call, document)
+        for _, document in call.tx.find(hsms.HSM, prefix)
+        if call.tx.now_ms >= document["visible_ms"]
     ]
-    return _json(200, {"value": [_shown(call, one) for one in found]})
+    return _provider_response(200, {"value": resources})
 
 
 def _delete(call: Call) -> Response:
     document = call.tx.get(hsms.HSM, _arm_id(call).lower())
     if document is None:
         return Response(204, _HEADERS)
-    extended = ", ".join(one["name"] for one in document["resource"]["properties"]["regions"])
+    extended = ", ".join(region["name"] for region in document["resource"]["properties"]["regions"])
     if extended:
         raise LabFault(
             400,
@@ -234,85 +249,89 @@ def _delete(call: Call) -> Response:
     document["state"] = "Deleting"
     call.tx.put(hsms.HSM, document["resource"]["id"].lower(), document)
     hsms.record_delete(call.tx, document["resource"], call.principal.object_id)
-    return _begin(call, "delete", call.lab.settings.delete_hsm, document)
+    return _begin_operation(call, "delete", call.lab.settings.delete_hsm, document)
 
 
-def _find_deleted(call: Call) -> dict[str, Any]:
-    found = call.tx.get(hsms.DELETED, call.match["name"].lower())
-    here = f"/subscriptions/{call.match['subscription']}/".lower()
+def _require_deleted(call: Call) -> dict[str, Any]:
+    deleted = call.tx.get(hsms.DELETED, call.match["name"].lower())
+    subscription_prefix = f"/subscriptions/{call.match['subscription']}/".lower()
     if (
-        found is None
-        or not found["resource"]["id"].lower().startswith(here)
-        or found["resource"]["location"] != call.match["location"].lower()
+        deleted is None
+        or not deleted["resource"]["id"].lower().startswith(subscription_prefix)
+        or deleted["resource"]["location"] != call.match["location"].lower()
     ):
         raise LabFault(404, "404", f"There is no deleted Managed HSM '{call.match['name']}'.")
-    return found
+    return deleted
 
 
-def _shown_deleted(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
-    found = hsms.render_deleted(call.match["subscription"], deleted)
+def _render_deleted(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
+    resource = hsms.render_deleted(call.match["subscription"], deleted)
     if call.lab.settings.deleted_hsm_tags == "dropped":
-        found["properties"]["tags"] = {}
-    return found
+        resource["properties"]["tags"] = {}
+    return resource
 
 
 def _get_deleted(call: Call) -> Response:
-    return _json(200, _shown_deleted(call, _find_deleted(call)))
+    return _provider_response(200, _render_deleted(call, _require_deleted(call)))
 
 
 def _list_deleted(call: Call) -> Response:
     subscription = call.match["subscription"]
-    here = f"/subscriptions/{subscription}/".lower()
-    found = [
-        _shown_deleted(call, one)
-        for _, one in call.tx.find(hsms.DELETED)
-        if one["resource"]["id"].lower().startswith(here)
+    subscription_prefix = f"/subscriptions/{subscription}/".lower()
+    resources = [
+        _render_deleted(call, deleted)
+        for _, deleted in call.tx.find(hsms.DELETED)
+        if deleted["resource"]["id"].lower().startswith(subscription_prefix)
     ]
-    return _json(200, {"value": found})
+    return _provider_response(200, {"value": resources})
 
 
 def _purge(call: Call) -> Response:
-    deleted = _find_deleted(call)
+    deleted = _require_deleted(call)
     if deleted["resource"]["properties"]["enablePurgeProtection"]:
         raise LabFault(
             403,
             "403",
             f"Purge of '{call.match['name']}' is not allowed: purge protection is enabled.",
         )
-    return _begin(call, "purge", call.lab.settings.purge_hsm, deleted)
+    return _begin_operation(call, "purge", call.lab.settings.purge_hsm, deleted)
 
 
 def _check_name(call: Call) -> Response:
     name = str(call.request.json_object().get("name") or "")
     if not hsms.NAME.fullmatch(name):
         text = f"The name '{name}' is not valid for a Managed HSM."
-        return _json(200, {"nameAvailable": False, "reason": "AccountNameInvalid", "message": text})
+        return _provider_response(
+            200, {"nameAvailable": False, "reason": "AccountNameInvalid", "message": text}
+        )
     if call.tx.get(state.HSM, name.lower()) is None:
-        return _json(200, {"nameAvailable": True})
+        return _provider_response(200, {"nameAvailable": True})
     text = f"The name '{name}' is already in use."
-    return _json(200, {"nameAvailable": False, "reason": "AlreadyExists", "message": text})
+    return _provider_response(
+        200, {"nameAvailable": False, "reason": "AlreadyExists", "message": text}
+    )
 
 
-def _result(call: Call) -> Response:
+def _poll_operation(call: Call) -> Response:
     key = call.match["operation"].lower()
     operation = call.tx.get(OPERATION, key)
     if operation is None or not scope.is_same(call.request.path, operation["id"]):
         raise LabFault(404, "404", "There is no such operation.")
-    runs_on = operation["action"] == "purge" and call.lab.settings.purge_status == "runs-on"
-    if runs_on or not operation["done"]:
-        return _accepted(call, key, call.match["location"])
+    never_ends = operation["action"] == "purge" and call.lab.settings.purge_status == "runs-on"
+    if never_ends or not operation["done"]:
+        return _accepted_response(call, key, call.match["location"])
     document = call.tx.get(hsms.HSM, operation["id"].lower())
     if operation["action"] == "create" and document is not None:
-        return _json(200, _shown(call, document))
+        return _provider_response(200, _render(call, document))
     return Response(200, _HEADERS)
 
 
-def _regions(call: Call) -> Response:
-    return _json(200, {"value": regions.shown(_shown(call, _find(call)))})
+def _list_regions(call: Call) -> Response:
+    return _provider_response(200, {"value": regions.shown(_render(call, _require_hsm(call)))})
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: let a long operation take effect."""
+    """Job: apply the result of a long operation."""
     with lab.store.transaction() as tx:
         operation = tx.get(OPERATION, payload["operation"])
         if operation is None or operation["done"]:
@@ -341,7 +360,7 @@ def finish(lab: Lab, payload: dict[str, Any]) -> None:
 
 
 def expire(lab: Lab, payload: dict[str, Any]) -> None:
-    """Job: purge an HSM whose retention is over, unless it came back meanwhile."""
+    """Job: purge an HSM whose retention has ended, unless it was recovered meanwhile."""
     with lab.store.transaction() as tx:
         deleted = tx.get(hsms.DELETED, payload["name"])
         if deleted is None or deleted["deleted_ms"] != payload["deleted_ms"]:
@@ -360,12 +379,12 @@ _DELETED: Final = _LOCATION + "/deletedManagedHSMs/(?P<name>[^/]+)"
 ROUTES: Final = arm_routes(
     ("GET", SUBSCRIPTION + _HSMS, _list),
     ("GET", GROUP + _HSMS, _list),
-    ("GET", _HSM, lambda call: _json(200, _shown(call, _find(call)))),
+    ("GET", _HSM, lambda call: _provider_response(200, _render(call, _require_hsm(call)))),
     ("PUT", _HSM, _put),
-    ("PATCH", _HSM, lambda call: _update(call, _find(call), call.request.json_object())),
+    ("PATCH", _HSM, lambda call: _update(call, _require_hsm(call), call.request.json_object())),
     ("PATCH", _HSM + TAGS_PATH, _merge_tags),
     ("DELETE", _HSM, _delete),
-    ("GET", _HSM + "/regions", _regions),
+    ("GET", _HSM + "/regions", _list_regions),
     ("GET", _HSM + "/privateLinkResources", connections.link_resources),
     ("GET", _HSM + "/privateEndpointConnections", connections.list_all),
     ("GET", _CONNECTION, connections.show),
@@ -375,5 +394,9 @@ ROUTES: Final = arm_routes(
     ("GET", _DELETED, _get_deleted),
     ("POST", _DELETED + "/purge", _purge),
     ("POST", SUBSCRIPTION + _PROVIDER + "/checkMhsmNameAvailability", _check_name),
-    ("GET", _LOCATION + "/managedHsmOperationResults/(?P<operation>[0-9a-f-]{36})", _result),
+    (
+        "GET",
+        _LOCATION + "/managedHsmOperationResults/(?P<operation>[0-9a-f-]{36})",
+        _poll_operation,
+    ),
 )

@@ -28,7 +28,7 @@ _TYPES: Final = {
 def kind_of(path: str) -> str:
     """Return the type that a path names, without its namespace."""
     parts = path.lower().partition("/providers/microsoft.network/")[2].split("/")
-    return "/".join(_TYPES.get(one.lower(), one) for one in parts[::2])
+    return "/".join(_TYPES.get(segment.lower(), segment) for segment in parts[::2])
 
 
 def state_of(tx: Tx, document: dict[str, Any]) -> str:
@@ -42,7 +42,7 @@ def state_of(tx: Tx, document: dict[str, Any]) -> str:
 
 def children(tx: Tx, parent: str, kind: str) -> list[dict[str, Any]]:
     """Return the documents of one type below a resource."""
-    return [one for _, one in tx.find(RESOURCE, f"{parent}/{kind}/".lower())]
+    return [child for _, child in tx.find(RESOURCE, f"{parent}/{kind}/".lower())]
 
 
 def remove(tx: Tx, path: str) -> None:
@@ -59,8 +59,8 @@ def put_resource(
     old = tx.get(RESOURCE, path.lower())
     kind = kind_of(path)
     properties = {
-        name: part
-        for name, part in (body.get("properties") or {}).items()
+        name: value
+        for name, value in (body.get("properties") or {}).items()
         if name not in {"provisioningState", "subnets", "virtualNetworkPeerings"}
     }
     if kind == "privateDnsZones/A":
@@ -77,7 +77,7 @@ def put_resource(
         "ready_ms": ready_ms,
     }
     tx.put(RESOURCE, path.lower(), document)
-    for child in ("subnets", "virtualNetworkPeerings"):
-        for one in (body.get("properties") or {}).get(child) or ():
-            put_resource(tx, f"{path}/{child}/{one['name']}", one)
+    for child_type in ("subnets", "virtualNetworkPeerings"):
+        for child_body in (body.get("properties") or {}).get(child_type) or ():
+            put_resource(tx, f"{path}/{child_type}/{child_body['name']}", child_body)
     return document, old is None

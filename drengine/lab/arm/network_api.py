@@ -1,6 +1,6 @@
 """Requests to Microsoft.Network, and their long operations.
 
-Private DNS zones are global. Everything else is in a region, and is unavailable while that is lost.
+Private DNS zones are global. Everything else is regional, and unavailable while its region is lost.
 """
 
 from __future__ import annotations
@@ -25,18 +25,21 @@ _TOP_SEGMENTS: Final = 9
 def shown(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     """Return a resource as a GET shows it now."""
     kind = network.kind_of(document["id"])
-    own = endpoints.shown_properties(tx, document) if kind == _ENDPOINT else document["properties"]
-    properties = {"provisioningState": network.state_of(tx, document), **own}
+    if kind == _ENDPOINT:
+        own_properties = endpoints.shown_properties(tx, document)
+    else:
+        own_properties = document["properties"]
+    properties = {"provisioningState": network.state_of(tx, document), **own_properties}
     if kind == "virtualNetworks/subnets":
         properties.pop("ipConfigurations", None)  # az sends back what it has read
-        if used := endpoints.list_used_addresses(tx, document["id"]):
-            properties["ipConfigurations"] = used
+        if used_addresses := endpoints.list_used_addresses(tx, document["id"]):
+            properties["ipConfigurations"] = used_addresses
     if kind == "virtualNetworks":
-        for child in ("subnets", "virtualNetworkPeerings"):
-            found = network.children(tx, document["id"], child)
-            properties[child] = [shown(tx, one) for one in found]
-    kept = ("name", "id", "etag", "type", "location", "tags")
-    head = {name: document[name] for name in kept if document.get(name) is not None}
+        for child_type in ("subnets", "virtualNetworkPeerings"):
+            children = network.children(tx, document["id"], child_type)
+            properties[child_type] = [shown(tx, child) for child in children]
+    members = ("name", "id", "etag", "type", "location", "tags")
+    head = {name: document[name] for name in members if document.get(name) is not None}
     return {**head, "properties": properties}
 
 
@@ -46,24 +49,27 @@ def _not_found(path: str, code: str = "") -> LabFault:
     return LabFault(404, code, f"The Resource 'Microsoft.Network/{kind}/{name}' was not found.")
 
 
-def _top(call: Call) -> dict[str, Any] | None:
-    """Return the top-level resource of a request's path; a child's parent must exist."""
+def _find_top_level(call: Call) -> dict[str, Any] | None:
+    """Return the top-level resource of a request's path, or None if it doesn't exist.
+
+    This fails if the resource's region is lost. A missing parent is a 404, except for a DELETE.
+    """
     path = "/".join(call.request.path.split("/")[:_TOP_SEGMENTS])
-    found = call.tx.get(RESOURCE, path.lower())
-    if found is not None:
-        regions.require_up(call.tx, found["location"])
+    resource = call.tx.get(RESOURCE, path.lower())
+    if resource is not None:
+        regions.require_up(call.tx, resource["location"])
     elif path != call.request.path and call.request.method != "DELETE":
         raise _not_found(path, "ParentResourceNotFound")
-    return found
+    return resource
 
 
 def _get(call: Call) -> Response:
-    _top(call)
+    _find_top_level(call)
     document = call.tx.require(RESOURCE, call.request.path.lower(), _not_found(call.request.path))
     return json_response(200, shown(call.tx, document), {"etag": document["etag"]})
 
 
-def _interface(call: Call) -> Response:
+def _get_interface(call: Call) -> Response:
     endpoint = endpoints.of_interface(call.tx, call.request.path)
     if endpoint is None:
         raise _not_found(call.request.path)
@@ -72,21 +78,24 @@ def _interface(call: Call) -> Response:
 
 
 def _list(call: Call) -> Response:
-    _top(call)
+    _find_top_level(call)
     head, _, kind = call.request.path.lower().rpartition("/")
     # a subscription's list goes over all resource groups
     prefix = head.partition("/providers/")[0] + "/"
-    found = [
-        shown(call.tx, one)
-        for key, one in call.tx.find(RESOURCE, prefix)
-        if key.rpartition("/")[0].endswith(f"/{kind}")
-        and (head.endswith("/microsoft.network") or key.startswith(f"{head}/{kind}/"))
-    ]
-    return json_response(200, {"value": found})
+    lists_top_level = head.endswith("/microsoft.network")
+    resources = []
+    for key, document in call.tx.find(RESOURCE, prefix):
+        if not key.rpartition("/")[0].endswith(f"/{kind}"):
+            continue
+        if lists_top_level or key.startswith(f"{head}/{kind}/"):
+            resources.append(shown(call.tx, document))
+    return json_response(200, {"value": resources})
 
 
 def _require_preconditions(call: Call, old: dict[str, Any] | None) -> None:
-    name, headers = call.request.path.rpartition("/")[2], call.request.headers
+    """Raise a 412 unless `If-None-Match` and `If-Match` hold for the existing resource."""
+    name = call.request.path.rpartition("/")[2]
+    headers = call.request.headers
     if old is not None and headers.get("if-none-match") == "*":
         text = f"The resource {name} exists already and hence cannot be created again."
         raise LabFault(412, "PreconditionFailed", text)
@@ -96,8 +105,11 @@ def _require_preconditions(call: Call, old: dict[str, Any] | None) -> None:
 
 
 def _put(call: Call) -> Response:
-    tx, path, body = call.tx, call.request.path, call.request.json_object()
-    top, old, kind = _top(call), tx.get(RESOURCE, path.lower()), network.kind_of(path)
+    tx, path = call.tx, call.request.path
+    body = call.request.json_object()
+    top = _find_top_level(call)
+    old = tx.get(RESOURCE, path.lower())
+    kind = network.kind_of(path)
     regions.require_up(tx, body.get("location"))
     _require_preconditions(call, old)
     if top is not None and network.state_of(tx, top) in {"Updating", "Deleting"}:
@@ -109,11 +121,11 @@ def _put(call: Call) -> Response:
         due_ms = tx.now_ms + int(call.lab.settings.create_endpoint * 1000)
         error = endpoints.conflict(call, body)
         endpoints.put_endpoint(tx, path, body, due_ms, error)
-        headers = _begin(call, {"due_ms": due_ms, "error": error})
+        headers = _begin_operation(call, {"due_ms": due_ms, "error": error})
     elif kind == _ZONE_GROUP:
         endpoints.require_valid_group(call, body)
         endpoints.put_zone_group(tx, path, body)
-        headers = _begin(call, {"due_ms": tx.now_ms})
+        headers = _begin_operation(call, {"due_ms": tx.now_ms})
     else:
         network.put_resource(tx, path, body)
     call.effect, call.target = "network.put", path
@@ -122,71 +134,82 @@ def _put(call: Call) -> Response:
 
 
 def _delete(call: Call) -> Response:
-    tx, path, kind = call.tx, call.request.path, network.kind_of(call.request.path)
-    _top(call)
-    found = tx.get(RESOURCE, path.lower())
-    if found is None:
+    tx, path = call.tx, call.request.path
+    kind = network.kind_of(path)
+    _find_top_level(call)
+    document = tx.get(RESOURCE, path.lower())
+    if document is None:
         return Response(204)
-    _require_preconditions(call, found)
-    if kind == _ENDPOINT and (error := endpoints.find_lock_error(tx, found)):
-        return Response(202, _begin(call, {"due_ms": tx.now_ms, "error": error}))
+    _require_preconditions(call, document)
+    if kind == _ENDPOINT:
+        error = endpoints.find_lock_error(tx, document)
+        if error:
+            return Response(202, _begin_operation(call, {"due_ms": tx.now_ms, "error": error}))
     call.effect, call.target = "network.delete", path
     if kind == "privateDnsZones/A":
         network.remove(tx, path)
         return Response(200)
     # the mark keeps a late job from deleting a successor with the same name
-    mark = found.get("deleting") or str(uuid.uuid4())
-    tx.put(RESOURCE, path.lower(), {**found, "deleting": mark})
+    mark = document.get("deleting") or str(uuid.uuid4())
+    tx.put(RESOURCE, path.lower(), {**document, "deleting": mark})
     due_ms = tx.now_ms + int(call.lab.settings.network_change * 1000)
     job = {"path": path.lower(), "mark": mark}
     tx.schedule(DELETE, job, due_ms)
-    return Response(202, _begin(call, {"due_ms": tx.now_ms, "job": job}))
+    return Response(202, _begin_operation(call, {"due_ms": tx.now_ms, "job": job}))
 
 
-def _being_deleted(tx: Tx, job: dict[str, Any] | None) -> dict[str, Any] | None:
-    found = tx.get(RESOURCE, job["path"]) if job else None
-    return found if job and found and found.get("deleting") == job["mark"] else None
+def _find_pending_delete(tx: Tx, job: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Return the resource that a delete job has yet to remove, or None."""
+    if not job:
+        return None
+    document = tx.get(RESOURCE, job["path"])
+    if document and document.get("deleting") == job["mark"]:
+        return document
+    return None
 
 
 def finish_delete(lab: Lab, payload: dict[str, Any]) -> None:
     """Job: remove a resource that is being deleted."""
     with lab.store.transaction() as tx:
-        found = _being_deleted(tx, payload)
-        if found is None:
+        document = _find_pending_delete(tx, payload)
+        if document is None:
             return
-        kind = network.kind_of(found["id"])
+        kind = network.kind_of(document["id"])
         if kind == _ENDPOINT:
-            endpoints.remove_endpoint(tx, found)
+            endpoints.remove_endpoint(tx, document)
         elif kind == _ZONE_GROUP:
-            endpoints.remove_zone_group(tx, found["id"])
+            endpoints.remove_zone_group(tx, document["id"])
         else:
-            network.remove(tx, found["id"])
+            network.remove(tx, document["id"])
 
 
-def _begin(call: Call, operation: dict[str, Any]) -> dict[str, str]:
+def _begin_operation(call: Call, operation: dict[str, Any]) -> dict[str, str]:
     """Store a long operation, and return the headers that say where to poll it."""
-    guid, subscription = str(uuid.uuid4()), call.request.path.split("/")[2]
+    guid = str(uuid.uuid4())
+    subscription = call.request.path.split("/")[2]
     call.tx.put(OPERATION, guid, operation)
     version = call.request.query.get("api-version", "2024-05-01")
     base = (
         f"https://{call.request.host}/subscriptions/{subscription}/providers/Microsoft.Network"
-        f"/locations/{(_top(call) or {}).get('location') or 'global'}"
+        f"/locations/{(_find_top_level(call) or {}).get('location') or 'global'}"
     )
-    status = f"{base}/operations/{guid}?api-version={version}"
+    status_url = f"{base}/operations/{guid}?api-version={version}"
     if call.request.method != "DELETE":
-        return addresses.poll_headers(call, azure_asyncoperation=status)
-    result = f"{base}/operationResults/{guid}?api-version={version}"
-    return addresses.poll_headers(call, azure_asyncoperation=status, location=result)
+        return addresses.poll_headers(call, azure_asyncoperation=status_url)
+    result_url = f"{base}/operationResults/{guid}?api-version={version}"
+    return addresses.poll_headers(call, azure_asyncoperation=status_url, location=result_url)
 
 
 def _poll(call: Call) -> Response:
     missing = LabFault(404, "OperationNotFound", "There is no such operation.")
-    found = call.tx.require(OPERATION, call.match["guid"].lower(), missing)
-    running = call.tx.now_ms < found["due_ms"] or _being_deleted(call.tx, found.get("job"))
+    operation = call.tx.require(OPERATION, call.match["guid"].lower(), missing)
+    running = call.tx.now_ms < operation["due_ms"] or _find_pending_delete(
+        call.tx, operation.get("job")
+    )
     if call.match["kind"].lower() == "operationresults":
         return Response(202 if running else 204, call.retry_headers())
-    if not running and found.get("error"):
-        return json_response(200, {"status": "Failed", "error": found["error"]})
+    if not running and operation.get("error"):
+        return json_response(200, {"status": "Failed", "error": operation["error"]})
     status = "InProgress" if running else "Succeeded"
     return json_response(200, {"status": status}, call.retry_headers())
 
@@ -197,17 +220,17 @@ _PROVIDER: Final = "/providers/Microsoft\\.Network"
 _TOP: Final = "(virtualNetworks|privateEndpoints|privateDnsZones)"
 _CHILD: Final = "(subnets|virtualNetworkPeerings|privateDnsZoneGroups|virtualNetworkLinks|A)"
 _GROUP: Final = f"{_SUBSCRIPTION}/resourceGroups/[^/]+{_PROVIDER}"
-_ONE: Final = f"{_GROUP}/{_TOP}/[^/]+(/{_CHILD}/[^/]+)?"
-_MANY: Final = f"({_GROUP}/{_TOP}(/[^/]+/{_CHILD})?|{_SUBSCRIPTION}{_PROVIDER}/{_TOP})"
+_RESOURCE_PATH: Final = f"{_GROUP}/{_TOP}/[^/]+(/{_CHILD}/[^/]+)?"
+_COLLECTION_PATH: Final = f"({_GROUP}/{_TOP}(/[^/]+/{_CHILD})?|{_SUBSCRIPTION}{_PROVIDER}/{_TOP})"
 _POLLS: Final = (
     f"{_SUBSCRIPTION}{_PROVIDER}/locations/[^/]+"
     "/(?P<kind>operations|operationResults)/(?P<guid>[0-9a-f-]{36})"
 )
 ROUTES: Final = arm_routes(
     ("GET", _POLLS, _poll),
-    ("GET", f"{_GROUP}/networkInterfaces/[^/]+", _interface),
-    ("GET", _MANY, _list),
-    ("GET", _ONE, _get),
-    ("PUT", _ONE, _put),
-    ("DELETE", _ONE, _delete),
+    ("GET", f"{_GROUP}/networkInterfaces/[^/]+", _get_interface),
+    ("GET", _COLLECTION_PATH, _list),
+    ("GET", _RESOURCE_PATH, _get),
+    ("PUT", _RESOURCE_PATH, _put),
+    ("DELETE", _RESOURCE_PATH, _delete),
 )

@@ -1,7 +1,7 @@
 """The built-in Azure Policies for HSMs that a lab can have, with the effect Deny.
 
-A create is refused, and a check beforehand reports it. Changes are not checked. A resource group
-can be exempted from an assignment.
+A policy refuses the creation of a resource, and `checkPolicyRestrictions` reports that in advance.
+Updates are not checked. A resource group can be exempted from an assignment.
 """
 
 from __future__ import annotations
@@ -14,24 +14,31 @@ from drengine.lab.service import GROUP, Call, arm_routes, resource
 _EXEMPTION: Final = "arm.policy-exemption"
 
 
-def _denying(call: Call, body: dict[str, Any]) -> list[str]:
+def _denying_assignments(call: Call, body: dict[str, Any]) -> list[str]:
     """Return the ids of the assignments that deny an HSM.
 
     Source: ManagedHsm_FirewallEnabled_Audit and ManagedHsm_Recoverable_Audit in Azure/azure-policy.
     """
-    settings, own = call.lab.settings, body.get("properties") or {}
-    action = str((own.get("networkAcls") or {}).get("defaultAction", ""))
-    is_kept = own.get("enableSoftDelete") is True and own.get("enablePurgeProtection") is True
-    tag, tags = settings.policy_requires_tag.lower(), body.get("tags")
-    has_tag = isinstance(tags, dict) and tag in map(str.lower, tags)
-    found = {
-        "require-tag": bool(tag) and not has_tag,
-        "hsm-private": settings.policy_denies_open_hsms and action.lower() != "deny",
-        "hsm-purge-protection": settings.policy_denies_purgeable_hsms and not is_kept,
-    }
+    settings = call.lab.settings
+    properties = body.get("properties") or {}
+    default_action = str((properties.get("networkAcls") or {}).get("defaultAction", ""))
+    is_recoverable = (
+        properties.get("enableSoftDelete") is True
+        and properties.get("enablePurgeProtection") is True
+    )
+    required_tag = settings.policy_requires_tag.lower()
+    tags = body.get("tags")
+    has_tag = isinstance(tags, dict) and required_tag in map(str.lower, tags)
+    violated = []
+    if required_tag and not has_tag:
+        violated.append("require-tag")
+    if settings.policy_denies_open_hsms and default_action.lower() != "deny":
+        violated.append("hsm-private")
+    if settings.policy_denies_purgeable_hsms and not is_recoverable:
+        violated.append("hsm-purge-protection")
     subscription = call.request.path.split("/")[2]
-    place = f"/subscriptions/{subscription}/providers/Microsoft.Authorization/policyAssignments"
-    denying = [f"{place}/{name}" for name, denies in found.items() if denies]
+    prefix = f"/subscriptions/{subscription}/providers/Microsoft.Authorization/policyAssignments"
+    denying = [f"{prefix}/{name}" for name in violated]
     group = "/".join(call.request.path.lower().split("/")[:5])
     exemptions = call.tx.find(_EXEMPTION, f"{group}/")
     waived = {exemption["policyAssignmentId"].lower() for _, exemption in exemptions}
@@ -39,16 +46,23 @@ def _denying(call: Call, body: dict[str, Any]) -> list[str]:
 
 
 def require_allowed(call: Call, body: dict[str, Any]) -> None:
-    """Check that no policy forbids an HSM."""
-    _refuse(call, _denying(call, body))
+    """Raise a 403 if a policy forbids the HSM that `body` describes."""
+    _raise_if_denied(call, _denying_assignments(call, body))
 
 
 def require_tag(call: Call, body: dict[str, Any]) -> None:
-    """Check that a resource other than an HSM has the required tag."""
-    _refuse(call, [one for one in _denying(call, body) if one.endswith("/require-tag")])
+    """Raise a 403 if a resource other than an HSM lacks the required tag."""
+    _raise_if_denied(
+        call,
+        [
+            assignment
+            for assignment in _denying_assignments(call, body)
+            if assignment.endswith("/require-tag")
+        ],
+    )
 
 
-def _refuse(call: Call, denying: list[str]) -> None:
+def _raise_if_denied(call: Call, denying: list[str]) -> None:
     if denying:
         name = call.request.path.rpartition("/")[2]
         raise LabFault(
@@ -59,22 +73,23 @@ def _refuse(call: Call, denying: list[str]) -> None:
         )
 
 
-def _check(call: Call) -> Response:
+def _check_restrictions(call: Call) -> Response:
     details = call.request.json_object().get("resourceDetails") or {}
-    found = [
+    evaluations = [
         {
             "policyInfo": {"policyAssignmentId": assignment},
             "evaluationResult": "NonCompliant",
             "effectDetails": {"policyEffect": "Deny"},
         }
-        for assignment in _denying(call, details.get("resourceContent") or {})
+        for assignment in _denying_assignments(call, details.get("resourceContent") or {})
     ]
-    content = {"policyEvaluations": found}
+    content = {"policyEvaluations": evaluations}
     return json_response(200, {"fieldRestrictions": [], "contentEvaluationResult": content})
 
 
-def _exempt(call: Call) -> Response:
-    path, properties = call.request.path, call.request.json_object().get("properties") or {}
+def _put_exemption(call: Call) -> Response:
+    path = call.request.path
+    properties = call.request.json_object().get("properties") or {}
     if not isinstance(properties.get("policyAssignmentId"), str):
         raise LabFault(400, "InvalidRequestContent", "The exemption has no policyAssignmentId.")
     call.tx.put(_EXEMPTION, path.lower(), properties)
@@ -82,6 +97,10 @@ def _exempt(call: Call) -> Response:
 
 
 ROUTES: Final = arm_routes(
-    ("POST", GROUP + r"/providers/Microsoft\.PolicyInsights/checkPolicyRestrictions", _check),
-    ("PUT", GROUP + r"/providers/Microsoft\.Authorization/policyExemptions/[^/]+", _exempt),
+    (
+        "POST",
+        GROUP + r"/providers/Microsoft\.PolicyInsights/checkPolicyRestrictions",
+        _check_restrictions,
+    ),
+    ("PUT", GROUP + r"/providers/Microsoft\.Authorization/policyExemptions/[^/]+", _put_exemption),
 )

@@ -17,30 +17,34 @@ from drengine.lab.azure_regions import HSM_REGIONS, NAMED_REGIONS, REGIONS, Regi
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import SUBSCRIPTION, Call, arm_routes
 
-PROVIDER: Final = "arm.provider"
+REGISTRATION: Final = "arm.provider"
 KEY_VAULT: Final = "Microsoft.KeyVault"
 HSMS: Final = "managedHSMs"
 REGISTERING_MS: Final = 60_000
-_EVERYWHERE: Final = tuple(REGIONS)
-_TYPES: Final[dict[str, dict[str, tuple[str, tuple[str, ...]]]]] = {
+_ALL_REGIONS: Final = tuple(REGIONS)
+_RESOURCE_TYPES: Final[dict[str, dict[str, tuple[str, tuple[str, ...]]]]] = {
     "Microsoft.Authorization": {"roleAssignments": ("2022-04-01", ())},
-    "Microsoft.Compute": {"diskEncryptionSets": ("2025-04-01", _EVERYWHERE)},
-    KEY_VAULT: {"vaults": ("2026-02-01", _EVERYWHERE), HSMS: ("2026-05-15", HSM_REGIONS)},
-    "Microsoft.ManagedIdentity": {"userAssignedIdentities": ("2023-01-31", _EVERYWHERE)},
-    "Microsoft.Network": {"virtualNetworks": ("2024-05-01", _EVERYWHERE)},
+    "Microsoft.Compute": {"diskEncryptionSets": ("2025-04-01", _ALL_REGIONS)},
+    KEY_VAULT: {"vaults": ("2026-02-01", _ALL_REGIONS), HSMS: ("2026-05-15", HSM_REGIONS)},
+    "Microsoft.ManagedIdentity": {"userAssignedIdentities": ("2023-01-31", _ALL_REGIONS)},
+    "Microsoft.Network": {"virtualNetworks": ("2024-05-01", _ALL_REGIONS)},
     "Microsoft.ResourceGraph": {"resources": ("2024-04-01", ())},
     "Microsoft.Sql": {
-        "managedInstances": ("2025-01-01", _EVERYWHERE),
-        "servers": ("2025-01-01", _EVERYWHERE),
+        "managedInstances": ("2025-01-01", _ALL_REGIONS),
+        "servers": ("2025-01-01", _ALL_REGIONS),
     },
-    "Microsoft.Storage": {"storageAccounts": ("2025-06-01", _EVERYWHERE)},
+    "Microsoft.Storage": {"storageAccounts": ("2025-06-01", _ALL_REGIONS)},
 }
 """Namespace -> type -> an API version, and the regions where it is offered."""
 
 
 def require_offered(call: Call, location: str) -> None:
-    """Check that a Managed HSM may be created in a region."""
-    if _state(call, KEY_VAULT) != "Registered":
+    """Check that a Managed HSM may be created in a region.
+
+    Its provider must be registered and offer it there. The texts of both errors are from public
+    reports. The registration of other providers is only shown, not enforced.
+    """
+    if _registration_state(call, KEY_VAULT) != "Registered":
         raise LabFault(
             409,
             "MissingSubscriptionRegistration",
@@ -57,13 +61,17 @@ def require_offered(call: Call, location: str) -> None:
         )
 
 
-def _key(call: Call, namespace: str) -> str:
+def _registration_key(call: Call, namespace: str) -> str:
     return scope.group_key(call.tx, call.match["subscription"], namespace)
 
 
-def _state(call: Call, namespace: str) -> str:
+def _registration_state(call: Call, namespace: str) -> str:
+    """Return a provider's `registrationState`.
+
+    A provider is registered until a client unregisters it. Registering takes `REGISTERING_MS`.
+    """
     tx = call.tx
-    changed = tx.get(PROVIDER, _key(call, namespace))
+    changed = tx.get(REGISTRATION, _registration_key(call, namespace))
     if changed is None:
         return "Registered"
     if not changed["registered"]:
@@ -71,11 +79,10 @@ def _state(call: Call, namespace: str) -> str:
     return "Registering" if tx.now_ms < changed["at_ms"] + REGISTERING_MS else "Registered"
 
 
-def _document(call: Call, namespace: str) -> dict[str, Any]:
-    return {
-        "id": f"/subscriptions/{call.match['subscription']}/providers/{namespace}",
-        "namespace": namespace,
-        "resourceTypes": [
+def _render_provider(call: Call, namespace: str) -> dict[str, Any]:
+    resource_types = []
+    for kind, (version, regions) in _RESOURCE_TYPES[namespace].items():
+        resource_types.append(
             {
                 "resourceType": kind,
                 "locations": [REGIONS[name].shown for name in regions],
@@ -83,16 +90,19 @@ def _document(call: Call, namespace: str) -> dict[str, Any]:
                 "defaultApiVersion": version,
                 "capabilities": "SupportsTags, SupportsLocation" if regions else "None",
             }
-            for kind, (version, regions) in _TYPES[namespace].items()
-        ],
-        "registrationState": _state(call, namespace),
+        )
+    return {
+        "id": f"/subscriptions/{call.match['subscription']}/providers/{namespace}",
+        "namespace": namespace,
+        "resourceTypes": resource_types,
+        "registrationState": _registration_state(call, namespace),
         "registrationPolicy": "RegistrationRequired",
     }
 
 
-def _namespace(call: Call) -> str:
+def _require_namespace(call: Call) -> str:
     name = call.match["namespace"].lower()
-    for namespace in _TYPES:
+    for namespace in _RESOURCE_TYPES:
         if namespace.lower() == name:
             return namespace
     raise LabFault(
@@ -102,24 +112,28 @@ def _namespace(call: Call) -> str:
     )
 
 
-def _list(call: Call) -> Response:
-    return json_response(200, {"value": [_document(call, namespace) for namespace in _TYPES]})
+def _list_providers(call: Call) -> Response:
+    return json_response(
+        200, {"value": [_render_provider(call, namespace) for namespace in _RESOURCE_TYPES]}
+    )
 
 
-def _change(call: Call) -> Response:
-    namespace, change = _namespace(call), call.match["change"].lower()
+def _change_registration(call: Call) -> Response:
+    namespace = _require_namespace(call)
+    change = call.match["change"].lower()
     state = {"registered": change == "register", "at_ms": call.tx.now_ms}
-    call.tx.put(PROVIDER, _key(call, namespace), state)
+    call.tx.put(REGISTRATION, _registration_key(call, namespace), state)
     call.effect, call.target = f"arm.provider.{change}", namespace
-    return json_response(200, _document(call, namespace))
+    return json_response(200, _render_provider(call, namespace))
 
 
-def _locations(call: Call) -> Response:
+def _list_locations(call: Call) -> Response:
     subscription = call.match["subscription"]
-    return json_response(200, {"value": [_place(subscription, one) for one in REGIONS.values()]})
+    locations = [_render_location(subscription, region) for region in REGIONS.values()]
+    return json_response(200, {"value": locations})
 
 
-def _place(subscription: str, region: Region) -> dict[str, Any]:
+def _render_location(subscription: str, region: Region) -> dict[str, Any]:
     return {
         "id": f"/subscriptions/{subscription}/locations/{region.name}",
         "name": region.name,
@@ -135,10 +149,14 @@ def _place(subscription: str, region: Region) -> dict[str, Any]:
 
 
 _PROVIDERS: Final = SUBSCRIPTION + "/providers"
-_ONE: Final = _PROVIDERS + "/(?P<namespace>[^/]+)"
+_PROVIDER_PATH: Final = _PROVIDERS + "/(?P<namespace>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", SUBSCRIPTION + "/locations", _locations),
-    ("GET", _PROVIDERS, _list),
-    ("GET", _ONE, lambda call: json_response(200, _document(call, _namespace(call)))),
-    ("POST", _ONE + "/(?P<change>register|unregister)", _change),
+    ("GET", SUBSCRIPTION + "/locations", _list_locations),
+    ("GET", _PROVIDERS, _list_providers),
+    (
+        "GET",
+        _PROVIDER_PATH,
+        lambda call: json_response(200, _render_provider(call, _require_namespace(call))),
+    ),
+    ("POST", _PROVIDER_PATH + "/(?P<change>register|unregister)", _change_registration),
 )

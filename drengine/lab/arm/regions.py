@@ -17,25 +17,31 @@ from drengine.lab.store import Tx
 NOT_EXTENDED_TO: Final = frozenset(
     {"eastus", "canadaeast", "westeurope", "qatarcentral", "polandcentral", "westindia"}
 )
+"""The regions to which an HSM can't be extended, from the documentation of 2026-04."""
 Action = Literal["update", "extend", "shrink"]
 
 
 def requested_action(tx: Tx, document: dict[str, Any], body: dict[str, Any]) -> Action:
-    """Return what a change of an HSM is about."""
+    """Return whether a request adds a region to an HSM, removes one, or does neither.
+
+    Raises:
+        LabFault: the HSM can't be extended as requested. The texts are recorded ones (2023-12)
+            where a recording exists.
+    """
     requested = (body.get("properties") or {}).get("regions")
     if requested is None:
         return "update"
     resource = document["resource"]
-    have = {one["name"] for one in resource["properties"]["regions"]}
-    names = [region_key(str(one.get("name", ""))) for one in requested]
-    extra = [one for one in names if one != resource["location"]]
-    if set(extra) == have:
+    current = {region["name"] for region in resource["properties"]["regions"]}
+    names = [region_key(str(region.get("name", ""))) for region in requested]
+    additional = [name for name in names if name != resource["location"]]
+    if set(additional) == current:
         return "update"
-    if not extra:
+    if not additional:
         return "shrink"
-    for name in extra:
+    for name in additional:
         _check_region(name)
-    if len(extra) > 1:
+    if len(additional) > 1:
         raise LabFault(400, "400", "A Managed HSM can be extended to one region only.")
     hsm = tx.get(state.HSM, resource["name"].lower()) or {}
     if hsm.get("phase") != state.ACTIVE:
@@ -56,15 +62,15 @@ def _check_region(name: str) -> None:
 
 
 def begin(document: dict[str, Any], body: dict[str, Any], action: Action) -> None:
-    """Write into the document that regions are being added or removed."""
+    """Mark the HSM's additional regions as being added or removed; the caller saves that."""
     properties = document["resource"]["properties"]
     location = document["resource"]["location"]
     if action == "shrink":
         properties["regions"] = [
-            {**one, "provisioningState": "Deleting"} for one in properties["regions"]
+            {**region, "provisioningState": "Deleting"} for region in properties["regions"]
         ]
         return
-    names = [region_key(str(one["name"])) for one in body["properties"]["regions"]]
+    names = [region_key(str(region["name"])) for region in body["properties"]["regions"]]
     properties["regions"] = [
         {"name": name, "provisioningState": "Provisioning", "isPrimary": False}
         for name in names
@@ -73,18 +79,20 @@ def begin(document: dict[str, Any], body: dict[str, Any], action: Action) -> Non
 
 
 def finish(tx: Tx, document: dict[str, Any]) -> None:
-    """Let what was begun take effect; the caller saves the document."""
+    """Finish adding or removing an HSM's regions; the caller saves the document."""
     properties = document["resource"]["properties"]
-    kept = [one for one in properties["regions"] if one["provisioningState"] != "Deleting"]
-    properties["regions"] = [{**one, "provisioningState": "Succeeded"} for one in kept]
+    remaining = [
+        region for region in properties["regions"] if region["provisioningState"] != "Deleting"
+    ]
+    properties["regions"] = [{**region, "provisioningState": "Succeeded"} for region in remaining]
     document["state"] = "Succeeded"
     hsm = tx.get(state.HSM, document["resource"]["name"].lower())
     if hsm is not None:
-        state.store(tx, {**hsm, "regions": [one["name"] for one in kept]})
+        state.store(tx, {**hsm, "regions": [region["name"] for region in remaining]})
 
 
 def set_extended_regions(tx: Tx, document: dict[str, Any], names: Sequence[str]) -> None:
-    """Give an HSM these regions besides its own at once; the caller saves the document."""
+    """Set an HSM's additional regions at once; the caller saves the document."""
     begin(document, {"properties": {"regions": [{"name": name} for name in names]}}, "extend")
     finish(tx, document)
 

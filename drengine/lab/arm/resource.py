@@ -28,12 +28,12 @@ DAY_MS: Final = 86_400_000
 DEFAULT_RETENTION_DAYS: Final = 90
 RETENTION_DAYS: Final = range(7, 91)
 MOST_ADDRESSES: Final = 10
-_PRIVATE: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
+_PRIVATE_RANGES: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 ALLOCATION_SHARE: Final = 0.28
-"""How much of a creation goes by with allocating hardware (from one recorded creation)."""
+"""The share of the creation time that is spent allocating hardware, from one recording."""
 
-_READY: Final = "The Managed HSM is provisioned and ready to use."
-_ACTIVATION: Final = {
+_READY_MESSAGE: Final = "The Managed HSM is provisioned and ready to use."
+_ACTIVATION_MESSAGES: Final = {
     "Unknown": "An unknown error has occurred. Please contact Microsoft Support.",
     "NotActivated": (
         "Your HSM has been provisioned, but cannot be used for cryptographic operations until it "
@@ -41,10 +41,10 @@ _ACTIVATION: Final = {
     ),
     "Active": "Your HSM has been activated and can be used for cryptographic operations.",
 }
-_STATUS: Final = {
+_STATUS_MESSAGES: Final = {
     "Updating": "Resource update in progress.",
     "Deleting": "Resource deletion in progress.",
-    "Succeeded": _READY,
+    "Succeeded": _READY_MESSAGE,
 }
 
 
@@ -76,8 +76,9 @@ def create(
 ) -> dict[str, Any]:
     """Write a new HSM that is being provisioned and return its document.
 
-    `resource` is as `new_resource` makes it, and `who` the caller's object id. The data plane
-    answers from `reachable_ms`, a GET finds the HSM from `visible_ms`, and `ready_ms` ends it all.
+    `resource` comes from `new_resource`, and `who` is the caller's object id. The data plane
+    responds from `reachable_ms`, a GET finds the HSM from `visible_ms`, and provisioning ends at
+    `ready_ms`.
     """
     document = {
         "resource": resource,
@@ -112,7 +113,7 @@ def create(
 
 
 def new_resource(body: dict[str, Any], arm_id: str, tenant: str) -> dict[str, Any]:
-    """Return a new HSM's resource from the body of its PUT."""
+    """Return a new HSM's resource from the body of its PUT; raise a 400 if that is invalid."""
     name = arm_id.rsplit("/", 1)[-1]
     if not NAME.fullmatch(name):
         raise LabFault(400, "400", f"The name '{name}' is not valid for a Managed HSM.")
@@ -134,11 +135,11 @@ def new_resource(body: dict[str, Any], arm_id: str, tenant: str) -> dict[str, An
         "properties": {
             "tenantId": requested.get("tenantId") or tenant,
             "hsmUri": f"https://{name}.{state.ZONE}/",
-            "initialAdminObjectIds": [str(one) for one in admins],
+            "initialAdminObjectIds": [str(admin) for admin in admins],
             "enableSoftDelete": True,
             "softDeleteRetentionInDays": days,
             "enablePurgeProtection": bool(requested.get("enablePurgeProtection")),
-            "networkAcls": _network(requested.get("networkAcls")),
+            "networkAcls": _parse_network_acls(requested.get("networkAcls")),
             "publicNetworkAccess": requested.get("publicNetworkAccess") or "Enabled",
             "regions": [],
         },
@@ -146,20 +147,20 @@ def new_resource(body: dict[str, Any], arm_id: str, tenant: str) -> dict[str, An
     return with_identity(resource, body.get("identity"))
 
 
-def _network(requested: dict[str, Any] | None) -> dict[str, Any]:
-    found = requested or {}
-    _check_addresses([str(rule.get("value")) for rule in found.get("ipRules") or []])
+def _parse_network_acls(requested: dict[str, Any] | None) -> dict[str, Any]:
+    acls = requested or {}
+    _check_addresses([str(rule.get("value")) for rule in acls.get("ipRules") or []])
     return {
-        "bypass": found.get("bypass") or "AzureServices",
-        "defaultAction": found.get("defaultAction") or "Allow",
-        "ipRules": found.get("ipRules") or [],
-        "virtualNetworkRules": found.get("virtualNetworkRules") or [],
-        "serviceTags": found.get("serviceTags") or [],
+        "bypass": acls.get("bypass") or "AzureServices",
+        "defaultAction": acls.get("defaultAction") or "Allow",
+        "ipRules": acls.get("ipRules") or [],
+        "virtualNetworkRules": acls.get("virtualNetworkRules") or [],
+        "serviceTags": acls.get("serviceTags") or [],
     }
 
 
 def _check_addresses(values: list[str]) -> None:
-    """Refuse what is documented that a firewall does not take; the texts are the lab's own."""
+    """Refuse the IP rules that Azure documents as invalid; the texts are the lab's own."""
     if len(values) > MOST_ADDRESSES:
         raise LabFault(400, "BadRequest", f"At most {MOST_ADDRESSES} IP rules are allowed.")
     for value in values:
@@ -167,26 +168,33 @@ def _check_addresses(values: list[str]) -> None:
             addresses = IPv4Network(value, strict=False)
         except ValueError:
             raise LabFault(400, "BadRequest", f"'{value}' is not an IPv4 range.") from None
-        if any(addresses.subnet_of(private) for private in _PRIVATE):
+        if any(addresses.subnet_of(private) for private in _PRIVATE_RANGES):
             raise LabFault(400, "BadRequest", f"'{value}' is a range of private networks.")
 
 
 def with_identity(resource: dict[str, Any], identity: dict[str, Any] | None) -> dict[str, Any]:
     """Return the resource with the identity replaced; type None removes it."""
-    rest = {name: part for name, part in resource.items() if name != "identity"}
+    without_identity = {name: part for name, part in resource.items() if name != "identity"}
     if identity is None or identity.get("type") in {None, "None"}:
-        return rest
+        return without_identity
     if identity["type"] != "UserAssigned":
         raise LabFault(400, "400", "A Managed HSM takes user-assigned identities only.")
     attached: dict[str, dict[str, str]] = {
-        one: {} for one in identity.get("userAssignedIdentities") or {}
+        identity_id: {} for identity_id in identity.get("userAssignedIdentities") or {}
     }
-    return {"identity": {"type": "UserAssigned", "userAssignedIdentities": attached}, **rest}
+    return {
+        "identity": {"type": "UserAssigned", "userAssignedIdentities": attached},
+        **without_identity,
+    }
 
 
 def change(resource: dict[str, Any], body: dict[str, Any]) -> dict[str, Any]:
-    """Return the resource as a PUT or PATCH of an existing HSM leaves it."""
-    requested, properties = body.get("properties") or {}, dict(resource["properties"])
+    """Return an existing HSM's resource with the body of a PUT or PATCH applied.
+
+    Changing the retention or disabling purge protection is a 400.
+    """
+    requested = body.get("properties") or {}
+    properties = dict(resource["properties"])
     days = requested.get("softDeleteRetentionInDays")
     if days is not None and int(days) != properties["softDeleteRetentionInDays"]:
         raise LabFault(400, "400", "softDeleteRetentionInDays cannot be changed.")
@@ -195,7 +203,7 @@ def change(resource: dict[str, Any], body: dict[str, Any]) -> dict[str, Any]:
     if requested.get("enablePurgeProtection"):
         properties["enablePurgeProtection"] = True
     if "networkAcls" in requested:
-        properties["networkAcls"] = _network(requested["networkAcls"])
+        properties["networkAcls"] = _parse_network_acls(requested["networkAcls"])
     if requested.get("publicNetworkAccess"):
         properties["publicNetworkAccess"] = requested["publicNetworkAccess"]
     changed = {**resource, "properties": properties}
@@ -208,8 +216,8 @@ def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     """Return the resource as a GET shows it now."""
     resource = document["resource"]
     hsm = tx.get(state.HSM, resource["name"].lower()) or {}
-    provisioning, message = _provisioning(document, tx.now_ms)
-    activation = _activation(hsm, tx.now_ms)
+    provisioning, message = _provisioning_status(document, tx.now_ms)
+    activation = _activation_status(hsm, tx.now_ms)
     properties = dict(resource["properties"])
     regions = properties.pop("regions")
     access: dict[str, Any] = {"networkAcls": {"serviceTags": [], **properties.pop("networkAcls")}}
@@ -225,9 +233,9 @@ def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
         "lastModifiedByType": "Application",
         "lastModifiedAt": timestamp(document["modified_ms"], fraction=True),
     }
-    shown = {name: part for name, part in resource.items() if name != "properties"}
+    top_level = {name: part for name, part in resource.items() if name != "properties"}
     return {
-        **shown,
+        **top_level,
         "systemData": system,
         "properties": {
             **properties,
@@ -237,23 +245,24 @@ def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
             "regions": regions,
             "securityDomainProperties": {
                 "activationStatus": activation,
-                "activationStatusMessage": _ACTIVATION[activation],
+                "activationStatusMessage": _ACTIVATION_MESSAGES[activation],
             },
         },
     }
 
 
-def _provisioning(document: dict[str, Any], now_ms: int) -> tuple[str, str]:
-    found = document["state"]
-    if found != "Provisioning":
-        return found, _STATUS.get(found, _READY)
+def _provisioning_status(document: dict[str, Any], now_ms: int) -> tuple[str, str]:
+    """Return an HSM's `provisioningState` and `statusMessage`."""
+    provisioning_state = document["state"]
+    if provisioning_state != "Provisioning":
+        return provisioning_state, _STATUS_MESSAGES.get(provisioning_state, _READY_MESSAGE)
     duration = max(1, document["ready_ms"] - document["created_ms"])
-    early = (now_ms - document["created_ms"]) / duration < ALLOCATION_SHARE
-    doing = "Allocating hardware" if early else "Starting service"
-    return found, f"Resource creation in progress. {doing}..."
+    is_allocating = (now_ms - document["created_ms"]) / duration < ALLOCATION_SHARE
+    activity = "Allocating hardware" if is_allocating else "Starting service"
+    return provisioning_state, f"Resource creation in progress. {activity}..."
 
 
-def _activation(hsm: dict[str, Any], now_ms: int) -> str:
+def _activation_status(hsm: dict[str, Any], now_ms: int) -> str:
     phase = state.phase(hsm, now_ms) if hsm else state.PROVISIONING
     if phase == state.ACTIVE and now_ms >= hsm.get("shown_active_ms", 0):
         return "Active"
@@ -261,12 +270,12 @@ def _activation(hsm: dict[str, Any], now_ms: int) -> str:
 
 
 def record_delete(tx: Tx, resource: dict[str, Any], caller: str) -> None:
-    """Write into the activity log who deletes an HSM."""
+    """Record in the activity log who started to delete an HSM."""
     activity_log.record(tx, resource["id"], f"{PROVIDER}/delete", "Started", caller=caller)
 
 
 def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
-    """Move an HSM to the deleted ones; its endpoints and extensions do not come back with it."""
+    """Soft-delete an HSM. Its endpoint connections and extensions are removed permanently."""
     resource = document["resource"]
     arm_connections.forget(tx, resource["id"])
     extensions.remove_own(tx, resource["id"])
@@ -283,7 +292,7 @@ def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
 
 
 def recover(tx: Tx, name: str) -> None:
-    """Bring a soft-deleted HSM back."""
+    """Recover a soft-deleted HSM; do nothing if there is none with this name."""
     deleted = tx.get(DELETED, name)
     if deleted is None:
         return
@@ -321,14 +330,17 @@ def render_deleted(
     resource = deleted["resource"]
     location, name = resource["location"], resource["name"]
     provider = f"/subscriptions/{subscription}/providers/Microsoft.KeyVault"
-    is_vault = kind == "Vaults"
+    if kind == "Vaults":
+        resource_type, id_member = f"Microsoft.KeyVault/deleted{kind}", "vaultId"
+    else:
+        # For HSMs, the real service writes the namespace with a lower-case v.
+        resource_type, id_member = f"Microsoft.Keyvault/deleted{kind}", "mhsmId"
     return {
         "id": f"{provider}/locations/{location}/deleted{kind}/{name}",
         "name": name,
-        # the service writes that of HSMs with a small v
-        "type": f"Microsoft.Key{'V' if is_vault else 'v'}ault/deleted{kind}",
+        "type": resource_type,
         "properties": {
-            "vaultId" if is_vault else "mhsmId": resource["id"],
+            id_member: resource["id"],
             "location": location,
             "deletionDate": timestamp(deleted["deleted_ms"]),
             "scheduledPurgeDate": timestamp(deleted["purge_ms"]),

@@ -1,8 +1,8 @@
-"""What a caller may do through Resource Manager.
+"""The permissions of a caller in Resource Manager.
 
 The operator may do what `operator_roles` allow everywhere, or else what the estate's role
-assignments allow at their scopes; in both cases less `operator_lacks`. A principal that is limited
-to its assignments, such as the identity of a job, may do only what these allow.
+assignments allow at their scopes; in both cases except `operator_lacks`. A principal that is
+limited to its assignments, such as the identity of a job, may do only what these allow.
 
 A list of a subscription's resources is not refused to a caller with any role in the subscription.
 It contains what the caller may read, and nothing shows that entries are missing
@@ -38,12 +38,12 @@ _VERBS: Final = {
     "DELETE": "delete",
     "POST": "action",
 }
-_ASSIGN: Final = "Microsoft.ManagedIdentity/userAssignedIdentities/assign/action"
+_ASSIGN_IDENTITY: Final = "Microsoft.ManagedIdentity/userAssignedIdentities/assign/action"
 _QUERIES: Final = ("Microsoft.ResourceGraph/*", "*/checkPolicyRestrictions/action")
 """Requests that are a POST, and for which the permission to read is enough."""
 
-_OWN: Final = "/providers/microsoft.authorization/permissions"
-_LIMITED: Final = ("lab.meta", "operator-has-assignments")
+_OWN_PERMISSIONS_PATH: Final = "/providers/microsoft.authorization/permissions"
+_LIMITED_OPERATOR: Final = ("lab.meta", "operator-has-assignments")
 _POLLS: Final = ("*/locations/*operation*/read", "*/operationresults/read", "*/subscriptions/read")
 """Addressed to a subscription, but open to anyone with a role somewhere in it."""
 _LIMITED_PRINCIPAL: Final = "arm.limited-principal"
@@ -75,7 +75,7 @@ class Permissions:
 
     def allow(self, action: str, scope: str) -> bool:
         """Return whether an action is allowed at a scope."""
-        if _is_among(action, self.lacking):
+        if _matches_any(action, self.lacking):
             return False
         return _allows(self.actions_at(scope), action)
 
@@ -87,9 +87,9 @@ class Permissions:
 def limit_to_assignments(tx: Tx, *, is_on: bool) -> None:
     """Set whether the operator may do only what its role assignments allow."""
     if is_on:
-        tx.put(*_LIMITED, {})
+        tx.put(*_LIMITED_OPERATOR, {})
     else:
-        tx.delete(*_LIMITED)
+        tx.delete(*_LIMITED_OPERATOR)
 
 
 def limit_principal(tx: Tx, object_id: str) -> None:
@@ -102,11 +102,11 @@ def permissions_of(call: Call) -> Permissions:
     tx, settings, object_id = call.tx, call.lab.settings, call.principal.object_id
     if tx.get(_LIMITED_PRINCIPAL, object_id.lower()) is not None:
         return Permissions(_assigned_roles(tx, object_id), [], is_operator=False)
-    if tx.get(*_LIMITED) is not None:
+    if tx.get(*_LIMITED_OPERATOR) is not None:
         roles = _assigned_roles(tx, object_id)
     else:
         roles = [(_EVERYWHERE, actions) for actions in actions_of(settings.operator_roles)]
-    return Permissions(roles, _lacking(settings), is_operator=True)
+    return Permissions(roles, _withheld_actions(settings), is_operator=True)
 
 
 def _assigned_roles(tx: Tx, object_id: str) -> list[tuple[str, tuple[str, ...]]]:
@@ -127,18 +127,18 @@ def actions_of_role(tx: Tx, role_id: str) -> tuple[str, ...]:
 
 
 def require(permissions: Permissions, request: Request) -> None:
-    """Check that a request is allowed, or is one whose response is filtered instead."""
-    if request.path.lower().endswith(_OWN):
+    """Raise a 403 unless the request is allowed, or is a list that is filtered instead."""
+    if request.path.lower().endswith(_OWN_PERMISSIONS_PATH):
         return
     action = action_of(request.method, request.path)
     if _is_filtered_list(request):
         is_allowed = permissions.has_role_in(request.path.split("/")[2])
     elif not request.path.lower().startswith("/subscriptions/"):
         # The tenant's own lists and Resource Graph need no role.
-        is_allowed = not _is_among(action, permissions.lacking)
-    elif _is_among(action, _POLLS):
+        is_allowed = not _matches_any(action, permissions.lacking)
+    elif _matches_any(action, _POLLS):
         has_role = permissions.has_role_in(request.path.split("/")[2])
-        is_allowed = has_role and not _is_among(action, permissions.lacking)
+        is_allowed = has_role and not _matches_any(action, permissions.lacking)
     else:
         is_allowed = permissions.allow(action, request.path)
     if not is_allowed:
@@ -156,21 +156,22 @@ def filter_list(call: Call, response: Response) -> Response:
     permissions, body = permissions_of(call), json.loads(response.body)
     list_action = action_of("GET", call.request.path)
 
-    def is_shown(entry: dict[str, Any]) -> bool:
+    def is_shown(resource: dict[str, Any]) -> bool:
         # The two actions differ for deleted HSMs and vaults, whose ids contain a location.
-        actions = {list_action, action_of("GET", entry["id"])}
-        return all(permissions.allow(action, entry["id"]) for action in actions)
+        actions = {list_action, action_of("GET", resource["id"])}
+        return all(permissions.allow(action, resource["id"]) for action in actions)
 
-    body["value"] = [entry for entry in body["value"] if is_shown(entry)]
+    body["value"] = [resource for resource in body["value"] if is_shown(resource)]
     return replace(response, body=json.dumps(body, separators=(",", ":")).encode())
 
 
 def _allows(roles: Iterable[Iterable[str]], action: str) -> bool:
-    if _is_among(action, _QUERIES):
+    """Return whether any of the roles, each given by its actions, allows an action."""
+    if _matches_any(action, _QUERIES):
         action = f"{action.removesuffix('/action')}/read"
     allowed = [pattern for role in roles for pattern in role]
     # In a role definition `/*/` may also stand for no segment.
-    return _is_among(action, [*allowed, *(one.replace("/*/", "/") for one in allowed)])
+    return _matches_any(action, [*allowed, *(pattern.replace("/*/", "/") for pattern in allowed)])
 
 
 def refusal(request: Request) -> LabFault:
@@ -188,7 +189,7 @@ def refusal(request: Request) -> LabFault:
 def require_assignable(call: Call, identities: Iterable[str]) -> None:
     """Check that the operator may attach these identities to a resource."""
     for identity in identities:
-        require_linked(call, _ASSIGN, identity)
+        require_linked(call, _ASSIGN_IDENTITY, identity)
 
 
 def require_linked(call: Call, action: str, scope: str) -> None:
@@ -214,26 +215,29 @@ def action_of(method: str, path: str) -> str:
     """Return the action that a request needs."""
     _, has_provider, tail = path.strip("/").rpartition("providers/")
     parts = tail.split("/") if has_provider else ["Microsoft.Resources", *tail.split("/")]
-    namespace, rest = parts[0], parts[1:]
-    last = [rest[-1]] if method == "POST" and rest else []
-    types = rest[: len(rest) - len(last) : 2]
-    return "/".join([namespace, *types, *last, _VERBS.get(method, "action")])
+    namespace, segments = parts[0], parts[1:]
+    types = segments[::2]
+    if method == "POST" and segments:
+        # The last segment of a POST names the action, not a resource.
+        types = [*segments[:-1:2], segments[-1]]
+    return "/".join([namespace, *types, _VERBS.get(method, "action")])
 
 
-def _lacking(settings: Settings) -> list[str]:
-    named = (one.strip() for one in settings.operator_lacks.split(","))
-    return [one for one in named if "/" in one or "*" in one]  # the others are roles
+def _withheld_actions(settings: Settings) -> list[str]:
+    names = (name.strip() for name in settings.operator_lacks.split(","))
+    return [name for name in names if "/" in name or "*" in name]  # the others are roles
 
 
-def _is_among(action: str, patterns: Iterable[str]) -> bool:
+def _matches_any(action: str, patterns: Iterable[str]) -> bool:
     return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
 
 
-def _permissions(call: Call) -> Response:
+def _list_permissions(call: Call) -> Response:
     permissions = permissions_of(call)
-    rest = {"notActions": permissions.lacking, "dataActions": [], "notDataActions": []}
+    shared_members = {"notActions": permissions.lacking, "dataActions": [], "notDataActions": []}
     roles = [
-        {"actions": list(actions), **rest} for actions in permissions.actions_at(call.request.path)
+        {"actions": list(actions), **shared_members}
+        for actions in permissions.actions_at(call.request.path)
     ]
     return json_response(200, {"value": roles})
 
@@ -241,4 +245,4 @@ def _permissions(call: Call) -> Response:
 _PERMISSIONS: Final = (
     "/subscriptions/[^/]+(/resourceGroups/.+)?/providers/Microsoft\\.Authorization/permissions"
 )
-ROUTES: Final = arm_routes(("GET", _PERMISSIONS, _permissions))
+ROUTES: Final = arm_routes(("GET", _PERMISSIONS, _list_permissions))

@@ -1,8 +1,8 @@
-"""Role assignments of Resource Manager.
+"""Role definitions and role assignments of Resource Manager.
 
-A handful of built-in roles exist. An assignment at a storage account or container gives its
-blob roles, `hsm.vault_access` reads those of vaults; both count after `azure_role_delay`. `rights`
-decides what the operator may do with Resource Manager itself.
+Only a few built-in roles exist. A blob role that is assigned at a storage account or container is
+granted there, and `hsm.vault_access` reads the assignments of vaults; both take effect after
+`azure_role_delay`. `rights` decides what the operator may do in Resource Manager itself.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ ROLES: Final = {
     **BLOB_ROLES,
     **built_in_roles.NAMES,
 }
-_KEPT: Final = ("condition", "conditionVersion", "description")
+_OPTIONAL_PROPERTIES: Final = ("condition", "conditionVersion", "description")
 """Properties that are stored and shown. A condition is not evaluated."""
-_ROLE_NAME: Final = re.compile(r"(?i)roleName\s+eq\s+'([^']+)'")
-_PRINCIPAL: Final = re.compile(r"(?i)(principalId|assignedTo)[\s(]+(?:eq\s+)?'([^']+)'")
+_ROLE_NAME_FILTER: Final = re.compile(r"(?i)roleName\s+eq\s+'([^']+)'")
+_PRINCIPAL_FILTER: Final = re.compile(r"(?i)(principalId|assignedTo)[\s(]+(?:eq\s+)?'([^']+)'")
 _DEFINITIONS: Final = "/providers/Microsoft.Authorization/roleDefinitions"
 
 
@@ -54,7 +54,7 @@ def define(tx: Tx, role_name: str, actions: Iterable[str]) -> None:
     tx.put(rights.CUSTOM_ROLE, guid, {"name": role_name, "actions": list(actions)})
 
 
-def _definition(tx: Tx, subscription: str, guid: str) -> dict[str, Any]:
+def _render_definition(tx: Tx, subscription: str, guid: str) -> dict[str, Any]:
     actions = list(rights.actions_of_role(tx, guid))
     properties: dict[str, Any] = {
         "roleName": _role_names(tx)[guid],
@@ -68,47 +68,52 @@ def _definition(tx: Tx, subscription: str, guid: str) -> dict[str, Any]:
     return resource(f"/subscriptions/{subscription}{_DEFINITIONS}/{guid}", properties=properties)
 
 
-def _subscription(call: Call) -> str:
+def _requested_subscription(call: Call) -> str:
     parts = call.request.path.split("/")
     return parts[2] if len(parts) > 2 and parts[1].lower() == "subscriptions" else ""  # noqa: PLR2004 - /subscriptions/ID
 
 
 def _list_definitions(call: Call) -> Response:
-    found = _ROLE_NAME.search(call.request.query.get("$filter", ""))
+    name_filter = _ROLE_NAME_FILTER.search(call.request.query.get("$filter", ""))
     guids = [
-        guid for guid, name in _role_names(call.tx).items() if found is None or name == found[1]
+        guid
+        for guid, name in _role_names(call.tx).items()
+        if name_filter is None or name == name_filter[1]
     ]
-    subscription = _subscription(call)
-    return json_response(200, {"value": [_definition(call.tx, subscription, one) for one in guids]})
+    subscription = _requested_subscription(call)
+    return json_response(
+        200, {"value": [_render_definition(call.tx, subscription, guid) for guid in guids]}
+    )
 
 
 def _get_definition(call: Call) -> Response:
     guid = call.match["name"].lower()
     if guid not in _role_names(call.tx):
         raise LabFault(404, "RoleDefinitionDoesNotExist", f"The role '{guid}' does not exist.")
-    return json_response(200, _definition(call.tx, _subscription(call), guid))
+    return json_response(200, _render_definition(call.tx, _requested_subscription(call), guid))
 
 
-def _shown(one: dict[str, Any]) -> dict[str, Any]:
+def _render_assignment(assignment: dict[str, Any]) -> dict[str, Any]:
     properties = {
-        "roleDefinitionId": one["definition"],
-        "principalId": one["principal"],
-        "principalType": one.get("type", "ServicePrincipal"),
-        "scope": one["scope"],
-        **{name: one.get(name) for name in _KEPT},
+        "roleDefinitionId": assignment["definition"],
+        "principalId": assignment["principal"],
+        "principalType": assignment.get("type", "ServicePrincipal"),
+        "scope": assignment["scope"],
+        **{name: assignment.get(name) for name in _OPTIONAL_PROPERTIES},
     }
-    arm_id = f"{one['scope']}/providers/Microsoft.Authorization/roleAssignments/{one['name']}"
+    arm_id = f"{assignment['scope']}/providers/Microsoft.Authorization/roleAssignments/{assignment['name']}"
     return resource(arm_id, properties=properties)
 
 
-def _scope(call: Call) -> str:
+def _requested_scope(call: Call) -> str:
     return call.request.path[: call.match.start("tail")] or "/"
 
 
 def _put(call: Call) -> Response:
     properties = call.request.json_object().get("properties") or {}
     definition = str(properties.get("roleDefinitionId") or "")
-    role, scope = definition.rsplit("/", 1)[-1].lower(), _scope(call)
+    role = definition.rsplit("/", 1)[-1].lower()
+    scope = _requested_scope(call)
     if role not in _role_names(call.tx):
         raise LabFault(
             404, "RoleDefinitionDoesNotExist", f"The specified role '{role}' does not exist."
@@ -119,51 +124,52 @@ def _put(call: Call) -> Response:
         "definition": definition,
         "principal": str(properties.get("principalId") or "").lower(),
         "type": properties.get("principalType") or "ServicePrincipal",
-        **{name: properties.get(name) for name in _KEPT},
+        **{name: properties.get(name) for name in _OPTIONAL_PROPERTIES},
         "scope": scope,
         "from_ms": call.tx.now_ms + int(call.lab.settings.azure_role_delay * 1000),
     }
     if entra.is_deleted(call.tx, document["principal"]):
         text = f"The directory has no principal {document['principal']}."
         raise LabFault(400, "PrincipalNotFound", text)
-    for _, one in call.tx.find(ASSIGNMENT):
+    for _, existing in call.tx.find(ASSIGNMENT):
         if all(
-            one[part].lower() == document[part].lower() for part in ("role", "principal", "scope")
+            existing[part].lower() == document[part].lower()
+            for part in ("role", "principal", "scope")
         ):
             raise LabFault(409, "RoleAssignmentExists", "The role assignment already exists.")
     call.tx.put(ASSIGNMENT, document["name"], document)
     if role in BLOB_ROLES:
         principal, from_ms = document["principal"], document["from_ms"]
-        for place in _blob_places(call.tx, scope):
-            blob.grant_role(call.tx, place, principal, BLOB_ROLES[role], from_ms=from_ms)
+        for blob_scope in _blob_scopes(call.tx, scope):
+            blob.grant_role(call.tx, blob_scope, principal, BLOB_ROLES[role], from_ms=from_ms)
     call.effect, call.target = "arm.role.assign", f"{scope} {document['principal']}"
-    return json_response(201, _shown(document))
+    return json_response(201, _render_assignment(document))
 
 
 def _get(call: Call) -> Response:
-    found = call.tx.get(ASSIGNMENT, call.match["name"].lower())
-    if found is None or not is_same(call.request.path, found["scope"]):
+    assignment = call.tx.get(ASSIGNMENT, call.match["name"].lower())
+    if assignment is None or not is_same(call.request.path, assignment["scope"]):
         raise LabFault(404, "RoleAssignmentNotFound", "The role assignment was not found.")
-    return json_response(200, _shown(found))
+    return json_response(200, _render_assignment(assignment))
 
 
 def assign_blobs(tx: Tx, account_id: str, principal: str) -> None:
-    """Let a principal write the blobs of an account, at once."""
+    """Let a principal write the blobs of an account, with immediate effect."""
     assign(tx, "Storage Blob Data Contributor", principal, account_id)
 
 
 def revoke_all(tx: Tx, principal: str) -> None:
     """Delete all of a principal's own assignments."""
-    for key, one in list(tx.find(ASSIGNMENT)):
-        if one["principal"] == principal.lower():
+    for key, assignment in list(tx.find(ASSIGNMENT)):
+        if assignment["principal"] == principal.lower():
             tx.delete(ASSIGNMENT, key)
-            if one["role"] in BLOB_ROLES:
-                for place in _blob_places(tx, one["scope"]):
-                    blob.revoke_roles(tx, place, principal)
+            if assignment["role"] in BLOB_ROLES:
+                for blob_scope in _blob_scopes(tx, assignment["scope"]):
+                    blob.revoke_roles(tx, blob_scope, principal)
 
 
 def assign(tx: Tx, role_name: str, principal: str, scope: str) -> None:
-    """Give a principal or a group a role, at once."""
+    """Assign a role to a principal or a group, with immediate effect."""
     (role,) = (guid for guid, name in _role_names(tx).items() if name == role_name)
     name = str(uuid.uuid5(uuid.NAMESPACE_URL, f"{scope} {principal} {role}".lower()))
     group = tx.get(entra.GROUP_KIND, principal)
@@ -179,31 +185,35 @@ def assign(tx: Tx, role_name: str, principal: str, scope: str) -> None:
     tx.put(ASSIGNMENT, name, document)
     if role not in BLOB_ROLES:
         return
-    for place in _blob_places(tx, scope):
+    for blob_scope in _blob_scopes(tx, scope):
         for member in group["members"] if group else [principal]:
-            blob.grant_role(tx, place, member, BLOB_ROLES[role])
+            blob.grant_role(tx, blob_scope, member, BLOB_ROLES[role])
 
 
-def _blob_places(tx: Tx, scope: str) -> list[str]:
+def _blob_scopes(tx: Tx, scope: str) -> list[str]:
     """Return the names of the storage accounts in a scope, or `ACCOUNT/CONTAINER`."""
-    above, _, container = scope.lower().partition("/blobservices/default/containers/")
-    accounts = [account for _, account in tx.find(blob.ARM_ACCOUNTS, above)]
-    names = [account["name"] for account in accounts if covers(above, account["id"])]
+    account_scope, _, container = scope.lower().partition("/blobservices/default/containers/")
+    accounts = [account for _, account in tx.find(blob.ARM_ACCOUNTS, account_scope)]
+    names = [account["name"] for account in accounts if covers(account_scope, account["id"])]
     return [f"{name}/{container}" for name in names] if container else names
 
 
 def _list(call: Call) -> Response:
-    scope, principals = _scope(call), set[str]()
-    if asked := _PRINCIPAL.search(call.request.query.get("$filter", "")):
-        has_groups = asked[1].lower() == "assignedto"
-        principals = entra.with_groups(call.tx, asked[2]) if has_groups else {asked[2].lower()}
-    found = [
-        _shown(one)
-        for _, one in call.tx.find(ASSIGNMENT)
-        if (covers(one["scope"], scope) or covers(scope, one["scope"]))
-        and (not principals or one["principal"] in principals)
-    ]
-    return json_response(200, {"value": found})
+    """List the assignments at, above and below a scope, optionally for one principal."""
+    scope = _requested_scope(call)
+    principal_filter = _PRINCIPAL_FILTER.search(call.request.query.get("$filter", ""))
+    if principal_filter is None:
+        principals = set()
+    elif principal_filter[1].lower() == "assignedto":
+        principals = entra.with_groups(call.tx, principal_filter[2])
+    else:
+        principals = {principal_filter[2].lower()}
+    assignments = []
+    for _, assignment in call.tx.find(ASSIGNMENT):
+        is_related = covers(assignment["scope"], scope) or covers(scope, assignment["scope"])
+        if is_related and (not principals or assignment["principal"] in principals):
+            assignments.append(_render_assignment(assignment))
+    return json_response(200, {"value": assignments})
 
 
 def _list_schedules(_: Call) -> Response:
@@ -214,15 +224,15 @@ def _list_schedules(_: Call) -> Response:
 
 
 def _delete(call: Call) -> Response:
-    found = call.tx.get(ASSIGNMENT, call.match["name"].lower())
-    if found is None or not is_same(call.request.path, found["scope"]):
+    assignment = call.tx.get(ASSIGNMENT, call.match["name"].lower())
+    if assignment is None or not is_same(call.request.path, assignment["scope"]):
         return Response(204)
-    call.tx.delete(ASSIGNMENT, found["name"])
-    if found["role"] in BLOB_ROLES:
-        for place in _blob_places(call.tx, found["scope"]):
-            blob.revoke_roles(call.tx, place, found["principal"])
-    call.effect, call.target = "arm.role.delete", f"{found['scope']} {found['principal']}"
-    return json_response(200, _shown(found))
+    call.tx.delete(ASSIGNMENT, assignment["name"])
+    if assignment["role"] in BLOB_ROLES:
+        for blob_scope in _blob_scopes(call.tx, assignment["scope"]):
+            blob.revoke_roles(call.tx, blob_scope, assignment["principal"])
+    call.effect, call.target = "arm.role.delete", f"{assignment['scope']} {assignment['principal']}"
+    return json_response(200, _render_assignment(assignment))
 
 
 _AUTHORIZATION: Final = "(/subscriptions/.*)?(?P<tail>/providers/Microsoft\\.Authorization"

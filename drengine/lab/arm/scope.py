@@ -1,8 +1,8 @@
-"""Subscription and resource groups: the scope of every request to Resource Manager.
+"""Subscriptions and resource groups: the scope of every request to Resource Manager.
 
-The estate names its subscriptions, and their ids follow from that of the first. In an unreadable
-one the operator has no role. Groups are those of the estate and those that a client makes with PUT;
-`resource_groups` deletes them.
+The estate names its subscriptions, and their ids are derived from the id of the main one. In an
+unreadable subscription the operator has no role. Resource groups come from the estate or from a
+client's PUT; `resource_groups` deletes them.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ _SCOPE: Final = re.compile(
     r"/subscriptions/(?P<subscription>[^/]+)(/resourceGroups/(?P<group>[^/]+)(?P<rest>/.*)?)?",
     re.IGNORECASE,
 )
-_NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
-_PERMITTED: Final = (
+_GROUP_NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
+_PERMITTED_PROVIDERS: Final = (
     "Microsoft.Authorization",
     "microsoft.insights",
     "Microsoft.Resources",
@@ -37,75 +37,86 @@ _PERMITTED: Final = (
 """The lab's providers that a restricted subscription, such as a student's, may use."""
 
 STANDBY_GROUP: Final = "standby"
-"""The resource group that the standby's subscription has from the beginning."""
+"""The resource group that the standby's subscription has from the start."""
 
 
-def subscription_id(first: str, name: str) -> str:
-    """Return the id of a named subscription of the lab whose first one has the id `first`."""
+def subscription_id(main_id: str, name: str) -> str:
+    """Return the id of the subscription `name`, derived from the main subscription's id."""
     if name.lower() == MAIN:
-        return first
-    # labs on disk have resources in the standby's, whose id has no name in it
-    seed = first if name.lower() == STANDBY else f"{first}/{name.lower()}"
+        return main_id
+    # The standby's id isn't derived from its name, because stored labs have resources under it.
+    seed = main_id if name.lower() == STANDBY else f"{main_id}/{name.lower()}"
     return str(uuid.uuid5(uuid.NAMESPACE_URL, seed))
 
 
 def subscription_of(path: str) -> str:
     """Return the subscription of a path or resource id in lower case; empty if it has none."""
-    found = _SCOPE.match(path)
-    return found["subscription"].lower() if found else ""
+    match = _SCOPE.match(path)
+    return match["subscription"].lower() if match else ""
 
 
-def add_subscription(tx: Tx, one: SubscriptionSpec) -> str:
-    """Make a subscription known, unless it is; return its id."""
-    key = subscription_id(_first(tx), one.name)
+def add_subscription(tx: Tx, subscription: SubscriptionSpec) -> str:
+    """Register a subscription unless it exists, and return its id."""
+    key = subscription_id(_main_subscription_id(tx), subscription.name)
     if tx.get(SUBSCRIPTION, key) is None:
-        kind = {"kind": one.kind} if one.kind else {}
-        tx.put(SUBSCRIPTION, key, {"id": key, "name": one.name, "readable": one.readable, **kind})
+        document = {"id": key, "name": subscription.name, "readable": subscription.readable}
+        if subscription.kind:
+            document["kind"] = subscription.kind
+        tx.put(SUBSCRIPTION, key, document)
     return key
 
 
 def subscriptions(tx: Tx) -> list[dict[str, Any]]:
     """Return id, name and `readable` of the tenant's subscriptions, the operator's first.
 
-    The standby's is among them once the estate names it or it has an HSM.
+    The standby's subscription is included only if the estate names it or it has an HSM.
     """
-    first, second = (_built_in(tx, name) for name in (MAIN, STANDBY))
-    found = {first["id"]: first, **dict(tx.find(SUBSCRIPTION))}
-    if tx.count("arm.hsm", f"/subscriptions/{second['id']}/"):
-        found.setdefault(second["id"], second)
-    return sorted(found.values(), key=lambda one: (one["name"] != MAIN, one["name"]))
+    main, standby = (_built_in_subscription(tx, name) for name in (MAIN, STANDBY))
+    by_id = {main["id"]: main, **dict(tx.find(SUBSCRIPTION))}
+    if tx.count("arm.hsm", f"/subscriptions/{standby['id']}/"):
+        by_id.setdefault(standby["id"], standby)
+    return sorted(
+        by_id.values(),
+        key=lambda subscription: (subscription["name"] != MAIN, subscription["name"]),
+    )
 
 
-def _built_in(tx: Tx, name: str) -> dict[str, Any]:
-    return {"id": subscription_id(_first(tx), name), "name": name, "readable": True}
+def _built_in_subscription(tx: Tx, name: str) -> dict[str, Any]:
+    return {"id": subscription_id(_main_subscription_id(tx), name), "name": name, "readable": True}
 
 
 def find_subscription(tx: Tx, subscription: str) -> dict[str, Any] | None:
     """Return id, name and `readable` of the subscription with an id, None if there is none."""
     key = subscription.lower()
-    built_in = (_built_in(tx, name) for name in (MAIN, STANDBY))
-    return tx.get(SUBSCRIPTION, key) or next((x for x in built_in if x["id"].lower() == key), None)
+    stored = tx.get(SUBSCRIPTION, key)
+    if stored:
+        return stored
+    for name in (MAIN, STANDBY):
+        built_in = _built_in_subscription(tx, name)
+        if built_in["id"].lower() == key:
+            return built_in
+    return None
 
 
 def is_readable(tx: Tx, resource_id: str) -> bool:
     """Return whether the operator has a role in the subscription of a resource."""
-    found = find_subscription(tx, subscription_of(resource_id))
-    return bool(found and found["readable"])
+    subscription = find_subscription(tx, subscription_of(resource_id))
+    return bool(subscription and subscription["readable"])
 
 
 def standby_group(tx: Tx) -> str:
     """Return the id of the resource group for a standby in another subscription."""
     name = (tx.get(META, ESTATE) or {}).get("standby_subscription", STANDBY)
-    return f"/subscriptions/{subscription_id(_first(tx), name)}/resourceGroups/{STANDBY_GROUP}"
+    return f"/subscriptions/{subscription_id(_main_subscription_id(tx), name)}/resourceGroups/{STANDBY_GROUP}"
 
 
 def group_key(tx: Tx, subscription: str, name: str) -> str:
-    """Return under which key something of a subscription is stored, such as a resource group."""
-    is_first = subscription.lower() == _first(tx).lower()
-    return (name if is_first else f"{subscription}/{name}").lower()
+    """Return the store key of a name within a subscription, such as a resource group's."""
+    is_main = subscription.lower() == _main_subscription_id(tx).lower()
+    return (name if is_main else f"{subscription}/{name}").lower()
 
 
-def _first(tx: Tx) -> str:
+def _main_subscription_id(tx: Tx) -> str:
     return str((tx.get(META, ESTATE) or {}).get("subscription", ""))
 
 
@@ -128,24 +139,25 @@ def require(call: Call) -> None:
 
     A request about a group itself is left to its own handler.
     """
-    tx, request, permissions = call.tx, call.request, rights.permissions_of(call)
-    found = _SCOPE.match(request.path)
-    if found is None:
+    tx, request = call.tx, call.request
+    permissions = rights.permissions_of(call)
+    match = _SCOPE.match(request.path)
+    if match is None:
         rights.require(permissions, request)
         return
-    subscription = find_subscription(tx, found["subscription"])
+    subscription = find_subscription(tx, match["subscription"])
     if subscription is None:
         raise LabFault(
             404,
             "SubscriptionNotFound",
-            f"The subscription '{found['subscription']}' could not be found.",
+            f"The subscription '{match['subscription']}' could not be found.",
         )
     if _is_hidden(subscription, permissions):
         raise rights.refusal(request)
     rights.require(permissions, request)
     _require_usable(subscription, request)
-    if found["rest"] and tx.get(GROUP, group_key(tx, subscription["id"], found["group"])) is None:
-        raise missing_group(found["group"])
+    if match["rest"] and tx.get(GROUP, group_key(tx, subscription["id"], match["group"])) is None:
+        raise missing_group(match["group"])
 
 
 def _require_usable(subscription: dict[str, Any], request: Request) -> None:
@@ -170,12 +182,12 @@ def _require_usable(subscription: dict[str, Any], request: Request) -> None:
             "namespace. Please use a different subscription.",
         )
     namespace = tail.partition("/")[0]
-    if kind == RESTRICTED and namespace.lower() not in map(str.lower, _PERMITTED):
+    if kind == RESTRICTED and namespace.lower() not in map(str.lower, _PERMITTED_PROVIDERS):
         raise LabFault(
             400,
             "DisallowedProvider",
             f"The operation is not permitted for namespace '{namespace}'. List of permitted "
-            f"provider namespaces is '{','.join(_PERMITTED)}'.",
+            f"provider namespaces is '{','.join(_PERMITTED_PROVIDERS)}'.",
         )
 
 
@@ -190,9 +202,9 @@ def missing_group(name: str) -> LabFault:
 
 
 def add_groups(tx: Tx, names: Iterable[str], location: str, subscription: str = "") -> None:
-    """Make resource groups known that are not yet; by default in the first subscription."""
+    """Create the resource groups that don't exist yet; by default in the main subscription."""
     for name in names:
-        key = group_key(tx, subscription or _first(tx), name)
+        key = group_key(tx, subscription or _main_subscription_id(tx), name)
         if tx.get(GROUP, key) is None:
             tx.put(GROUP, key, {"name": name, "location": location, "tags": {}})
 
@@ -200,8 +212,8 @@ def add_groups(tx: Tx, names: Iterable[str], location: str, subscription: str = 
 def put_group(
     tx: Tx, subscription: str, name: str, body: dict[str, Any]
 ) -> tuple[dict[str, Any], bool]:
-    """Write a group as a PUT wants it; return its document and whether it is new."""
-    if not _NAME.fullmatch(name):
+    """Create or update a resource group from a PUT; return it and whether it is new."""
+    if not _GROUP_NAME.fullmatch(name):
         raise LabFault(400, "InvalidResourceGroup", f"The name '{name}' is not valid for a group.")
     location = region_key(str(body.get("location") or ""))
     if not location:
@@ -214,7 +226,7 @@ def put_group(
             "InvalidResourceGroupLocation",
             f"The resource group '{name}' already exists in location '{old['location']}'.",
         )
-    kept = old["name"] if old else name
-    document = {"name": kept, "location": location, "tags": body.get("tags") or {}}
+    stored_name = old["name"] if old else name
+    document = {"name": stored_name, "location": location, "tags": body.get("tags") or {}}
     tx.put(GROUP, key, document)
     return document, old is None

@@ -12,7 +12,10 @@ TAGS_PATH: Final = r"/providers/Microsoft\.Resources/tags/default"
 
 
 def merge_requested_tags(call: Call, present: Mapping[str, str] | None) -> dict[str, str]:
-    """Return a resource's tags together with those of the request."""
+    """Return a resource's tags merged with those of a request, as from `az tag update`.
+
+    Any operation other than a merge is a 400.
+    """
     body = call.request.json_object()
     if str(body.get("operation")).lower() != "merge":
         raise LabFault(400, "InvalidParameterValue", "The lab only merges tags.")

@@ -13,22 +13,27 @@ from drengine.lab.service import Lab
 from drengine.lab.spec import EstateSpec, VaultSpec
 from drengine.lab.store import Tx
 
-_USES: tuple[str, ...] = ("get", "wrapKey", "unwrapKey")
+_INSTANCE_KEY_PERMISSIONS: tuple[str, ...] = ("get", "wrapKey", "unwrapKey")
 
 
-def build(lab: Lab, tx: Tx, spec: EstateSpec, group_id: str, who: dict[str, list[str]]) -> None:
-    """Write the vaults, and in each its keys or those of the vault that it is a copy of.
+def build(
+    lab: Lab, tx: Tx, spec: EstateSpec, group_id: str, principals: dict[str, list[str]]
+) -> None:
+    """Create the vaults of an estate, each with its own keys and those that it copies.
 
-    `who` has the object ids of `operators` and `instances`.
+    `principals` has the object ids of `operators` and `instances`. Operators may do everything with
+    keys. Instances may use the keys of each vault that has any.
     """
-    for one in spec.vaults:
-        may: dict[str, tuple[str, ...]] = dict.fromkeys(who["operators"], ("all",))
-        if one.keys or one.copy_of:
-            may |= dict.fromkeys(who["instances"], _USES)
-        vaults.write(tx, _resource(lab, one, group_id, may))
-    for one in spec.vaults:
-        for key in one.keys:
-            made = [
+    for vault in spec.vaults:
+        key_permissions: dict[str, tuple[str, ...]] = dict.fromkeys(
+            principals["operators"], ("all",)
+        )
+        if vault.keys or vault.copy_of:
+            key_permissions |= dict.fromkeys(principals["instances"], _INSTANCE_KEY_PERMISSIONS)
+        vaults.write(tx, _resource_from_spec(lab, vault, group_id, key_permissions))
+    for vault in spec.vaults:
+        for key in vault.keys:
+            versions = [
                 keystore.new_version(
                     key.kty,
                     keystore.generate_material(lab, key.kty, key.size, key.crv),
@@ -37,37 +42,38 @@ def build(lab: Lab, tx: Tx, spec: EstateSpec, group_id: str, who: dict[str, list
                 for number in range(key.versions)
             ]
             for holder in spec.vaults:
-                if one.name in (holder.name, holder.copy_of):
+                if vault.name in (holder.name, holder.copy_of):
                     name = keystore.key_id(vaults.stored_name(holder.name), key.name)
-                    tx.put(keystore.KEY, name, {"name": key.name, "versions": made})
+                    tx.put(keystore.KEY, name, {"name": key.name, "versions": versions})
 
 
-def _resource(
-    lab: Lab, one: VaultSpec, group_id: str, may: dict[str, tuple[str, ...]]
+def _resource_from_spec(
+    lab: Lab, vault: VaultSpec, group_id: str, key_permissions: dict[str, tuple[str, ...]]
 ) -> dict[str, Any]:
     policies = [
         {"tenantId": lab.tenant, "objectId": principal, "permissions": {"keys": list(granted)}}
-        for principal, granted in may.items()
+        for principal, granted in key_permissions.items()
     ]
     sku = {"family": "A", "name": "premium"}  # its keys are those of an HSM
     properties: dict[str, Any] = {"accessPolicies": policies, "sku": sku}
-    if one.purge_protection:
+    if vault.purge_protection:
         properties["enablePurgeProtection"] = True
-    body = {"location": one.location, "properties": properties}
-    return vaults.resource(lab.tenant, f"{group_id}/providers/{vaults.PROVIDER}/{one.name}", body)
+    body = {"location": vault.location, "properties": properties}
+    return vaults.resource(lab.tenant, f"{group_id}/providers/{vaults.PROVIDER}/{vault.name}", body)
 
 
 def hosts_of_key(spec: EstateSpec, vault: str, key: str, location: str) -> list[str]:
     """Return the stored names of the vaults that have a key; the last one protects an instance.
 
-    That is the one in the instance's region, or the one that is named for it.
+    That last vault is the one in the instance's region `location`, or else the one named `vault`.
     """
-    by_name = {one.name: one for one in spec.vaults}
-    found = [
-        one
-        for one in spec.vaults
-        for source in (one, by_name.get(one.copy_of))
-        if source is not None and any(each.name == key for each in source.keys)
-    ]
-    found.sort(key=lambda one: (one.location == location, one.name == vault))
-    return [vaults.stored_name(one.name) for one in found]
+    by_name = {vault_spec.name: vault_spec for vault_spec in spec.vaults}
+    holders = []
+    for holder in spec.vaults:
+        for source in (holder, by_name.get(holder.copy_of)):
+            if source is None:
+                continue
+            if any(key_spec.name == key for key_spec in source.keys):
+                holders.append(holder)
+    holders.sort(key=lambda holder: (holder.location == location, holder.name == vault))
+    return [vaults.stored_name(holder.name) for holder in holders]

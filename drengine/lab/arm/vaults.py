@@ -21,7 +21,7 @@ from drengine.lab.store import Tx
 
 DELETED: Final = "arm.vault.deleted"
 PROVIDER: Final = "Microsoft.KeyVault/vaults"
-_TAKEN: Final = (
+_NAME_RESERVED_MESSAGE: Final = (
     "A vault with the same name already exists in deleted state. "
     "You need to either recover or purge existing key vault."
 )
@@ -36,21 +36,23 @@ def stored_name(name: str) -> str:
     return f"{name.lower()}{state.VAULT_MARK}"
 
 
-def _find(call: Call) -> dict[str, Any]:
+def _require_vault(call: Call) -> dict[str, Any]:
     missing = not_found("vaults", call.match["group"], call.match["name"])
     return call.tx.require(VAULT, _arm_id(call).lower(), missing)
 
 
-def _resource(call: Call, body: dict[str, Any], old: dict[str, Any] | None) -> dict[str, Any]:
+def _resource_from_request(
+    call: Call, body: dict[str, Any], old: dict[str, Any] | None
+) -> dict[str, Any]:
     return resource(call.lab.tenant, old["id"] if old else _arm_id(call), body, old)
 
 
 def resource(
     tenant: str, arm_id: str, body: dict[str, Any], old: dict[str, Any] | None = None
 ) -> dict[str, Any]:
-    """Return the resource that a request makes of a vault, or of nothing."""
+    """Return a vault's resource: a request's body applied to `old`, or to the defaults."""
     requested = body.get("properties") or {}
-    before = old["properties"] if old else {}
+    old_properties = old["properties"] if old else {}
     defaults = {
         "sku": {"family": "A", "name": "standard"},
         "tenantId": tenant,
@@ -63,7 +65,7 @@ def resource(
         "enableRbacAuthorization": False,
         "publicNetworkAccess": "Enabled",
     }
-    given = {
+    changes = {
         name: part
         for name, part in requested.items()
         if part is not None and name not in {"createMode", "vaultUri", "provisioningState"}
@@ -77,8 +79,8 @@ def resource(
         "tags": body.get("tags") or (old or {}).get("tags", {}),
         "properties": {
             **defaults,
-            **before,
-            **given,
+            **old_properties,
+            **changes,
             "vaultUri": f"https://{name.lower()}.vault.azure.net/",
             "provisioningState": "Succeeded",
         },
@@ -86,16 +88,17 @@ def resource(
 
 
 def _put(call: Call) -> Response:
-    body, name = call.request.json_object(), call.match["name"]
+    body = call.request.json_object()
+    name = call.match["name"]
     old = call.tx.get(VAULT, _arm_id(call).lower())
     if (body.get("properties") or {}).get("createMode") == "recover":
         return _recover(call)
     if old is None:
         if call.tx.get(DELETED, name.lower()) is not None:
-            raise LabFault(409, "ConflictError", _TAKEN)
+            raise LabFault(409, "ConflictError", _NAME_RESERVED_MESSAGE)
         if call.tx.get(state.HSM, stored_name(name)) is not None:
             raise LabFault(409, "VaultAlreadyExists", f"The vault name '{name}' is in use.")
-    resource = _resource(call, body, old["resource"] if old else None)
+    resource = _resource_from_request(call, body, old["resource"] if old else None)
     if not resource["location"]:
         raise LabFault(400, "LocationRequired", "The location property is required.")
     call.effect, call.target = "vault.put", resource["id"]
@@ -103,7 +106,7 @@ def _put(call: Call) -> Response:
 
 
 def write(tx: Tx, resource: dict[str, Any]) -> dict[str, Any]:
-    """Store a vault's resource, and open its data plane."""
+    """Store a vault's resource, create its data plane if it has none, and return the resource."""
     tx.put(VAULT, resource["id"].lower(), {"resource": resource})
     if tx.get(state.HSM, stored_name(resource["name"])) is None:
         vault = {
@@ -120,13 +123,15 @@ def write(tx: Tx, resource: dict[str, Any]) -> dict[str, Any]:
 
 
 def _patch(call: Call) -> Response:
-    resource = _resource(call, call.request.json_object(), _find(call)["resource"])
+    resource = _resource_from_request(
+        call, call.request.json_object(), _require_vault(call)["resource"]
+    )
     call.effect, call.target = "vault.update", resource["id"]
     return json_response(200, write(call.tx, resource))
 
 
 def _recover(call: Call) -> Response:
-    deleted = _find_deleted(call)
+    deleted = _require_deleted(call)
     call.tx.delete(DELETED, call.match["name"].lower())
     vault = call.tx.get(state.HSM, stored_name(call.match["name"])) or {}
     state.store(call.tx, {**vault, "phase": state.ACTIVE})
@@ -134,26 +139,26 @@ def _recover(call: Call) -> Response:
     return json_response(200, write(call.tx, deleted["resource"]))
 
 
-def _policies(call: Call) -> Response:
+def _change_access_policies(call: Call) -> Response:
     """Add to, replace or remove from the access policies."""
-    found = _find(call)["resource"]
+    vault = _require_vault(call)["resource"]
     requested = (call.request.json_object().get("properties") or {}).get("accessPolicies") or []
-    names = {str(one.get("objectId")).lower() for one in requested}
-    kept = [
-        one
-        for one in found["properties"]["accessPolicies"]
-        if str(one.get("objectId")).lower() not in names
+    object_ids = {str(policy.get("objectId")).lower() for policy in requested}
+    unaffected = [
+        policy
+        for policy in vault["properties"]["accessPolicies"]
+        if str(policy.get("objectId")).lower() not in object_ids
     ]
-    policies = kept if call.match["kind"].lower() == "remove" else [*kept, *requested]
-    found["properties"]["accessPolicies"] = policies
-    write(call.tx, found)
-    call.effect, call.target = "vault.policies", found["id"]
-    return json_response(200, {**found, "properties": {"accessPolicies": policies}})
+    policies = unaffected if call.match["kind"].lower() == "remove" else [*unaffected, *requested]
+    vault["properties"]["accessPolicies"] = policies
+    write(call.tx, vault)
+    call.effect, call.target = "vault.policies", vault["id"]
+    return json_response(200, {**vault, "properties": {"accessPolicies": policies}})
 
 
 def all_vaults(tx: Tx, prefix: str) -> list[dict[str, Any]]:
     """Return the resources of the vaults below a subscription or group."""
-    return [one["resource"] for _, one in tx.find(VAULT, prefix.lower())]
+    return [document["resource"] for _, document in tx.find(VAULT, prefix.lower())]
 
 
 def _list(call: Call) -> Response:
@@ -162,16 +167,16 @@ def _list(call: Call) -> Response:
 
 
 def _delete(call: Call) -> Response:
-    found = call.tx.get(VAULT, _arm_id(call).lower())
-    if found is None:
+    document = call.tx.get(VAULT, _arm_id(call).lower())
+    if document is None:
         return Response(204)
-    soft_delete(call.tx, found)
-    call.effect, call.target = "vault.delete", found["resource"]["id"]
+    soft_delete(call.tx, document)
+    call.effect, call.target = "vault.delete", document["resource"]["id"]
     return Response(200)
 
 
 def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
-    """Move a vault to the deleted ones."""
+    """Soft-delete a vault; its keys are kept until it is purged."""
     resource = document["resource"]
     days = int(resource["properties"]["softDeleteRetentionInDays"])
     tx.delete(VAULT, resource["id"].lower())
@@ -181,26 +186,26 @@ def soft_delete(tx: Tx, document: dict[str, Any]) -> None:
     state.store(tx, {**vault, "phase": state.DELETED})
 
 
-def _deleted_shown(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
+def _render_deleted_vault(call: Call, deleted: dict[str, Any]) -> dict[str, Any]:
     return render_deleted(call.match["subscription"], deleted, "Vaults")
 
 
-def _find_deleted(call: Call) -> dict[str, Any]:
+def _require_deleted(call: Call) -> dict[str, Any]:
     missing = LabFault(404, "DeletedVaultNotFound", "The specified deleted vault does not exist.")
     return call.tx.require(DELETED, call.match["name"].lower(), missing)
 
 
 def _list_deleted(call: Call) -> Response:
-    found = [
-        _deleted_shown(call, one)
-        for _, one in call.tx.find(DELETED)
-        if scope.is_same(call.request.path, one["resource"]["id"])
+    resources = [
+        _render_deleted_vault(call, deleted)
+        for _, deleted in call.tx.find(DELETED)
+        if scope.is_same(call.request.path, deleted["resource"]["id"])
     ]
-    return json_response(200, {"value": found})
+    return json_response(200, {"value": resources})
 
 
 def _purge(call: Call) -> Response:
-    deleted = _find_deleted(call)
+    deleted = _require_deleted(call)
     name = deleted["resource"]["name"]
     if deleted["resource"]["properties"].get("enablePurgeProtection"):
         raise LabFault(400, "MethodNotAllowed", f"The vault '{name}' is protected from purge.")
@@ -221,19 +226,23 @@ def _check_name(call: Call) -> Response:
     return json_response(200, {"nameAvailable": False, "reason": "AlreadyExists", "message": text})
 
 
-_KV: Final = "/providers/Microsoft\\.KeyVault"
-_ONE: Final = GROUP + _KV + "/vaults/(?P<name>[^/]+)"
-_DELETED: Final = SUBSCRIPTION + _KV + "/locations/[^/]+/deletedVaults/(?P<name>[^/]+)"
+_PROVIDER_PATH: Final = "/providers/Microsoft\\.KeyVault"
+_VAULT_PATH: Final = GROUP + _PROVIDER_PATH + "/vaults/(?P<name>[^/]+)"
+_DELETED: Final = SUBSCRIPTION + _PROVIDER_PATH + "/locations/[^/]+/deletedVaults/(?P<name>[^/]+)"
 ROUTES: Final = arm_routes(
-    ("GET", SUBSCRIPTION + _KV + "/vaults", _list),
-    ("GET", GROUP + _KV + "/vaults", _list),
-    ("GET", _ONE, lambda call: json_response(200, _find(call)["resource"])),
-    ("PUT", _ONE, _put),
-    ("PATCH", _ONE, _patch),
-    ("DELETE", _ONE, _delete),
-    ("PUT", _ONE + "/accessPolicies/(?P<kind>add|replace|remove)", _policies),
-    ("GET", SUBSCRIPTION + _KV + "/deletedVaults", _list_deleted),
-    ("GET", _DELETED, lambda call: json_response(200, _deleted_shown(call, _find_deleted(call)))),
+    ("GET", SUBSCRIPTION + _PROVIDER_PATH + "/vaults", _list),
+    ("GET", GROUP + _PROVIDER_PATH + "/vaults", _list),
+    ("GET", _VAULT_PATH, lambda call: json_response(200, _require_vault(call)["resource"])),
+    ("PUT", _VAULT_PATH, _put),
+    ("PATCH", _VAULT_PATH, _patch),
+    ("DELETE", _VAULT_PATH, _delete),
+    ("PUT", _VAULT_PATH + "/accessPolicies/(?P<kind>add|replace|remove)", _change_access_policies),
+    ("GET", SUBSCRIPTION + _PROVIDER_PATH + "/deletedVaults", _list_deleted),
+    (
+        "GET",
+        _DELETED,
+        lambda call: json_response(200, _render_deleted_vault(call, _require_deleted(call))),
+    ),
     ("POST", _DELETED + "/purge", _purge),
-    ("POST", SUBSCRIPTION + _KV + "/checkNameAvailability", _check_name),
+    ("POST", SUBSCRIPTION + _PROVIDER_PATH + "/checkNameAvailability", _check_name),
 )

@@ -13,14 +13,14 @@ from drengine.lab.azure_regions import NAMED_REGIONS
 from drengine.lab.http_messages import LabFault, Request
 from drengine.lab.settings import Settings
 
-KEY_VAULT: Final = (
+KEY_VAULT_VERSIONS: Final = (
     *("2015-06-01", "2016-10-01", "2018-02-14", "2019-09-01", "2021-10-01", "2022-07-01"),
     *("2023-02-01", "2023-07-01", "2024-11-01", "2025-05-01", "2026-02-01", "2026-05-15"),
     *("2026-12-01",),
 )
-SQL: Final = ("2014-04-01", "2021-11-01", "2023-08-01", "2025-01-01")
+SQL_VERSIONS: Final = ("2014-04-01", "2021-11-01", "2023-08-01", "2025-01-01")
 _PREVIEW: Final = re.compile(r"20(1[5-9]|2[0-6])-(0[1-9]|1[0-2])-\d\d-preview")
-"""Previews are many and come and go: any that could be one is taken."""
+"""Previews are many and short-lived, so any plausible preview version is accepted."""
 _NEWER_ACTIONS: Final = re.compile(
     r"/(validateAzureKeyVaultEncryptionKey|reevaluateInaccessibleDatabaseState)$", re.IGNORECASE
 )
@@ -31,26 +31,33 @@ _PROVIDER: Final = re.compile(
 
 
 def require(settings: Settings, request: Request) -> None:
-    """Check that the request's API version is offered."""
+    """Refuse a Resource Manager request whose API version isn't offered.
+
+    The lab offers the versions that the settings name, or else all public ones. Only Key Vault and
+    SQL are checked; other providers accept any version.
+    """
     # the last provider answers: .../managedHSMs/a/providers/Microsoft.Authorization/permissions
-    found = _PROVIDER.fullmatch(request.path.rpartition("/providers/")[2])
+    provider = _PROVIDER.fullmatch(request.path.rpartition("/providers/")[2])
     version = request.query.get("api-version", "").lower()
-    if found is None or not version:
+    if provider is None or not version:
         return
-    is_sql = found["namespace"].lower() == "microsoft.sql"
-    chosen = _listed(settings.sql_api_versions if is_sql else settings.keyvault_api_versions)
-    offered = chosen or (SQL if is_sql else KEY_VAULT)
-    is_unknown = is_sql and version < "2024-11" and bool(_NEWER_ACTIONS.search(request.path))
-    if version in offered and not is_unknown:
+    if provider["namespace"].lower() == "microsoft.sql":
+        configured = _parse_versions(settings.sql_api_versions)
+        offered = configured or SQL_VERSIONS
+        lacks_action = version < "2024-11" and bool(_NEWER_ACTIONS.search(request.path))
+    else:
+        configured = _parse_versions(settings.keyvault_api_versions)
+        offered = configured or KEY_VAULT_VERSIONS
+        lacks_action = False
+    is_preview = not configured and _PREVIEW.fullmatch(version) is not None
+    if not lacks_action and (version in offered or is_preview):
         return
-    if not chosen and not is_unknown and _PREVIEW.fullmatch(version):
-        return
-    kind = "/".join(found["rest"].split("/")[::2])
+    kind = "/".join(provider["rest"].split("/")[::2])
     if settings.version_refusal != "NoRegisteredProviderFound":
         raise LabFault(
             404 if settings.version_refusal.endswith("404") else 400,
             "InvalidResourceType",
-            f"The resource type could not be found in the namespace '{found['namespace']}' for api"
+            f"The resource type could not be found in the namespace '{provider['namespace']}' for api"
             f" version '{version}'. The supported api-versions are"
             f" '{','.join(offered)}'.",
         )
@@ -65,17 +72,17 @@ def require(settings: Settings, request: Request) -> None:
 
 
 def require_known(settings: Settings, request: Request) -> None:
-    """Check that an HSM knows the version of its own API that a request names."""
+    """Raise a 400 if the settings exclude the API version of a request to an HSM."""
     version = request.query.get("api-version", "")
-    known = _listed(settings.hsm_api_versions)
-    if known and version not in known:
+    offered = _parse_versions(settings.hsm_api_versions)
+    if offered and version not in offered:
         raise LabFault(
             400,
             "BadParameter",
             f"The specified version ({version}) is not recognized. Consider using the latest "
-            f"supported version ({known[-1]}).",
+            f"supported version ({offered[-1]}).",
         )
 
 
-def _listed(text: str) -> tuple[str, ...]:
-    return tuple(one.strip() for one in text.split(",") if one.strip())
+def _parse_versions(text: str) -> tuple[str, ...]:
+    return tuple(version.strip() for version in text.split(",") if version.strip())

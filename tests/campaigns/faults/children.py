@@ -135,7 +135,7 @@ def lab(home: str, key: str) -> int:
 
     KeyPool.take = take  # type: ignore[method-assign]
     KeyPool.fill_in_background = lambda *_a, **_k: None  # type: ignore[method-assign]
-    jobs.LONGEST_NAP_SECONDS = _LAB_NAP_SECONDS  # type: ignore[misc]
+    jobs.MAX_SLEEP_SECONDS = _LAB_NAP_SECONDS  # type: ignore[misc]
     return serve.serve(LabHome(Path(home)), 0, lambda _word: None)
 
 

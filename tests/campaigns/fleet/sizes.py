@@ -16,7 +16,7 @@ from campaigns.fleet.estate import SPEED, Lost, lost
 from campaigns.fleet.stage import Stage
 from drengine.azure.pace import PER_SECOND
 from drengine.lab import commands
-from drengine.lab.spec import scaled
+from drengine.lab.spec import scaled_estate
 
 WORKERS, SLOTS = 3, 4
 CATCHING_UP_SPEED, LATE_SECONDS = 2.0, 30.0
@@ -127,7 +127,7 @@ def main() -> int:
     parser.add_argument("--plan-only", action="store_true", help="measure only the planning")
     options = parser.parse_args()
     groups = (options.instances + 1) // 2
-    one = scaled(keys=groups, instances=options.instances, databases=2 * groups)
+    one = scaled_estate(keys=groups, instances=options.instances, databases=2 * groups)
     one = replace(one, distinct_materials=1)  # quicker to build
     table, wrong = [HEAD], []
     for count in options.hsms:

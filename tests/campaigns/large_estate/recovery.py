@@ -21,7 +21,7 @@ from drengine.drills.drill import TARGET, databases_of
 from drengine.drills.people import PlayedPeople, engage
 from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
-from drengine.lab.spec import scaled
+from drengine.lab.spec import scaled_estate
 from drengine.model.ids import RunId, run_id_of
 from drengine.model.run import RunStatus
 from drengine.model.run import StepStatus as S
@@ -111,7 +111,7 @@ class Recovery:
 
     def _build(self) -> None:
         size = self.outcome.size
-        estate = scaled(
+        estate = scaled_estate(
             keys=size.keys,
             instances=size.instances,
             databases=size.databases,

@@ -25,7 +25,7 @@ from drengine.drills.drill import databases_of
 from drengine.drills.people import engage
 from drengine.drills.signals import ends_once
 from drengine.lab import commands
-from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled
+from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled_estate
 from drengine.model.times import utc_text
 
 SEARCH_SECONDS, PLAN_SECONDS = 300, 60
@@ -59,7 +59,7 @@ def tenant(subscriptions: int, instances: int, users: int) -> EstateSpec:
     names = [f"team-{number:03}" for number in range(1, subscriptions)]
     places = [MAIN, *names[:-1]]
     groups = users // 2
-    estate = scaled(keys=groups, instances=2 * groups, databases=2 * groups)
+    estate = scaled_estate(keys=groups, instances=2 * groups, databases=2 * groups)
 
     def place(number: int) -> str:
         return places[number % len(places)]

@@ -15,7 +15,7 @@ from campaigns.recovery_time.path import Leg, way
 from drengine.drills.drill import QUICK_CREATION_SECONDS, SLOW_CREATION_SECONDS
 from drengine.drills.signals import ends_once
 from drengine.lab import estatefile
-from drengine.lab.spec import scaled
+from drengine.lab.spec import scaled_estate
 
 AT_ONCE = (25, 10)
 GOALS = {SLOW_CREATION_SECONDS: 34, QUICK_CREATION_SECONDS: 28}
@@ -154,7 +154,7 @@ def read_estate(name: str) -> dict[str, Any]:
 def take_over_many(parallel: int) -> bool:
     """Let a standby take over a large estate, and tell whether it took as long as planned."""
     with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-quickest-") as folder:
-        large = {"estate": scaled(**LARGE), "inputs": {"parallel": parallel}}
+        large = {"estate": scaled_estate(**LARGE), "inputs": {"parallel": parallel}}
         with played(Path(folder), runbook=TAKEOVER, **large) as found:
             took_ms = way(found)[-1].ended_ms
             off = took_ms / found.planned_ms - 1
