@@ -1,15 +1,18 @@
-"""The lab's own control host, `lab.drengine.invalid`: clock, log, disasters, faults.
+"""The lab's own requests, which have no counterpart in Azure.
 
-It has no counterpart in Azure, and its name cannot exist in any public zone.
+The control host `lab.drengine.invalid` serves the clock, the call log, disasters and faults; its
+name can't exist in any public zone. One more route stands in for the operator's DNS server.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from drengine.lab import disasters, faults
+from drengine.lab.hsm import network
 from drengine.lab.http_messages import LabFault, Response, arm_fault, json_response, whole_number
-from drengine.lab.service import Call, Route
+from drengine.lab.service import ARM_HOST, Call, Route
 from drengine.lab.store import read_calls
 
 CONTROL_HOST: Final = "lab\\.drengine\\.invalid"
@@ -88,6 +91,22 @@ def _clear_faults(call: Call) -> Response:
     return json_response(200, {"cleared": call.lab.faults.clear(call.tx)})
 
 
+def _resolve_name(call: Call) -> Response:
+    """Respond as the DNS server of the operator's network, from the zones linked to it.
+
+    The response lists the addresses of a name such as `hsm.privatelink.managedhsm.azure.net`.
+    """
+    name, _, zone_name = call.match["host"].lower().partition(".")
+    layout = call.tx.get(*network.LAYOUT) or {}
+    hub = layout.get("network")
+    zone = network.linked_zone(call.tx, hub, zone_name) if hub else None
+    record_set = call.tx.get(network.RESOURCE, f"{zone}/a/{name}") if zone else None
+    a_records = record_set["properties"].get("aRecords") if record_set else None
+    return json_response(
+        200, {"addresses": [a_record["ipv4Address"] for a_record in a_records or ()]}
+    )
+
+
 ROUTES: Final[tuple[Route, ...]] = tuple(
     Route(CONTROL_HOST, method, path, handler, "none", arm_fault)
     for method, path, handler in (
@@ -100,4 +119,10 @@ ROUTES: Final[tuple[Route, ...]] = tuple(
         ("POST", "/faults", _add_fault),
         ("DELETE", "/faults", _clear_faults),
     )
+)
+
+
+# A session talks only to the hosts of its cloud, so the path is on one of them.
+DNS_ROUTES: Final = (
+    Route(re.escape(ARM_HOST), "GET", "/lab/dns/(?P<host>[^/]+)", _resolve_name, "none", arm_fault),
 )

@@ -1,25 +1,26 @@
-"""Disasters: changes of the estate that no request made.
+"""Disasters: changes to the estate that no request caused.
 
-A drill begins where an incident begins: the HSM is gone, a region is lost, a key was
-deleted, access was taken away, a network was cut. What a disaster has done is undone the
-way it would be in Azure; only a lost region or network has its opposite here.
+A drill begins where an incident begins: the HSM is gone, a region is lost, a key was deleted,
+access was revoked, or a network was cut. The damage is repaired as it would be in Azure; only a
+lost region and a cut network have an opposite here. A few kinds set up the past instead: a
+finished recovery, a standby, or a new instance.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from drengine.lab import entra, private_access
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope
-from drengine.lab.arm.metrics import record_outage
-from drengine.lab.arm.regions import set_extended_regions
+from drengine.lab.arm.hsm import record_outage
 from drengine.lab.azure_regions import region_key
-from drengine.lab.hsm import keystore, network, regions, roles
+from drengine.lab.consumers import estate as consumers
+from drengine.lab.hsm import keystore, network, regions, roles, state
 from drengine.lab.http_messages import LabFault
-from drengine.lab.recovered_elsewhere import recover_elsewhere
 from drengine.lab.service import resource_id
 from drengine.lab.settings import Settings
 from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec
@@ -27,10 +28,17 @@ from drengine.lab.sql import state as sql
 from drengine.lab.sql.estate import build_instance
 from drengine.lab.sql.instances import new_instance
 from drengine.lab.sql.names import Scope
-from drengine.lab.standby import build_standby, build_standby_apart
 from drengine.lab.store import Tx
 
 OLD_NAMES: Final = {"purge": "hsm-purged", "soft-delete": "hsm-deleted"}
+
+
+_DELETED_BY: Final = "someone@contoso.com"
+"""The caller that the activity log shows for the deletion of the HSM."""
+_FOREIGN_KEY_NAME: Final = "key-of-another-backup"
+_NEW_INSTANCE: Final = re.compile(r"(?:([^/]+)/)?([A-Za-z0-9][-A-Za-z0-9]{0,62})")
+_RECOVERY_SUFFIX: Final = "-dr"
+_STANDBY_SUFFIX: Final = "-standby"
 
 
 def strike(tx: Tx, kind: str, target: str = "") -> dict[str, Any]:
@@ -45,26 +53,26 @@ def strike(tx: Tx, kind: str, target: str = "") -> dict[str, Any]:
     if cause is None:
         names = ", ".join([*OLD_NAMES, *KINDS])
         raise LabFault(400, "BadParameter", f"kind must be one of {names}.")
-    if cause in (recover_elsewhere, build_standby, build_standby_apart):
+    if cause in (_recover_elsewhere, _build_standby, _build_standby_apart):
         tx.history_ms = 0  # these happened long ago, so Resource Graph shows them at once
     return {"kind": kind, **cause(tx, target)}
 
 
-_DELETED_BY: Final = "someone@contoso.com"
-"""The caller that the activity log shows for the deletion of the HSM."""
-
-
 def _read_estate(tx: Tx) -> dict[str, Any]:
-    return tx.get("lab.meta", "estate") or {}
+    return tx.get(scope.META, scope.ESTATE) or {}
+
+
+def _source_hsm_name(tx: Tx) -> str:
+    return str(_read_estate(tx).get("source_hsm", ""))
 
 
 def _delete_hsm(tx: Tx, target: str) -> dict[str, Any]:
-    name = target or str(_read_estate(tx).get("source_hsm", ""))
+    name = target or _source_hsm_name(tx)
     for _, document in tx.find(hsms.HSM):
         if document["resource"]["name"].lower() == name.lower():
             # Azure deletes an HSM only after its second region was removed, so an undelete
             # restores only one region.
-            set_extended_regions(tx, document, [])
+            hsms.set_extended_regions(tx, document, [])
             hsms.record_delete(tx, document["resource"], _DELETED_BY)
             hsms.soft_delete(tx, document)
     if tx.get(hsms.DELETED, name.lower()) is None:
@@ -80,7 +88,7 @@ def _purge_hsm(tx: Tx, target: str) -> dict[str, Any]:
 
 def _record_hsm_outage(tx: Tx, target: str) -> dict[str, Any]:
     """Record that an HSM was unavailable for the last ten minutes; it is online now."""
-    name = target or str(_read_estate(tx).get("source_hsm", ""))
+    name = target or _source_hsm_name(tx)
     record_outage(tx, name)
     return {"target": name}
 
@@ -103,7 +111,7 @@ def _require_key(tx: Tx, target: str) -> tuple[str, dict[str, Any]]:
 
     An empty `target` selects the key that most instances use. A missing key is a 404.
     """
-    hsm = str(_read_estate(tx).get("source_hsm", "")).lower()
+    hsm = _source_hsm_name(tx).lower()
     name = target or _most_used_key(tx)
     missing = LabFault(404, "KeyNotFound", f"The source HSM has no key '{name}'.")
     key = tx.require(keystore.KEY, keystore.key_id(hsm, name), missing)
@@ -130,7 +138,7 @@ def _delete_key(tx: Tx, target: str) -> dict[str, Any]:
 
 def _restore_wrong_backup(tx: Tx, _target: str) -> dict[str, Any]:
     """Replace the keys of the source HSM, as the restore of a wrong backup does."""
-    name = str(_read_estate(tx).get("source_hsm", ""))
+    name = _source_hsm_name(tx)
     keys = dict(tx.find(keystore.KEY, f"{name.lower()}/"))
     if not keys:
         raise LabFault(409, "Conflict", f"The source HSM '{name}' holds no key.")
@@ -139,9 +147,6 @@ def _restore_wrong_backup(tx: Tx, _target: str) -> dict[str, Any]:
     foreign_key = {**next(iter(keys.values())), "name": _FOREIGN_KEY_NAME}
     tx.put(keystore.KEY, keystore.key_id(name.lower(), _FOREIGN_KEY_NAME), foreign_key)
     return {"target": name}
-
-
-_FOREIGN_KEY_NAME: Final = "key-of-another-backup"
 
 
 def _disable_key(tx: Tx, target: str) -> dict[str, Any]:
@@ -209,9 +214,6 @@ def _restore_network(tx: Tx, target: str) -> dict[str, Any]:
     return {"target": ", ".join(networks.values())}
 
 
-_NEW_INSTANCE: Final = re.compile(r"(?:([^/]+)/)?([A-Za-z0-9][-A-Za-z0-9]{0,62})")
-
-
 def _add_instance(tx: Tx, target: str) -> dict[str, Any]:
     """Create the instance `[SUBSCRIPTION/]NAME`, with a database under the most used key."""
     estate = _read_estate(tx)
@@ -252,13 +254,170 @@ def _add_instance(tx: Tx, target: str) -> dict[str, Any]:
     return {"target": name, "id": arm_id}
 
 
+def _recover_elsewhere(tx: Tx, target: str) -> dict[str, Any]:
+    """Move the estate to a second HSM in another region, as a finished recovery does.
+
+    The new HSM is named `target`, by default the source's name with `-dr`. It has the security
+    domain, keys and roles of the source, and every instance uses it. Disk encryption sets, storage
+    accounts and SQL Database servers stay with the source. The source lacks one key and one key
+    version, as if they had been created after the recovery.
+    """
+    source, name = _create_second_hsm(tx, target, _RECOVERY_SUFFIX)
+    _switch_instances(tx, source, name)
+    for key, group in list(tx.find(sql.GROUPS)):
+        swapped = {"primary": group["secondary"], "secondary": group["primary"]}
+        tx.put(sql.GROUPS, key, {**group, **swapped})
+    _remove_newest_keys(tx, source)
+    return {"target": name}
+
+
+def _build_standby(tx: Tx, target: str) -> dict[str, Any]:
+    """Create a standby as `mhsm-standby-build` leaves it, with its keys on every instance.
+
+    The standby is named `target`, by default the source's name with `-standby`.
+    """
+    return _create_standby(tx, target)
+
+
+def _build_standby_apart(tx: Tx, target: str) -> dict[str, Any]:
+    """Create a standby as `_build_standby` does, but in the standby's subscription."""
+    return _create_standby(tx, target, scope.standby_group(tx))
+
+
+def _create_standby(tx: Tx, target: str, group: str = "") -> dict[str, Any]:
+    source, name = _create_second_hsm(tx, target, _STANDBY_SUFFIX, group)
+    _link_keys(tx, source, name)
+    tags = {
+        "drengine-standby-of": source,
+        "drengine-standby-refreshed": f"{datetime.fromtimestamp(tx.now_ms // 1000, UTC):%FT%TZ}",
+        "drengine-standby-state": "ready",
+    }
+    for key, document in list(tx.find(hsms.HSM)):
+        if document["resource"]["name"] == name:
+            all_tags = {**(document["resource"].get("tags") or {}), **tags}
+            tx.put(
+                hsms.HSM, key, {**document, "resource": {**document["resource"], "tags": all_tags}}
+            )
+    return {"target": name}
+
+
+def _create_second_hsm(tx: Tx, target: str, suffix: str, group: str = "") -> tuple[str, str]:
+    """Copy the source HSM into the region of the secondary instances; return both names.
+
+    The new HSM is named `target`, by default the source's name with `suffix`. It is in the resource
+    group with the id `group`, by default the source's.
+
+    Raises:
+        LabFault: the source is gone, or the name is taken.
+    """
+    source = _source_hsm_name(tx)
+    name = target or f"{source}{suffix}"
+    document = next(
+        (hsm for _, hsm in tx.find(hsms.HSM) if hsm["resource"]["name"].lower() == source.lower()),
+        None,
+    )
+    if document is None or tx.get(state.HSM, name.lower()) is not None:
+        raise LabFault(409, "Conflict", f"'{source}' is gone, or there is an HSM '{name}' already.")
+    failover_groups = [failover_group for _, failover_group in tx.find(sql.GROUPS)]
+    secondary_regions = [
+        sql.instance(tx, failover_group["secondary"])["location"]
+        for failover_group in failover_groups
+    ]
+    source_resource = document["resource"]
+    group_id = group or source_resource["id"].partition("/providers/")[0]
+    region = secondary_regions[0] if secondary_regions else source_resource["location"]
+    _copy_hsm(tx, document, name, region, group_id)
+    private_access.connect_to_hubs(tx, f"{group_id}/providers/{hsms.PROVIDER}/{name}")
+    return source, name
+
+
+def _copy_hsm(tx: Tx, document: dict[str, Any], name: str, location: str, group_id: str) -> None:
+    """Create a single-region HSM with the security domain, keys and roles of `document`."""
+    source_resource = document["resource"]
+    source, copy = source_resource["name"].lower(), name.lower()
+    properties = {
+        **source_resource["properties"],
+        "hsmUri": f"https://{name}.{state.ZONE}/",
+        "enablePurgeProtection": True,
+        "regions": [],
+    }
+    arm_id = f"{group_id}/providers/{hsms.PROVIDER}/{name}"
+    resource_changes = {"id": arm_id, "name": name, "location": location}
+    resource = {**source_resource, **resource_changes, "properties": properties}
+    tx.put(hsms.HSM, arm_id.lower(), {**document, "resource": resource, "created_ms": tx.now_ms})
+    state_changes = {"name": copy, "display_name": name, "arm_id": arm_id, "location": location}
+    tx.put(state.HSM, copy, {**(tx.get(state.HSM, source) or {}), **state_changes, "regions": []})
+    tx.put(state.DOMAIN, copy, tx.get(state.DOMAIN, source) or {})
+    for kind in (keystore.KEY, roles.ASSIGNMENT):
+        for key, stored in list(tx.find(kind, f"{source}/")):
+            tx.put(kind, f"{copy}/{key.removeprefix(f'{source}/')}", stored)
+
+
+def _link_keys(tx: Tx, source: str, name: str) -> None:
+    """On every instance, link the HSM `name`'s copy of each key that is linked already."""
+    for key, _ in list(tx.find(sql.INSTANCES)):
+        for _, row in list(sql.linked_keys(tx, key)):
+            label = f"{name}_{row['name'].partition('_')[2]}"
+            uris = {
+                part: _replace_hsm_name(row[part], source, name) for part in ("uri", "resolved_uri")
+            }
+            tx.put(sql.KEYS, sql.key_key(key, label), {**row, **uris, "name": label})
+
+
+def _replace_hsm_name(uri: str, source: str, name: str) -> str:
+    return uri.replace(f"//{source}.", f"//{name}.")
+
+
+def _switch_instances(tx: Tx, source: str, name: str) -> None:
+    """Switch every instance's protector and every database to the keys of the HSM `name`."""
+    _link_keys(tx, source, name)
+    for key, instance in list(tx.find(sql.INSTANCES)):
+        if instance["protector"]["type"] == sql.VAULT_KEY:
+            label = f"{name}_{instance['protector']['name'].partition('_')[2]}"
+            protector = {**instance["protector"], "name": label}
+            tx.put(sql.INSTANCES, key, {**instance, "protector": protector})
+        for database_key, database in list(sql.databases(tx, key)):
+            key_uri = _replace_hsm_name(database["key_uri"], source, name)
+            tx.put(sql.DATABASES, database_key, {**database, "key_uri": key_uri})
+
+
+def _remove_newest_keys(tx: Tx, source: str) -> None:
+    """Remove from the source HSM what counts as created after the recovery.
+
+    That is the last key that no instance links, and the newest version of the key with the most
+    versions, if an instance links that key.
+    """
+    linked_names = {row["uri"].split("/keys/")[1].split("/")[0] for _, row in tx.find(sql.KEYS)}
+    # Other consumers stay with the source, so their keys must stay complete.
+    consumer_keys = consumers.keys_of(tx)
+    keys = {
+        store_key: document
+        for store_key, document in tx.find(keystore.KEY, f"{source.lower()}/")
+        if document["name"] not in consumer_keys
+    }
+    if not keys:
+        return
+    unlinked = [store_key for store_key in keys if keys[store_key]["name"] not in linked_names]
+    if unlinked:
+        tx.delete(keystore.KEY, unlinked[-1])
+    rotated_store_key = max(keys, key=lambda store_key: len(keys[store_key]["versions"]))
+    rotated = keys[rotated_store_key]
+    if len(rotated["versions"]) <= 1 or rotated["name"] not in linked_names:
+        return
+    newest = rotated["versions"].pop()["version"]
+    tx.put(keystore.KEY, rotated_store_key, rotated)
+    for key, row in list(tx.find(sql.KEYS)):
+        if row["uri"].startswith(f"https://{source}.") and row["uri"].endswith(newest):
+            tx.delete(sql.KEYS, key)
+
+
 KINDS: Final[dict[str, Callable[[Tx, str], dict[str, Any]]]] = {
     "hsm-purged": _purge_hsm,
     "hsm-deleted": _delete_hsm,
     "hsm-outage": _record_hsm_outage,
-    "recovered-elsewhere": recover_elsewhere,
-    "standby-built": build_standby,
-    "standby-apart": build_standby_apart,
+    "recovered-elsewhere": _recover_elsewhere,
+    "standby-built": _build_standby,
+    "standby-apart": _build_standby_apart,
     "instance-added": _add_instance,
     "region-lost": _lose_region,
     "region-back": _restore_region,

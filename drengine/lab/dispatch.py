@@ -26,8 +26,8 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from drengine.lab import entra, faults, tokens
-from drengine.lab.arm import extensions, rights, scope, versions
-from drengine.lab.arm.budgets import Budgets
+from drengine.lab.arm import extensions, request_checks, rights, scope
+from drengine.lab.arm.request_checks import Budgets
 from drengine.lab.faults import Rule
 from drengine.lab.hsm import network, regions
 from drengine.lab.http_messages import (
@@ -218,7 +218,7 @@ class Dispatcher:
                 return  # the storage service checks a SAS or a shared key itself
             raise self._build_challenge(route, request)
         if route.auth == "hsm":
-            versions.require_known(self._lab.settings, request)
+            request_checks.require_known_hsm_version(self._lab.settings, request)
         elif route.auth == "arm":
             if principal.kind != "operator":
                 caller = principal.object_id
@@ -229,7 +229,7 @@ class Dispatcher:
                     "authorization to perform this action.",
                 )
             self._budgets.take(request, enforce=self._lab.settings.arm_budgets)
-            versions.require(self._lab.settings, request)
+            request_checks.require_offered_version(self._lab.settings, request)
 
     def _build_challenge(self, route: Route, request: Request) -> LabFault:
         """Return the 401, with its challenge, that the route's service sends."""

@@ -23,8 +23,7 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import roles as arm_roles
 from drengine.lab.arm import scope as arm_scope
 from drengine.lab.arm import subscription as arm_subscription
-from drengine.lab.arm import vault_estate
-from drengine.lab.arm.regions import set_extended_regions
+from drengine.lab.arm import vaults
 from drengine.lab.blob import domain as blob
 from drengine.lab.blob.access import paired_region
 from drengine.lab.consumers import estate as consumers
@@ -140,7 +139,7 @@ def build(lab: Lab, spec: EstateSpec) -> None:
         group_id = source_hsm["arm_id"].partition("/providers/")[0]
         instance_principals = sql_estate.principal_ids(identity.subscription, spec)
         principals = {"operators": [identity.object_id], "instances": instance_principals}
-        vault_estate.build(lab, tx, spec, group_id, principals)
+        vaults.build_estate_vaults(lab, tx, spec, group_id, principals)
     for part in spec.others:
         sql_estate.build(lab, replace(part, resource_group=part.source_hsm))
         _take_backup(lab, part)
@@ -279,7 +278,7 @@ def _build_hsm(tx: Tx, identity: LabIdentity, spec: EstateSpec) -> dict[str, Any
 
 def _extend_hsm(tx: Tx, hsm_id: str, region: str) -> None:
     document = tx.require(hsms.HSM, hsm_id.lower(), LookupError(hsm_id))
-    set_extended_regions(tx, document, [region])
+    hsms.set_extended_regions(tx, document, [region])
     tx.put(hsms.HSM, hsm_id.lower(), document)
 
 

@@ -22,8 +22,7 @@ import yaml
 
 from drengine.errors import InputFileError, UsageError
 from drengine.lab import faults, governance, spec
-from drengine.lab.arm.regions import NOT_EXTENDED_TO
-from drengine.lab.arm.resource import NAME
+from drengine.lab.arm.resource import NAME, NOT_EXTENDED_TO
 from drengine.lab.azure_regions import NAMED_REGIONS, region_key
 from drengine.lab.blob.access import SKUS
 from drengine.lab.disasters import KINDS

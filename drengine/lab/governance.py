@@ -171,7 +171,7 @@ def build(
 
 def _revoke_defaults(tx: Tx, spec: EstateSpec, ids: dict[str, str]) -> None:
     """Remove the default roles of the principals whose roles the estate lists."""
-    listed = set()
+    listed: set[str] = set()
     for role_spec in spec.roles:
         if role_spec.role in _LOCAL_ROLES:
             names = (role_spec.principal, *_members(spec, role_spec.principal))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from drengine.lab.arm import endpoints, network, scope
+from drengine.lab.arm import network, scope
 from drengine.lab.arm import resource as hsms
 from drengine.lab.hsm.network import CONNECTION, LAYOUT, RESOURCE, ZONES
 from drengine.lab.sql import state as sql
@@ -126,14 +126,14 @@ def _put_hub_endpoint(tx: Tx, hub: str, zone: str, hsm: dict[str, Any], *, by_ha
         return
     tags = {key: text for key, text in hsm["tags"].items() if not key.startswith("drengine-")}
     body = _endpoint_body(hsm["id"], label, hub, region)
-    address = endpoints.put_endpoint(tx, path, {**body, "tags": {**tags, "managed-by": "network"}})
+    address = network.put_endpoint(tx, path, {**body, "tags": {**tags, "managed-by": "network"}})
     if by_hand:
         record = {"ttl": 3600, "aRecords": [{"ipv4Address": address}]}
         network.put_resource(tx, f"{zone}/A/{hsm['name'].lower()}", {"properties": record})
         return
     config = {"name": "managedhsm", "properties": {"privateDnsZoneId": zone}}
     group = {"properties": {"privateDnsZoneConfigs": [config]}}
-    endpoints.put_zone_group(tx, f"{path}/privateDnsZoneGroups/default", group)
+    network.put_zone_group(tx, f"{path}/privateDnsZoneGroups/default", group)
 
 
 def _endpoint_body(hsm_id: str, label: str, vnet: str, region: str) -> dict[str, Any]:
@@ -168,7 +168,7 @@ def add_endpoints(tx: Tx, hsm_id: str, instances: Iterable[sql.Doc]) -> None:
             sibling_id = instance["id"]
         _put_link(tx, zone, link_name, vnet)
         body = _endpoint_body(hsm_id, label, vnet, instance["location"])
-        endpoints.put_endpoint(
+        network.put_endpoint(
             tx, f"{_network_provider_path(sibling_id)}/privateEndpoints/{label}", body
         )
     addresses = [

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.lab import control, dns, entra, resource_groups
+from drengine.lab import control, entra, resource_groups
 from drengine.lab.arm import (
     extensions,
     hsm,
-    metrics,
     network_api,
     policies,
-    providers,
     rights,
     roles,
     subscription,
@@ -30,10 +28,10 @@ ROUTES: Final[tuple[Route, ...]] = (
     *HSM_ROUTES,
     *hsm.ROUTES,
     *extensions.ROUTES,
-    *metrics.ROUTES,
+    *hsm.METRIC_ROUTES,
     *network_api.ROUTES,
     *policies.ROUTES,
-    *providers.ROUTES,
+    *subscription.PROVIDER_ROUTES,
     *rights.ROUTES,
     *roles.ROUTES,
     *vaults.ROUTES,
@@ -47,7 +45,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *subscription.ROUTES,
     *entra.ROUTES,
     *control.ROUTES,
-    *dns.ROUTES,
+    *control.DNS_ROUTES,
 )
 JOBS: Final = {
     **hsm.JOBS,

@@ -1,4 +1,4 @@
-"""Locks, deny assignments and diagnostic settings of any resource.
+"""The extensions of any resource: locks, deny assignments, diagnostic settings and tags.
 
 Locks and deny assignments are enforced. In Azure a deployment stack creates a deny assignment; the
 lab has no stacks, and accepts a PUT instead. A diagnostic setting needs a permission on its
@@ -7,6 +7,7 @@ destination, and sends nothing. A storage account or an event hub must be in the
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
@@ -31,6 +32,8 @@ _DESTINATION_ACTIONS: Final = {
     ),
 }
 _EVERYONE: Final = "00000000-0000-0000-0000-000000000000"
+
+TAGS_PATH: Final = r"/providers/Microsoft\.Resources/tags/default"
 
 
 def require_unrestricted(tx: Tx, request: Request) -> None:
@@ -136,6 +139,23 @@ def remove_own(tx: Tx, resource_id: str) -> None:
     for key, assignment in list(tx.find(ASSIGNMENT)):
         if assignment["scope"].lower() == scope:
             tx.delete(ASSIGNMENT, key)
+
+
+def merge_requested_tags(call: Call, present: Mapping[str, str] | None) -> dict[str, str]:
+    """Return a resource's tags merged with those of a request, as from `az tag update`.
+
+    Any operation other than a merge is a 400.
+    """
+    body = call.request.json_object()
+    if str(body.get("operation")).lower() != "merge":
+        raise LabFault(400, "InvalidParameterValue", "The lab only merges tags.")
+    return {**(present or {}), **((body.get("properties") or {}).get("tags") or {})}
+
+
+def respond_with_tags(call: Call, tags: Mapping[str, str]) -> Response:
+    """Return the response that shows all tags of a resource."""
+    resource = {"id": call.request.path, "name": "default", "type": "Microsoft.Resources/tags"}
+    return json_response(200, {**resource, "properties": {"tags": tags}})
 
 
 def _is_within(path: str, scope: str) -> bool:

@@ -1,22 +1,25 @@
-"""Azure Resource Manager requests about Managed HSMs, and their long operations.
+"""Resource Manager requests about Managed HSMs, their long operations and their availability.
 
-A long operation answers 202 with an empty body and a `Location`; polling that gives 202
-and, at the end, 200 with the resource (creation, recovery) or with nothing (the rest).
-Errors carry numeric strings as codes, as recorded.
+A long operation responds 202 with an empty body and a `Location`. Polling that URL returns 202
+until the operation ends, and then 200: with the resource after a creation, otherwise with no body.
+Error codes are numeric strings, as in the recordings.
 """
 
 from __future__ import annotations
 
 import uuid
+from datetime import datetime
 from typing import Any, Final
 
-from drengine.lab.arm import addresses, connections, policies, providers, regions, rights, scope
+from drengine.lab.arm import addresses, connections, policies, rights, scope
 from drengine.lab.arm import resource as hsms
-from drengine.lab.arm.tags import TAGS_PATH, merge_requested_tags, respond_with_tags
+from drengine.lab.arm.extensions import TAGS_PATH, merge_requested_tags, respond_with_tags
+from drengine.lab.arm.subscription import require_offered
 from drengine.lab.hsm import domain, network, state
 from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
+from drengine.lab.store import Tx
 
 OPERATION: Final = "arm.hsm.operation"
 RUNNING: Final = "arm.hsm.running"
@@ -28,6 +31,14 @@ _NAME_RESERVED_MESSAGE: Final = (
 )
 _SERVICE_TAGS_SINCE: Final = "2026-05-15"
 _HEADERS: Final = {"x-ms-keyvault-service-version": "1.5.969.0", "cache-control": "no-cache"}
+
+LAST_OUTAGE: Final = "arm.hsm.failed"
+"""Maps an HSM's name, in lower case, to `since_ms` and `until_ms` of its last outage."""
+
+_MINUTE_MS: Final = 60_000
+_OUTAGE_MS: Final = 10 * _MINUTE_MS
+_AGGREGATION_DELAY_MS: Final = 2 * _MINUTE_MS
+_MAX_METRIC_MINUTES: Final = 1_500
 
 
 def _provider_response(status: int, body: object) -> Response:
@@ -95,7 +106,7 @@ def _put(call: Call) -> Response:
         raise LabFault(409, "409", f"The name '{call.match['name']}' is already in use.")
     resource = hsms.new_resource(body, _arm_id(call), call.lab.tenant)
     require_sku(resource["sku"], call.request.query.get("api-version", ""))
-    providers.require_offered(call, resource["location"])
+    require_offered(call, resource["location"])
     require_up(call.tx, resource["location"])
     rights.require_assignable(call, _requested_identities(body))
     policies.require_allowed(call, body)
@@ -159,12 +170,12 @@ def _update(call: Call, document: dict[str, Any], body: dict[str, Any]) -> Respo
     if document["state"] != "Succeeded":
         return _respond_while_busy(call, document)
     _check_purge_protection(call, document["resource"], body)
-    action = regions.requested_action(call.tx, document, body)
+    action = hsms.requested_action(call.tx, document, body)
     settings = call.lab.settings
     if action == "update":
         seconds = settings.update_hsm
     else:
-        regions.begin(document, body, action)
+        hsms.begin_region_change(document, body, action)
         seconds = settings.add_region if action == "extend" else settings.remove_region
     document["resource"] = hsms.change(document["resource"], body)
     document["state"] = "Updating"
@@ -327,7 +338,50 @@ def _poll_operation(call: Call) -> Response:
 
 
 def _list_regions(call: Call) -> Response:
-    return _provider_response(200, {"value": regions.shown(_render(call, _require_hsm(call)))})
+    return _provider_response(200, {"value": hsms.list_regions(_render(call, _require_hsm(call)))})
+
+
+def record_outage(tx: Tx, hsm: str) -> None:
+    """Record that an HSM was unavailable for the last ten minutes."""
+    tx.put(LAST_OUTAGE, hsm.lower(), {"since_ms": tx.now_ms - _OUTAGE_MS, "until_ms": tx.now_ms})
+
+
+def _parse_time_ms(text: str) -> int:
+    return round(1000 * datetime.fromisoformat(text).timestamp())
+
+
+def _get_availability(call: Call) -> Response:
+    """Respond with an HSM's Availability metric, minute by minute.
+
+    The newest minutes are 0, because Azure Monitor has not aggregated them yet.
+    """
+    query = call.request.query
+    name = call.match["name"]
+    since, _, until = query.get("timespan", "").partition("/")
+    try:
+        start_ms = _parse_time_ms(since) // _MINUTE_MS * _MINUTE_MS
+        minutes = range(start_ms, _parse_time_ms(until), _MINUTE_MS)
+    except ValueError:
+        raise LabFault(400, "BadRequest", "timespan must be two times with a slash.") from None
+    if query.get("metricnames") != "Availability" or len(minutes) > _MAX_METRIC_MINUTES:
+        raise LabFault(400, "BadRequest", "The lab has the metric Availability of one day.")
+    outage = call.tx.get(LAST_OUTAGE, name.lower()) or {"since_ms": 0, "until_ms": 0}
+    aggregated_until_ms = call.tx.now_ms - _AGGREGATION_DELAY_MS
+    data = []
+    for minute_ms in minutes:
+        is_in_outage = outage["since_ms"] <= minute_ms < outage["until_ms"]
+        average = 0.0 if is_in_outage or minute_ms >= aggregated_until_ms else 100.0
+        data.append({"timeStamp": hsms.timestamp(minute_ms), "average": average})
+    metric = {
+        "id": f"{call.request.path}/Availability",
+        "type": "Microsoft.Insights/metrics",
+        "name": {"value": "Availability", "localizedValue": "Overall Service Availability"},
+        "unit": "Percent",
+        "timeseries": [{"metadatavalues": [], "data": data}],
+        "errorCode": "Success",
+    }
+    body = {"cost": 59, "timespan": query["timespan"], "interval": "PT1M", "value": [metric]}
+    return json_response(200, {**body, "namespace": "Microsoft.KeyVault/managedHSMs"})
 
 
 def finish(lab: Lab, payload: dict[str, Any]) -> None:
@@ -342,7 +396,7 @@ def finish(lab: Lab, payload: dict[str, Any]) -> None:
         document = tx.get(hsms.HSM, arm_id)
         match operation["action"]:
             case "extend" | "shrink" if document is not None:
-                regions.finish(tx, document)
+                hsms.finish_region_change(tx, document)
                 tx.put(hsms.HSM, arm_id, document)
             case "create" | "update" if document is not None and document["state"] != "Deleting":
                 document["state"] = "Succeeded"
@@ -400,3 +454,10 @@ ROUTES: Final = arm_routes(
         _poll_operation,
     ),
 )
+
+
+_METRICS: Final = (
+    "/subscriptions/[^/]+/resourceGroups/[^/]+/providers/(?i:Microsoft\\.KeyVault/managedHSMs)"
+    "/(?P<name>[^/]+)/providers/(?i:Microsoft\\.Insights/metrics)"
+)
+METRIC_ROUTES: Final = arm_routes(("GET", _METRICS, _get_availability))

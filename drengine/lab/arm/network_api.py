@@ -8,7 +8,7 @@ from __future__ import annotations
 import uuid
 from typing import Any, Final
 
-from drengine.lab.arm import addresses, endpoints, network
+from drengine.lab.arm import addresses, network
 from drengine.lab.hsm import regions
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.http_messages import LabFault, Response, json_response
@@ -26,13 +26,13 @@ def shown(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     """Return a resource as a GET shows it now."""
     kind = network.kind_of(document["id"])
     if kind == _ENDPOINT:
-        own_properties = endpoints.shown_properties(tx, document)
+        own_properties = network.render_endpoint_properties(tx, document)
     else:
         own_properties = document["properties"]
     properties = {"provisioningState": network.state_of(tx, document), **own_properties}
     if kind == "virtualNetworks/subnets":
         properties.pop("ipConfigurations", None)  # az sends back what it has read
-        if used_addresses := endpoints.list_used_addresses(tx, document["id"]):
+        if used_addresses := network.list_used_addresses(tx, document["id"]):
             properties["ipConfigurations"] = used_addresses
     if kind == "virtualNetworks":
         for child_type in ("subnets", "virtualNetworkPeerings"):
@@ -70,11 +70,11 @@ def _get(call: Call) -> Response:
 
 
 def _get_interface(call: Call) -> Response:
-    endpoint = endpoints.of_interface(call.tx, call.request.path)
+    endpoint = network.find_endpoint_of_interface(call.tx, call.request.path)
     if endpoint is None:
         raise _not_found(call.request.path)
     regions.require_up(call.tx, endpoint["location"])
-    return json_response(200, endpoints.shown_interface(endpoint))
+    return json_response(200, network.render_interface(endpoint))
 
 
 def _list(call: Call) -> Response:
@@ -117,14 +117,14 @@ def _put(call: Call) -> Response:
         raise LabFault(409, "AnotherOperationInProgress", text)
     headers = {}
     if kind == _ENDPOINT:
-        endpoints.require_valid(call, body)
+        network.require_valid_endpoint(call, body)
         due_ms = tx.now_ms + int(call.lab.settings.create_endpoint * 1000)
-        error = endpoints.conflict(call, body)
-        endpoints.put_endpoint(tx, path, body, due_ms, error)
+        error = network.find_conflict_error(call, body)
+        network.put_endpoint(tx, path, body, due_ms, error)
         headers = _begin_operation(call, {"due_ms": due_ms, "error": error})
     elif kind == _ZONE_GROUP:
-        endpoints.require_valid_group(call, body)
-        endpoints.put_zone_group(tx, path, body)
+        network.require_valid_zone_group(call, body)
+        network.put_zone_group(tx, path, body)
         headers = _begin_operation(call, {"due_ms": tx.now_ms})
     else:
         network.put_resource(tx, path, body)
@@ -142,7 +142,7 @@ def _delete(call: Call) -> Response:
         return Response(204)
     _require_preconditions(call, document)
     if kind == _ENDPOINT:
-        error = endpoints.find_lock_error(tx, document)
+        error = network.find_lock_error(tx, document)
         if error:
             return Response(202, _begin_operation(call, {"due_ms": tx.now_ms, "error": error}))
     call.effect, call.target = "network.delete", path
@@ -176,9 +176,9 @@ def finish_delete(lab: Lab, payload: dict[str, Any]) -> None:
             return
         kind = network.kind_of(document["id"])
         if kind == _ENDPOINT:
-            endpoints.remove_endpoint(tx, document)
+            network.remove_endpoint(tx, document)
         elif kind == _ZONE_GROUP:
-            endpoints.remove_zone_group(tx, document["id"])
+            network.remove_zone_group(tx, document["id"])
         else:
             network.remove(tx, document["id"])
 

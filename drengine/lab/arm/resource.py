@@ -1,20 +1,21 @@
-"""Managed HSMs as Azure resources: the document, its wire form, creation and removal.
+"""Managed HSMs as Azure resources: creation, changes, regions, deletion, and how a GET shows them.
 
-The transitions are plain functions on a transaction, so that requests, jobs, the estate
-and disasters all use the same ones. HTTP is in `arm.hsm`.
+The transitions are plain functions on a transaction, so that requests, jobs, the estate and
+disasters all use the same ones. `arm.hsm` handles the requests.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import re
+from collections.abc import Sequence
 from ipaddress import IPv4Network
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from drengine.lab import activity_log
 from drengine.lab.arm import connections as arm_connections
 from drengine.lab.arm import extensions
-from drengine.lab.azure_regions import region_key
+from drengine.lab.azure_regions import NAMED_REGIONS, region_key
 from drengine.lab.hsm import keystore, network, operations, roles, state
 from drengine.lab.http_messages import LabFault
 from drengine.lab.store import Tx
@@ -46,6 +47,12 @@ _STATUS_MESSAGES: Final = {
     "Deleting": "Resource deletion in progress.",
     "Succeeded": _READY_MESSAGE,
 }
+
+NOT_EXTENDED_TO: Final = frozenset(
+    {"eastus", "canadaeast", "westeurope", "qatarcentral", "polandcentral", "westindia"}
+)
+"""The regions to which an HSM can't be extended, from the documentation of 2026-04."""
+UpdateAction = Literal["update", "extend", "shrink"]
 
 
 def timestamp(ms: int, *, fraction: bool = False) -> str:
@@ -212,6 +219,86 @@ def change(resource: dict[str, Any], body: dict[str, Any]) -> dict[str, Any]:
     return with_identity(changed, body["identity"]) if body.get("identity") else changed
 
 
+def requested_action(tx: Tx, document: dict[str, Any], body: dict[str, Any]) -> UpdateAction:
+    """Return whether a request adds a region to an HSM, removes one, or does neither.
+
+    Raises:
+        LabFault: the HSM can't be extended as requested. The texts are recorded ones (2023-12)
+            where a recording exists.
+    """
+    requested = (body.get("properties") or {}).get("regions")
+    if requested is None:
+        return "update"
+    resource = document["resource"]
+    current = {region["name"] for region in resource["properties"]["regions"]}
+    names = [region_key(str(region.get("name", ""))) for region in requested]
+    additional = [name for name in names if name != resource["location"]]
+    if set(additional) == current:
+        return "update"
+    if not additional:
+        return "shrink"
+    for name in additional:
+        _check_region(name)
+    if len(additional) > 1:
+        raise LabFault(400, "400", "A Managed HSM can be extended to one region only.")
+    hsm = tx.get(state.HSM, resource["name"].lower()) or {}
+    if hsm.get("phase") != state.ACTIVE:
+        raise LabFault(400, "400", "Only an activated Managed HSM can be extended to a region.")
+    return "extend"
+
+
+def _check_region(name: str) -> None:
+    if name not in NAMED_REGIONS:
+        raise LabFault(
+            400,
+            "400",
+            f"Invalid region name: {name} passed. The valid list of region names: "
+            f"{', '.join(NAMED_REGIONS)}",
+        )
+    if name in NOT_EXTENDED_TO:
+        raise LabFault(400, "400", f"A Managed HSM cannot be extended to the region {name}.")
+
+
+def begin_region_change(
+    document: dict[str, Any], body: dict[str, Any], action: UpdateAction
+) -> None:
+    """Mark the HSM's additional regions as being added or removed; the caller saves that."""
+    properties = document["resource"]["properties"]
+    location = document["resource"]["location"]
+    if action == "shrink":
+        properties["regions"] = [
+            {**region, "provisioningState": "Deleting"} for region in properties["regions"]
+        ]
+        return
+    names = [region_key(str(region["name"])) for region in body["properties"]["regions"]]
+    properties["regions"] = [
+        {"name": name, "provisioningState": "Provisioning", "isPrimary": False}
+        for name in names
+        if name != location
+    ]
+
+
+def finish_region_change(tx: Tx, document: dict[str, Any]) -> None:
+    """Finish adding or removing an HSM's regions; the caller saves the document."""
+    properties = document["resource"]["properties"]
+    remaining = [
+        region for region in properties["regions"] if region["provisioningState"] != "Deleting"
+    ]
+    properties["regions"] = [{**region, "provisioningState": "Succeeded"} for region in remaining]
+    document["state"] = "Succeeded"
+    hsm = tx.get(state.HSM, document["resource"]["name"].lower())
+    if hsm is not None:
+        state.store(tx, {**hsm, "regions": [region["name"] for region in remaining]})
+
+
+def set_extended_regions(tx: Tx, document: dict[str, Any], names: Sequence[str]) -> None:
+    """Set an HSM's additional regions at once; the caller saves the document."""
+    begin_region_change(
+        document, {"properties": {"regions": [{"name": name} for name in names]}}, "extend"
+    )
+    finish_region_change(tx, document)
+
+
 def render(tx: Tx, document: dict[str, Any]) -> dict[str, Any]:
     """Return the resource as a GET shows it now."""
     resource = document["resource"]
@@ -267,6 +354,18 @@ def _activation_status(hsm: dict[str, Any], now_ms: int) -> str:
     if phase == state.ACTIVE and now_ms >= hsm.get("shown_active_ms", 0):
         return "Active"
     return "Unknown" if phase == state.PROVISIONING else "NotActivated"
+
+
+def list_regions(resource: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return all regions of a rendered resource, the primary first."""
+    regions = list(resource["properties"]["regions"])
+    provisioning = resource["properties"]["provisioningState"]
+    primary = {
+        "name": resource["location"],
+        "provisioningState": "Succeeded" if regions else provisioning,
+        "isPrimary": True,
+    }
+    return [primary, *regions]
 
 
 def record_delete(tx: Tx, resource: dict[str, Any], caller: str) -> None:

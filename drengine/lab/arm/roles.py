@@ -101,7 +101,8 @@ def _render_assignment(assignment: dict[str, Any]) -> dict[str, Any]:
         "scope": assignment["scope"],
         **{name: assignment.get(name) for name in _OPTIONAL_PROPERTIES},
     }
-    arm_id = f"{assignment['scope']}/providers/Microsoft.Authorization/roleAssignments/{assignment['name']}"
+    scope, name = assignment["scope"], assignment["name"]
+    arm_id = f"{scope}/providers/Microsoft.Authorization/roleAssignments/{name}"
     return resource(arm_id, properties=properties)
 
 

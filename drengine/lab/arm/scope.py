@@ -107,7 +107,8 @@ def is_readable(tx: Tx, resource_id: str) -> bool:
 def standby_group(tx: Tx) -> str:
     """Return the id of the resource group for a standby in another subscription."""
     name = (tx.get(META, ESTATE) or {}).get("standby_subscription", STANDBY)
-    return f"/subscriptions/{subscription_id(_main_subscription_id(tx), name)}/resourceGroups/{STANDBY_GROUP}"
+    subscription = subscription_id(_main_subscription_id(tx), name)
+    return f"/subscriptions/{subscription}/resourceGroups/{STANDBY_GROUP}"
 
 
 def group_key(tx: Tx, subscription: str, name: str) -> str:

@@ -1,10 +1,10 @@
-"""Key Vault vaults: the resource, its deleted form, and who may do what with its keys.
+"""Key Vault vaults: the resource, its access policies, and its deletion.
 
-The data plane is that of the HSM's keys (`hsm.keysapi`, `hsm.keyops`) under the vault's
-host name. A vault has no security domain: a key's backup opens in every vault of the same
-geography and subscription and nowhere else.
+The data plane is that of an HSM's keys (`hsm.keysapi`, `hsm.keyops`) under the vault's host name.
+A vault has no security domain: a key's backup can be restored in any vault of the same geography
+and subscription, and nowhere else.
 
-A vault is deleted softly; its name is taken until it is purged.
+A deleted vault is soft-deleted, and its name stays taken until it is purged.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from drengine.lab.arm.resource import DAY_MS, not_found, render_deleted
 from drengine.lab.hsm import keystore, state
 from drengine.lab.hsm.vault_access import VAULT
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, SUBSCRIPTION, Call, arm_routes
+from drengine.lab.service import GROUP, SUBSCRIPTION, Call, Lab, arm_routes
+from drengine.lab.spec import EstateSpec, VaultSpec
 from drengine.lab.store import Tx
 
 DELETED: Final = "arm.vault.deleted"
@@ -25,6 +26,8 @@ _NAME_RESERVED_MESSAGE: Final = (
     "A vault with the same name already exists in deleted state. "
     "You need to either recover or purge existing key vault."
 )
+
+_INSTANCE_KEY_PERMISSIONS: tuple[str, ...] = ("get", "wrapKey", "unwrapKey")
 
 
 def _arm_id(call: Call) -> str:
@@ -224,6 +227,69 @@ def _check_name(call: Call) -> Response:
         return json_response(200, {"nameAvailable": True})
     text = f"The vault name '{name}' is already in use."
     return json_response(200, {"nameAvailable": False, "reason": "AlreadyExists", "message": text})
+
+
+def build_estate_vaults(
+    lab: Lab, tx: Tx, spec: EstateSpec, group_id: str, principals: dict[str, list[str]]
+) -> None:
+    """Create the vaults of an estate, each with its own keys and those that it copies.
+
+    `principals` has the object ids of `operators` and `instances`. Operators may do everything with
+    keys. Instances may use the keys of each vault that has any.
+    """
+    for vault in spec.vaults:
+        key_permissions: dict[str, tuple[str, ...]] = dict.fromkeys(
+            principals["operators"], ("all",)
+        )
+        if vault.keys or vault.copy_of:
+            key_permissions |= dict.fromkeys(principals["instances"], _INSTANCE_KEY_PERMISSIONS)
+        write(tx, _resource_from_spec(lab, vault, group_id, key_permissions))
+    for vault in spec.vaults:
+        for key in vault.keys:
+            versions = [
+                keystore.new_version(
+                    key.kty,
+                    keystore.generate_material(lab, key.kty, key.size, key.crv),
+                    tx.now_ms - (key.versions - number) * 60_000,
+                )
+                for number in range(key.versions)
+            ]
+            for holder in spec.vaults:
+                if vault.name in (holder.name, holder.copy_of):
+                    name = keystore.key_id(stored_name(holder.name), key.name)
+                    tx.put(keystore.KEY, name, {"name": key.name, "versions": versions})
+
+
+def _resource_from_spec(
+    lab: Lab, vault: VaultSpec, group_id: str, key_permissions: dict[str, tuple[str, ...]]
+) -> dict[str, Any]:
+    policies = [
+        {"tenantId": lab.tenant, "objectId": principal, "permissions": {"keys": list(granted)}}
+        for principal, granted in key_permissions.items()
+    ]
+    sku = {"family": "A", "name": "premium"}  # its keys are those of an HSM
+    properties: dict[str, Any] = {"accessPolicies": policies, "sku": sku}
+    if vault.purge_protection:
+        properties["enablePurgeProtection"] = True
+    body = {"location": vault.location, "properties": properties}
+    return resource(lab.tenant, f"{group_id}/providers/{PROVIDER}/{vault.name}", body)
+
+
+def hosts_of_key(spec: EstateSpec, vault: str, key: str, location: str) -> list[str]:
+    """Return the stored names of the vaults that have a key; the last one protects an instance.
+
+    That last vault is the one in the instance's region `location`, or else the one named `vault`.
+    """
+    by_name = {vault_spec.name: vault_spec for vault_spec in spec.vaults}
+    holders = []
+    for holder in spec.vaults:
+        for source in (holder, by_name.get(holder.copy_of)):
+            if source is None:
+                continue
+            if any(key_spec.name == key for key_spec in source.keys):
+                holders.append(holder)
+    holders.sort(key=lambda holder: (holder.location == location, holder.name == vault))
+    return [stored_name(holder.name) for holder in holders]
 
 
 _PROVIDER_PATH: Final = "/providers/Microsoft\\.KeyVault"

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from drengine.lab.arm import network
 from drengine.lab.arm.scope import subscription_id
-from drengine.lab.arm.vault_estate import hosts_of_key
+from drengine.lab.arm.vaults import hosts_of_key
 from drengine.lab.azure_regions import region_key
 from drengine.lab.hsm.state import host_of
 from drengine.lab.service import Lab

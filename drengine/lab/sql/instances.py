@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from drengine.lab.arm.tags import merge_requested_tags, respond_with_tags
+from drengine.lab.arm.extensions import merge_requested_tags, respond_with_tags
 from drengine.lab.azure_regions import region_key
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import Call, Handler, Lab

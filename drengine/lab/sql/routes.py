@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.lab.arm.tags import TAGS_PATH
+from drengine.lab.arm.extensions import TAGS_PATH
 from drengine.lab.http_messages import arm_fault
 from drengine.lab.service import Route, arm_routes
 from drengine.lab.sql import (

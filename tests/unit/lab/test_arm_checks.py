@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.lab.arm import addresses, hsm, versions
+from drengine.lab.arm import addresses, hsm, request_checks
 from drengine.lab.http_messages import LabFault, Request
 from drengine.lab.settings import Settings
 
@@ -28,7 +28,7 @@ def request(path: str, version: str) -> Request:
 def refusal(settings: Settings, path: str, version: str) -> str:
     """The code with which a version is refused; empty if it is accepted."""
     try:
-        versions.require(settings, request(path, version))
+        request_checks.require_offered_version(settings, request(path, version))
     except LabFault as fault:
         return fault.code
     return ""
@@ -52,7 +52,7 @@ def test_public_versions_are_offered(path: str, version: str) -> None:
 
 def test_an_unknown_version_is_refused_with_those_that_work() -> None:
     with pytest.raises(LabFault) as caught:
-        versions.require(Settings(), request(HSM, "2027-01-01"))
+        request_checks.require_offered_version(Settings(), request(HSM, "2027-01-01"))
     assert (caught.value.status, caught.value.code) == (400, "NoRegisteredProviderFound")
     assert "API version '2027-01-01' for type 'managedHSMs'" in caught.value.message
     assert "2026-02-01, 2026-05-15, 2026-12-01'" in caught.value.message
@@ -62,7 +62,7 @@ def test_a_cloud_can_lag_behind() -> None:
     behind = Settings(keyvault_api_versions="2025-05-01, 2026-02-01")
     assert refusal(behind, HSM, "2026-02-01") == refusal(behind, SQL, "2025-01-01") == ""
     with pytest.raises(LabFault, match="supported api-versions are '2025-05-01, 2026-02-01'"):
-        versions.require(behind, request(HSM, "2026-05-15"))
+        request_checks.require_offered_version(behind, request(HSM, "2026-05-15"))
 
 
 @pytest.mark.parametrize(
@@ -77,16 +77,16 @@ def test_a_cloud_may_refuse_a_version_as_if_it_were_the_type() -> None:
     for refusal, status in (("InvalidResourceType", 400), ("InvalidResourceType with 404", 404)):
         behind = Settings(sql_api_versions="2021-11-01", version_refusal=refusal)  # type: ignore[arg-type]
         with pytest.raises(LabFault, match="supported api-versions are '2021-11-01'") as caught:
-            versions.require(behind, request(SQL, "2025-01-01"))
+            request_checks.require_offered_version(behind, request(SQL, "2025-01-01"))
         assert (caught.value.status, caught.value.code) == (status, "InvalidResourceType")
 
 
 def test_a_hsm_may_know_old_versions_only() -> None:
-    versions.require_known(Settings(), request("/keys", "2026-04-01"))
+    request_checks.require_known_hsm_version(Settings(), request("/keys", "2026-04-01"))
     old = Settings(hsm_api_versions="7.4,7.5")
-    versions.require_known(old, request("/keys", "7.5"))
+    request_checks.require_known_hsm_version(old, request("/keys", "7.5"))
     with pytest.raises(LabFault, match=r"400 BadParameter: The specified version \(2026-04-01\)"):
-        versions.require_known(old, request("/keys", "2026-04-01"))
+        request_checks.require_known_hsm_version(old, request("/keys", "2026-04-01"))
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.lab.arm import budgets
+from drengine.lab.arm import request_checks
 from drengine.lab.http_messages import LabFault
 
 
@@ -16,7 +16,7 @@ def request(method: str = "GET", who: str = "operator", path: str = "/subscripti
 
 
 def test_each_subscription_has_its_own_budget() -> None:
-    found = budgets.Budgets(lambda: 0)
+    found = request_checks.Budgets(lambda: 0)
     for _ in range(250):
         found.take(request())
     other = request(path="/subscriptions/b/providers/Microsoft.Sql/servers")
@@ -28,7 +28,7 @@ def test_each_subscription_has_its_own_budget() -> None:
 
 def test_resource_graph_takes_fifteen_queries_in_five_seconds() -> None:
     lab_ms = 0
-    found = budgets.Budgets(lambda: lab_ms)
+    found = request_checks.Budgets(lambda: lab_ms)
     query = request("POST", path="/providers/Microsoft.ResourceGraph/resources")
     for _ in range(15):
         found.take(query)
@@ -43,7 +43,7 @@ def test_resource_graph_takes_fifteen_queries_in_five_seconds() -> None:
 
 def test_a_read_beyond_the_budget_is_refused_until_the_next_second() -> None:
     lab_ms = 100_000
-    found = budgets.Budgets(lambda: lab_ms)
+    found = request_checks.Budgets(lambda: lab_ms)
     for _ in range(250):
         found.take(request())
     with pytest.raises(LabFault) as refusal:
@@ -57,7 +57,7 @@ def test_a_read_beyond_the_budget_is_refused_until_the_next_second() -> None:
 
 
 def test_writes_and_other_principals_have_budgets_of_their_own() -> None:
-    found = budgets.Budgets(lambda: 0)
+    found = request_checks.Budgets(lambda: 0)
     for _ in range(250):
         found.take(request())
     found.take(request(who="another"))
