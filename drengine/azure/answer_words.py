@@ -1,7 +1,7 @@
-"""List the words that a recorded answer may show.
+"""List the words that may appear in a recorded response.
 
-Member names, states and error codes of Azure are made of these words. A word that is not listed
-could be a person's name or a secret, and is replaced.
+Azure's member names, states and error codes consist of these words. A word that is not listed
+could be a person's name or a secret, so `azure/clean_answer` replaces it.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ workspace wrap wrapkey wrapped wrapping writable write writes wrong xml year yea
 zones
 """
 WORDS: Final = frozenset(_WORDS.split())
-"""In lower case; from Azure's REST specifications, recorded answers and its error codes."""
+"""In lower case. Taken from Azure's REST specifications, recorded responses and error codes."""
 
 VALUES: Final = frozenset(
     {
@@ -109,7 +109,7 @@ VALUES: Final = frozenset(
         "oct-HSM",
     }
 )
-"""Values of the service that are kept, though they are not made of words."""
+"""Values that are kept although they don't consist of `WORDS`."""
 
 MEMBERS: Final = frozenset(
     {
@@ -129,4 +129,4 @@ MEMBERS: Final = frozenset(
         "y",
     }
 )
-"""Member names that are kept, though they are not made of words; most are of JSON Web Keys."""
+"""Member names that are kept although they don't consist of `WORDS`; most are JSON Web Key's."""

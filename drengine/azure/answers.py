@@ -1,6 +1,6 @@
-"""Read the answer of a service: its error, its delay, its JSON.
+"""Parse a service's response: its error, its retry delay and its JSON body.
 
-Services repeat parts of a request in their errors, secrets included. So every text of a service
+Services repeat parts of a request in their errors, secrets included. So every text from a service
 goes through `redacted` before it is shown.
 """
 
@@ -21,37 +21,37 @@ from drengine.azure.endpoints import host_of
 from drengine.azure.proxy import without_proxy_password
 
 MAX_RETRY_AFTER_SECONDS: Final = 600.0
-"""However long a service asks for, a wait is not longer than this before it is asked again."""
+"""The longest wait before a retry, even if the service asks for a longer one."""
 
 _MAX_QUOTE: Final = 500
 _MASK: Final = "•••"
 _MAX_CODE: Final = 100
 _MAX_READ: Final = 20_000
-"""How much of a text is read; far less of it is ever shown."""
+"""How many characters of a text are searched for secrets. Far fewer are ever shown."""
 
-_LEVELS: Final = 8
-"""How many encodings within each other are decoded."""
+_MAX_DECODINGS: Final = 8
+"""How many nested encodings are decoded."""
 
-_NAMES: Final = (
+_SENSITIVE_NAMES: Final = (
     "sig|signature|sas|token|secret|password|client_secret|assertion|account_?key|sharedaccesskey"
 )
 _SECRETS: Final = (
-    re.compile(rf"(?i)((?<![A-Za-z])(?:{_NAMES})[\"']?\s*[=:]\s*[\"']?)[^\s&\"']+"),
+    re.compile(rf"(?i)((?<![A-Za-z])(?:{_SENSITIVE_NAMES})[\"']?\s*[=:]\s*[\"']?)[^\s&\"']+"),
     re.compile(r"(?i)(\b(?:https?|socks[45][ah]?)://)[^/\s]+(?=@)"),  # the password of a proxy
     re.compile(r"(?i)(\bbearer\s+)[A-Za-z0-9._~+/=-]+"),
     re.compile(r"(?i)(\bSharedKey(?:Lite)?\s+[^\s:]+:)\S+"),
     re.compile(r"()\beyJ[A-Za-z0-9_-]{8,}(?:\.[A-Za-z0-9_-]*){0,4}"),
 )
-"""The part of a match after its first group is hidden."""
+"""In each match, everything after the first group is masked."""
 
 _HARMLESS: Final = re.compile(r"(?!.*eyJ)[A-Za-z0-9-]{0,100}")
-"""Ids and codes, which every answer has: none of the patterns above can match in them."""
+"""Plain ids and codes, which every response has. No pattern of `_SECRETS` can match in them."""
 
 _ESCAPE: Final = re.compile(
     r"%([0-9A-Fa-f]{2})|\\{1,32}u00([0-9A-Fa-f]{2})|\\{1,32}x([0-9A-Fa-f]{2})|&#[xX]0*([0-9A-Fa-f]{1,2});"
     r"|&#0*([0-9]{1,3});|&([A-Za-z]{2,8});|\\{1,32}([\"'/&=])"
 )
-_DECIMAL, _NAMED, _SIGN = 5, 6, 7  # groups of it; the ones before are hexadecimal
+_DECIMAL, _NAMED, _SIGN = 5, 6, 7  # groups of `_ESCAPE`; groups 1 to 4 are hexadecimal
 
 Spans = list[tuple[int, int]]
 
@@ -61,18 +61,19 @@ def redacted(text: str) -> str:
     if _HARMLESS.fullmatch(text):
         return text
     text = without_proxy_password(text[:_MAX_READ])
-    hidden = [
-        (spans[found.end(1)][0], spans[found.end() - 1][1])
-        for plain, spans in _levels(text)
-        for pattern in _SECRETS
-        for found in pattern.finditer(plain)
-    ]
-    line = " ".join(_masked(text, hidden).split())
+    secret_spans: Spans = []
+    for decoded, spans in _decode_repeatedly(text):
+        for pattern in _SECRETS:
+            secret_spans += [
+                _original_span(spans, match.end(1), match.end())
+                for match in pattern.finditer(decoded)
+            ]
+    line = " ".join(_mask_spans(text, secret_spans).split())
     return line if len(line) <= _MAX_QUOTE else f"{line[:_MAX_QUOTE]}…"
 
 
 def reason_of(error: BaseException) -> str:
-    """Return what an error says, redacted; or its type if it has no text, like a time-out."""
+    """Return an error's redacted text, or its type's name if it has no text, as with a timeout."""
     return redacted(str(error)) or type(error).__name__
 
 
@@ -87,9 +88,9 @@ _WORDS: Final = {
 
 
 def service_word(value: object) -> str:
-    """Return a state or kind as the documentation spells it, whatever its letter case.
+    """Return a state or kind spelled as in Azure's documentation; an unknown one is unchanged.
 
-    Azure's guidelines let a service change its letter case.
+    Azure's API guidelines allow a service to change the letter case of such values.
     """
     word = str(value or "")
     return _WORDS.get(word.lower(), word)
@@ -123,58 +124,55 @@ _CODES: Final = {
         ),
     )
 }
-"""The error codes that decide what is done next, as the documentation spells them."""
+"""The error codes that drengine acts on, spelled as in Azure's documentation."""
 
 
 def code_text(value: object) -> str:
-    """Return an error code or an id that a service gave: redacted, and of a code's length.
+    """Return an error code or an id from a service, redacted and cut to `_MAX_CODE` characters.
 
-    A code that decides something is spelled as documented, whatever its letter case was, so that
-    it can be compared everywhere.
+    A code that drengine acts on is spelled as documented, whatever its letter case was, so that
+    callers can compare it with `==`.
     """
     code = redacted(str(value or ""))[:_MAX_CODE]
     return _CODES.get(code.lower(), code)
 
 
 def place_text(value: object) -> str:
-    """Return the URL of a place that a service named, without query, fragment and password."""
+    """Return a URL from a service without query, fragment and password; empty if it is invalid."""
     try:
         parts = urlsplit(str(value or ""))
-        place = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="")
+        url = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="")
     except ValueError:
         return ""
-    return redacted(place.geturl())
+    return redacted(url.geturl())
 
 
-# A secret is also found if the service has encoded it again for a URL, for JSON or for a web page.
 def without(secrets: Sequence[str], text: str) -> str:
-    """Return `text` with every secret masked, in whatever encoding it is quoted there.
+    """Return `text` with every secret masked, even if it is encoded for a URL, JSON or HTML.
 
     Parameters:
-        secrets: a SAS each; its signature alone is searched for, too.
+        secrets: texts such as a SAS. The signature of a SAS is also searched for by itself.
     """
-    parts = [
-        _plain(part)
-        for secret in secrets
-        for part in (secret, *_SIGNATURE.findall(_plain(secret)))
-        if part
-    ]
-    hidden = [
-        (spans[start][0], spans[end - 1][1])
-        for plain, spans in _levels(text)
-        for part in parts
-        for start, end in _quotes(plain, part)
-    ]
-    return _masked(text, hidden)
+    secret_parts = []
+    for secret in secrets:
+        signatures = _SIGNATURE.findall(_decode_fully(secret))
+        secret_parts += [_decode_fully(part) for part in (secret, *signatures) if part]
+    secret_spans: Spans = []
+    for decoded, spans in _decode_repeatedly(text):
+        for part in secret_parts:
+            secret_spans += [
+                _original_span(spans, start, end) for start, end in _find_quotes(decoded, part)
+            ]
+    return _mask_spans(text, secret_spans)
 
 
 _SIGNATURE: Final = re.compile(r"(?i)(?:^|[?&])sig=([^&]+)")
 _SHORTEST_PART: Final = 12
-"""A quote may be cut off; so many characters of a secret are one."""
+"""A service may truncate what it quotes. This many leading characters count as the secret."""
 
 
-def _quotes(text: str, secret: str) -> Iterator[tuple[int, int]]:
-    """Find where a text quotes a secret, or the beginning of it."""
+def _find_quotes(text: str, secret: str) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each place where `text` contains a secret or its beginning."""
     head = secret[:_SHORTEST_PART]
     start = text.find(head)
     while start >= 0:
@@ -187,67 +185,75 @@ def _quotes(text: str, secret: str) -> Iterator[tuple[int, int]]:
         start = text.find(head, end)
 
 
-def _plain(text: str) -> str:
-    return list(_levels(text))[-1][0]
+def _decode_fully(text: str) -> str:
+    return list(_decode_repeatedly(text))[-1][0]
 
 
-def _levels(text: str) -> Iterator[tuple[str, Spans]]:
-    """Return a text, and what it is once decoded, twice decoded, and so on.
+def _decode_repeatedly(text: str) -> Iterator[tuple[str, Spans]]:
+    """Yield `text`, then the text decoded once, twice, and so on until nothing changes.
 
-    With each comes where its characters are in the text: for URLs, JSON, source and HTML.
+    Each comes with its spans: for each character, its start and end in the original text.
     """
-    spans = [(at, at + 1) for at in range(len(text))]
+    spans = [(index, index + 1) for index in range(len(text))]
     yield text, spans
-    for _ in range(_LEVELS):
-        decoded, spans = _decoded(text, spans)
+    for _ in range(_MAX_DECODINGS):
+        decoded, spans = _decode_once(text, spans)
         if decoded == text:
             return
         text = decoded
         yield text, spans
 
 
-def _decoded(text: str, spans: Spans) -> tuple[str, Spans]:
-    signs: list[str] = []
-    places: Spans = []
-    at = 0
-    for found in _ESCAPE.finditer(text):
-        sign = _meant(found)
-        if sign is None:
+def _original_span(spans: Spans, start: int, end: int) -> tuple[int, int]:
+    """Convert a range of a decoded text to the matching range of the original text."""
+    return spans[start][0], spans[end - 1][1]
+
+
+def _decode_once(text: str, spans: Spans) -> tuple[str, Spans]:
+    """Decode one level of URL, JSON, source code and HTML escapes; return text and spans."""
+    pieces: list[str] = []
+    new_spans: Spans = []
+    position = 0
+    for escape in _ESCAPE.finditer(text):
+        character = _unescape(escape)
+        if character is None:
             continue
-        start, end = found.span()
-        signs += [text[at:start], sign]
-        places += [*spans[at:start], (spans[start][0], spans[end - 1][1])]
-        at = end
-    return "".join([*signs, text[at:]]), [*places, *spans[at:]]
+        start, end = escape.span()
+        pieces += [text[position:start], character]
+        new_spans += [*spans[position:start], _original_span(spans, start, end)]
+        position = end
+    return "".join([*pieces, text[position:]]), [*new_spans, *spans[position:]]
 
 
-def _meant(escape: re.Match[str]) -> str | None:
-    """Return the one character that an escape means, None if it means none."""
-    escaped, kind = escape[escape.lastindex or 0], escape.lastindex
+def _unescape(escape: re.Match[str]) -> str | None:
+    """Return the character that an escape stands for; None if it is not a single character."""
+    kind = escape.lastindex
+    escaped = escape[kind or 0]
     if kind == _SIGN:
         return escaped
     if kind == _NAMED:
-        sign = html5.get(f"{escaped};", "")
-        return sign if len(sign) == 1 else None
+        character = html5.get(f"{escaped};", "")
+        return character if len(character) == 1 else None
     return chr(int(escaped, 10 if kind == _DECIMAL else 16))
 
 
-def _masked(text: str, hidden: Sequence[tuple[int, int]]) -> str:
-    shown, at = "", 0
-    for start, end in sorted(hidden):
-        if start >= at:
-            shown += text[at:start] + _MASK
-        at = max(at, end)
-    return shown + text[at:]
+def _mask_spans(text: str, spans: Sequence[tuple[int, int]]) -> str:
+    masked = ""
+    position = 0
+    for start, end in sorted(spans):
+        if start >= position:
+            masked += text[position:start] + _MASK
+        position = max(position, end)
+    return masked + text[position:]
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A complete answer of a service.
+    """A service's complete response to one request.
 
     Attributes:
-        headers: names in lower case.
-        url: of the request.
+        headers: with names in lower case.
+        url: the URL of the request.
     """
 
     status: int
@@ -257,21 +263,21 @@ class Answer:
 
     @property
     def request_id(self) -> str:
-        """The service's id of the request."""
+        """The id that the service gave the request."""
         return code_text(self.headers.get("x-ms-request-id"))
 
     @property
     def status_url(self) -> str:
-        """Where the service reports the progress; empty if it names no usable URL.
+        """The URL at which the service reports progress; empty if the response has no valid one.
 
-        A relative one starts from the request's own.
+        A relative URL is resolved against the URL of the request.
         """
-        named = self.headers.get("azure-asyncoperation") or self.headers.get("location") or ""
-        return absolute_url(self.url, named)
+        link = self.headers.get("azure-asyncoperation") or self.headers.get("location") or ""
+        return absolute_url(self.url, link)
 
     @property
     def retry_after_ms(self) -> int | None:
-        """How long the service asks to wait, None if it does not."""
+        """How long the service asks the client to wait; None if it doesn't say."""
         seconds = retry_after_seconds(self.headers)
         return None if seconds is None else round(seconds * 1000)
 
@@ -283,10 +289,10 @@ class Answer:
         """
         if not self.body:
             return {}
-        found = _parsed(self.body)
-        if not isinstance(found, dict):
+        document = _parse_json(self.body)
+        if not isinstance(document, dict):
             raise ValueError("the body is not a JSON object")
-        return found
+        return document
 
     def is_readable(self) -> bool:
         """Tell whether the body is empty or a JSON object."""
@@ -297,19 +303,19 @@ class Answer:
         return True
 
 
-def absolute_url(base: str, named: str) -> str:
-    """Return the URL that `named` means in an answer to `base`; empty if it means none."""
-    if not named:
+def absolute_url(base: str, link: str) -> str:
+    """Resolve a link against the request URL `base`; return "" if the link is empty or invalid."""
+    if not link:
         return ""
     try:
-        found = urljoin(base, named.strip())
-        host_of(found)
+        url = urljoin(base, link.strip())
+        host_of(url)  # raises if the host or port is invalid
     except ValueError:
         return ""
-    return found
+    return url
 
 
-def _parsed(body: bytes) -> Any:
+def _parse_json(body: bytes) -> Any:
     try:
         return json.loads(body)
     except RecursionError:
@@ -317,24 +323,22 @@ def _parsed(body: bytes) -> Any:
 
 
 def is_list_page(body: bytes) -> bool:
-    """Tell whether a body is a page of a listing: a list of objects, and no error with it."""
+    """Whether a body is a page of a list: its `value` is a list of objects, and it has no error."""
     try:
-        page = _parsed(body)
+        page = _parse_json(body)
     except ValueError:
         return False
-    value = page.get("value") if isinstance(page, dict) else None
-    return (
-        isinstance(value, list)
-        and not page.get("error")
-        and all(isinstance(item, dict) for item in value)
-    )
+    if not isinstance(page, dict) or page.get("error"):
+        return False
+    entries = page.get("value")
+    return isinstance(entries, list) and all(isinstance(entry, dict) for entry in entries)
 
 
 def is_service_error(body: bytes, headers: Mapping[str, str]) -> bool:
-    """Tell whether an answer is the service's own error, and not one of something in between.
+    """Whether an error response comes from the service itself, and not from a proxy or gateway.
 
-    The service names a code, as JSON, XML or in a header. Where its answer has no body,
-    its id of the request shows that it is the service's.
+    The service sends an error code in JSON, XML or a header. If the response has no body, a
+    request id also shows that it comes from the service.
     """
     if not body:
         return bool(headers.get("x-ms-error-code") or headers.get("x-ms-request-id"))
@@ -342,75 +346,81 @@ def is_service_error(body: bytes, headers: Mapping[str, str]) -> bool:
 
 
 def service_error(body: bytes, headers: Mapping[str, str]) -> tuple[str, str]:
-    """Return code and text of the error that an answer carries; empty if it carries none."""
+    """Return the code and the redacted message of a response's error; each is "" if missing."""
     try:
-        found = _parsed(body)
+        document = _parse_json(body)
     except ValueError:
         code = headers.get("x-ms-error-code") or _xml_text(body, "Code")
         return code_text(code), redacted(_xml_text(body, "Message"))
-    error = found.get("error", found) if isinstance(found, dict) else None
+    error = document.get("error", document) if isinstance(document, dict) else None
     if not isinstance(error, dict):
         return "", redacted(str(error)) if error else ""
     return code_text(error.get("code")), redacted(str(error.get("message") or ""))
 
 
 def _xml_text(body: bytes, tag: str) -> str:
-    found = re.search(rf"<{tag}>(.{{1,2000}}?)</{tag}>".encode(), body, re.DOTALL)
-    return found.group(1).decode("utf-8", "replace") if found else ""
+    match = re.search(rf"<{tag}>(.{{1,2000}}?)</{tag}>".encode(), body, re.DOTALL)
+    return match.group(1).decode("utf-8", "replace") if match else ""
 
 
 def retry_after_seconds(headers: Mapping[str, str], now: datetime | None = None) -> float | None:
-    """Return how long a service asks to wait, bounded; None if it says nothing usable.
+    """Return how long a service asks the client to wait; None if no header has a usable value.
 
-    `retry-after-ms` and `x-ms-retry-after-ms` are milliseconds, `Retry-After` seconds or an
-    HTTP date. A date is measured from the answer's own `Date`, so that a clock which is wrong
-    here (or virtual there) does not matter.
+    `retry-after-ms` and `x-ms-retry-after-ms` are in milliseconds; `Retry-After` is in seconds or
+    an HTTP date. A date is measured from the response's own `Date`, so that a wrong local clock
+    (or a lab's virtual one) doesn't matter. The result is at most `MAX_RETRY_AFTER_SECONDS`.
     """
     for name in ("retry-after-ms", "x-ms-retry-after-ms"):
-        milliseconds = _number(headers.get(name))
+        milliseconds = _parse_number(headers.get(name))
         if milliseconds is not None:
-            return _bounded(milliseconds / 1000)
-    value = headers.get("retry-after")
-    seconds = _number(value)
+            return _limit_wait(milliseconds / 1000)
+    retry_after = headers.get("retry-after")
+    seconds = _parse_number(retry_after)
     if seconds is None:
-        seconds = _until(value, headers.get("date"), now)
-    return None if seconds is None else _bounded(seconds)
+        seconds = _seconds_until(retry_after, headers.get("date"), now)
+    return None if seconds is None else _limit_wait(seconds)
 
 
-def _number(value: str | None) -> float | None:
+def _parse_number(text: str | None) -> float | None:
     try:
-        number = float(value) if value is not None else math.nan
+        number = float(text) if text is not None else math.nan
     except ValueError:
         return None
     return None if math.isnan(number) else number
 
 
-def _until(value: str | None, date: str | None, now: datetime | None) -> float | None:
-    due = _date(value)
+def _seconds_until(
+    due_text: str | None, response_date: str | None, now: datetime | None
+) -> float | None:
+    due = _parse_date(due_text)
     if due is None:
         return None
-    start = _date(date) or now or datetime.now(UTC)
+    start = _parse_date(response_date) or now or datetime.now(UTC)
     return (due - start).total_seconds()
 
 
-def _date(value: str | None) -> datetime | None:
+def _parse_date(text: str | None) -> datetime | None:
+    """Parse an HTTP date, as UTC if it has no time zone; None if it is missing or invalid."""
+    if not text:
+        return None
     try:
-        found = parsedate_to_datetime(value) if value else None
+        date = parsedate_to_datetime(text)
     except (ValueError, OverflowError):
         return None
-    return found.replace(tzinfo=UTC) if found and found.tzinfo is None else found
+    return date.replace(tzinfo=UTC) if date.tzinfo is None else date
 
 
 def ahead_ms(headers: Mapping[str, str], now_seconds: float) -> int | None:
-    """Return how far a clock is ahead of the service's `Date`, None if the answer has none.
+    """Return how far a clock is ahead of the response's `Date`; None if there is no such header.
 
-    A date has whole seconds, so half a second is added; the answer's way here counts as ahead.
+    `Date` has whole seconds, so half a second is added to it. The response's transit time counts
+    as being ahead.
     """
-    date = _date(headers.get("date"))
+    date = _parse_date(headers.get("date"))
     return None if date is None else round((now_seconds - date.timestamp() - 0.5) * 1000)
 
 
-def _bounded(seconds: float) -> float | None:
+def _limit_wait(seconds: float) -> float | None:
     if seconds < 0:
         return None
     return min(seconds, MAX_RETRY_AFTER_SECONDS)

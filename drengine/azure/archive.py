@@ -1,7 +1,7 @@
-"""Upload a sealed bundle to storage that does not let anyone change it.
+"""Upload a sealed bundle to immutable storage.
 
-Each file is read back and compared before it is protected, so that a damaged one is not locked
-for years. An interrupted upload is completed by starting it again.
+Each file is read back and compared before it is protected, so that a damaged file is not locked
+for years. To complete an interrupted upload, start it again.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
 _CONFLICT: Final = 409
 _PART_BYTES: Final = MAX_BODY_BYTES // 2
-"""How much is read at once: with its head an answer stays far below its limit."""
+"""How much is downloaded per request, so that a response stays far below the transport's limit."""
 
 _MOST_BYTES: Final = 5000 * 1024 * 1024
 """The limit of one Put Blob request; azure-storage-blob would split 64 MiB into several."""
 
 _LOCKED: Final = "Locked"
-_UNPROTECTED: Final = (
+_UNPROTECTED_HINT: Final = (
     "The container needs version-level immutability, and this principal the right to set it."
     " Then give the same command again."
 )
-_OTHER: Final = (
+_OTHER_CONTENT: Final = (
     "a blob of that name is there already with other content; it was not touched",
     "Choose another prefix.",
 )
@@ -47,10 +47,10 @@ _CHANGED: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """How long a blob cannot be changed or deleted.
+    """How long a blob can't be changed or deleted.
 
     Attributes:
-        locked: the time can be made longer, never shorter.
+        locked: whether the period can only be extended, never shortened.
     """
 
     until_ms: int
@@ -60,10 +60,11 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """What the service says of the blobs that were read back.
+    """A summary of the archived blobs, as the service reported them after the upload.
 
     Attributes:
-        until: when the first of them can be changed again.
+        until: when the earliest protection ends; empty if there were no files.
+        legal_hold: whether every blob has a legal hold.
     """
 
     blobs: int
@@ -73,10 +74,10 @@ class Archived:
 
 
 class BlobArchive:
-    """Writes new blobs into one container.
+    """Writes new blobs into one container, and protects them.
 
     Attributes:
-        kept: how many blobs are there, protected and read back.
+        kept: how many blobs have been uploaded, protected and verified so far.
     """
 
     def __init__(self, pipeline: Pipeline, container_url: str) -> None:
@@ -84,34 +85,41 @@ class BlobArchive:
         self._url = container_url
         self.kept = 0
 
-    # A blob is never overwritten. Its protection can be made longer, never shorter, and a legal
-    # hold is never lifted.
     async def keep(self, files: Mapping[str, bytes], prefix: str, retention: Retention) -> Archived:
-        """Upload files under a prefix, protect each, and read each back.
+        """Upload files under a prefix, read each back, and protect it.
+
+        A blob is never overwritten. Its protection is never shortened, and a legal hold is never
+        lifted.
 
         Raises:
-            GuardError: a blob is there already with other content, or does not read back as
-                it was written or protected.
+            GuardError: a blob already exists with other content, or its content or protection is
+                not as requested when it is read back.
             AzureError: the service refused.
-            UnknownOutcome: an answer was lost; `keep` may simply be called again.
+            UnknownOutcome: a response was lost. It is safe to call `keep` again.
         """
-        size, ends, held = 0, list[datetime](), True
+        size_bytes = 0
+        expiries: list[datetime] = []
+        all_have_hold = True
         async with self._client() as container:
             for name in sorted(files):
                 blob = f"{prefix}{name}"
                 etag = await self._write(container, blob, files[name])
                 await self._protect(container, blob, retention)
-                ends_at, found = await self._protection(container, blob, retention)
-                if str(found.etag) != etag:
+                expires, properties = await self._verify_protection(container, blob, retention)
+                if str(properties.etag) != etag:
                     await self._compare(container, blob, files[name], _CHANGED)
                 self.kept += 1
-                size, held = size + len(files[name]), held and bool(found.has_legal_hold)
-                ends.append(ends_at)
-        return Archived(len(files), size, min(ends).isoformat() if ends else "", held)
+                size_bytes += len(files[name])
+                if not properties.has_legal_hold:
+                    all_have_hold = False
+                expiries.append(expires)
+        until = min(expiries).isoformat() if expiries else ""
+        return Archived(len(files), size_bytes, until, all_have_hold)
 
     async def _write(self, container: ContainerClient, blob: str, data: bytes) -> str:
-        """Upload a blob that is not there yet, and read it back; return its ETag."""
-        client, wrong = container.get_blob_client(blob), _NOT_AS_WRITTEN
+        """Upload a blob unless it exists, and compare its content with `data`; return its ETag."""
+        client = container.get_blob_client(blob)
+        mismatch = _NOT_AS_WRITTEN
         try:
             await self._pipeline.send(
                 f"archiving {blob}",
@@ -120,64 +128,74 @@ class BlobArchive:
         except AzureError as error:
             if error.status != _CONFLICT:
                 raise
-            wrong = _OTHER
-        return await self._compare(container, blob, data, wrong)
+            mismatch = _OTHER_CONTENT
+        return await self._compare(container, blob, data, mismatch)
 
     async def _protect(self, container: ContainerClient, blob: str, retention: Retention) -> None:
+        """Set the immutability policy and the legal hold, unless the blob already has them."""
         from azure.storage.blob import ImmutabilityPolicy  # noqa: PLC0415 (370 ms, when needed)
 
-        client, send = container.get_blob_client(blob), self._pipeline.send
-        found = await self._pipeline.read(f"checking {blob}", client.get_blob_properties)
-        expires, mode = _policy_of(found)
+        client = container.get_blob_client(blob)
+        send = self._pipeline.send
+        properties = await self._pipeline.read(f"checking {blob}", client.get_blob_properties)
+        expires, mode = _policy_of(properties)
         until = retention.until_ms // 1000
-        if expires is None or expires.timestamp() < until or (retention.locked and mode != _LOCKED):
+        is_too_short = expires is None or expires.timestamp() < until
+        lacks_lock = retention.locked and mode != _LOCKED
+        if is_too_short or lacks_lock:
+            # An existing policy is neither shortened nor unlocked.
+            if expires is not None:
+                until = max(until, int(expires.timestamp()))
             policy = ImmutabilityPolicy(
-                expiry_time=datetime.fromtimestamp(
-                    until if expires is None else max(until, int(expires.timestamp())), UTC
-                ),
+                expiry_time=datetime.fromtimestamp(until, UTC),
                 policy_mode=_LOCKED if retention.locked or mode == _LOCKED else "Unlocked",
             )
             await send(f"protecting {blob}", lambda: client.set_immutability_policy(policy))
-        if retention.legal_hold and not found.has_legal_hold:
+        if retention.legal_hold and not properties.has_legal_hold:
             await send(f"holding {blob}", lambda: client.set_legal_hold(legal_hold=True))
 
     async def _compare(
-        self, container: ContainerClient, blob: str, data: bytes, wrong: tuple[str, str]
+        self, container: ContainerClient, blob: str, data: bytes, mismatch: tuple[str, str]
     ) -> str:
-        """Read a blob back and return the ETag of what was read.
+        """Download a blob, compare it with `data`, and return its ETag.
 
         Raises:
-            GuardError: it is not `data`; `wrong` says what that means, and what to do.
+            GuardError: the content differs. `mismatch` has the message and the hint.
         """
         client = container.get_blob_client(blob)
 
-        async def downloaded() -> tuple[bytes, str]:
+        async def download() -> tuple[bytes, str]:
             stream = await client.download_blob()
             content: bytes = await stream.readall()
             return content, str(stream.properties.etag)
 
-        content, etag = await self._pipeline.read(f"reading {blob} back", downloaded)
+        content, etag = await self._pipeline.read(f"reading {blob} back", download)
         if content != data:
-            raise GuardError(f"archiving {blob}: {wrong[0]}", hint=wrong[1])
+            problem, hint = mismatch
+            raise GuardError(f"archiving {blob}: {problem}", hint=hint)
         return etag
 
-    async def _protection(
+    async def _verify_protection(
         self, container: ContainerClient, blob: str, retention: Retention
     ) -> tuple[datetime, BlobProperties]:
-        """Return until when a blob is protected, and what the service says of it."""
+        """Return when a blob's protection ends, and the blob's properties.
+
+        Raises:
+            GuardError: the blob is less protected than `retention` requires.
+        """
         client = container.get_blob_client(blob)
-        found = await self._pipeline.read(f"checking {blob}", client.get_blob_properties)
-        expires, mode = _policy_of(found)
-        wrong = ""
+        properties = await self._pipeline.read(f"checking {blob}", client.get_blob_properties)
+        expires, mode = _policy_of(properties)
+        problem = ""
         if expires is None or expires.timestamp() < retention.until_ms // 1000:
-            wrong = "the service names no policy that lasts so long"
+            problem = "the service names no policy that lasts so long"
         elif retention.locked and mode != _LOCKED:
-            wrong = "the service does not say that its policy is locked"
-        elif retention.legal_hold and not found.has_legal_hold:
-            wrong = "the service names no legal hold"
-        if wrong or expires is None:
-            raise GuardError(f"archiving {blob}: {wrong}", hint=_UNPROTECTED)
-        return expires, found
+            problem = "the service does not say that its policy is locked"
+        elif retention.legal_hold and not properties.has_legal_hold:
+            problem = "the service names no legal hold"
+        if problem or expires is None:
+            raise GuardError(f"archiving {blob}: {problem}", hint=_UNPROTECTED_HINT)
+        return expires, properties
 
     def _client(self) -> ContainerClient:
         from azure.storage.blob.aio import ContainerClient  # noqa: PLC0415 (370 ms, when needed)
@@ -193,7 +211,7 @@ class BlobArchive:
 
 
 def _policy_of(properties: BlobProperties) -> tuple[datetime | None, str]:
-    """Return until when a blob is protected, and in which mode."""
+    """Return the expiry time and mode of a blob's immutability policy; (None, "") without one."""
     policy = properties.immutability_policy
     if not policy or policy.expiry_time is None:
         return None, ""

@@ -20,10 +20,10 @@ T = TypeVar("T")
 
 
 class ArmDocuments:
-    """Reads and changes documents of the resource manager.
+    """Reads and changes the JSON documents of Azure Resource Manager.
 
     Parameters:
-        resource_manager: returns the client for the resource manager.
+        resource_manager: returns the HTTP client for Resource Manager.
     """
 
     def __init__(self, pipeline: Pipeline, resource_manager: Callable[[], Sender]) -> None:
@@ -31,15 +31,15 @@ class ArmDocuments:
         self._resource_manager = resource_manager
 
     def url(self, path: str, version: str) -> str:
-        """Return the URL of a path."""
+        """Return the URL of a Resource Manager path in an API version."""
         return f"{self.pipeline.endpoints.resource_manager}{path}?api-version={version}"
 
     async def get(self, what: str, path: str, version: str, **options: str) -> dict[str, Any]:
         """Return a document that must exist.
 
         Parameters:
-            what: text for messages, as in `Pipeline.read`.
-            options: further parameters of the query.
+            what: describes the request in error messages, as in `Pipeline.read`.
+            options: additional query parameters.
 
         Raises:
             AzureError: the service refused, or could not be reached.
@@ -47,32 +47,32 @@ class ArmDocuments:
         url = self.url(path, version) + "".join(
             f"&{name}={quote(value)}" for name, value in options.items()
         )
-        return await self.pipeline.read(what, lambda: self._send(url))
+        return await self.pipeline.read(what, lambda: self._fetch(url))
 
     async def ask(self, what: str, path: str, version: str, question: JsonObject) -> dict[str, Any]:
-        """Return the answer to a POST that only reads.
+        """Send a POST that changes nothing, such as a query, and return the response's body.
 
         Raises:
             AzureError: the service refused, or could not be reached.
         """
         url = self.url(path, version)
-        return await self.pipeline.read(what, lambda: self._send(url, question), by_post=True)
+        return await self.pipeline.read(what, lambda: self._fetch(url, question), by_post=True)
 
     async def find(
         self, what: str, path: str, version: str, *, absent: Collection[str]
     ) -> dict[str, Any] | None:
-        """Return a document, None if the answer has one of the codes `absent`.
+        """Return a document; None if the response is a 404 with one of the error codes in `absent`.
 
         Raises:
             AzureError: the service refused, or could not be reached.
         """
         url = self.url(path, version)
-        return await self.pipeline.find(what, lambda: self._send(url), absent=absent)
+        return await self.pipeline.find(what, lambda: self._fetch(url), absent=absent)
 
     async def list_all(
         self, what: str, path: str, version: str, *, odata_filter: str = ""
     ) -> list[dict[str, Any]]:
-        """Return a list with all its pages; the rest is as for `collect`."""
+        """Return the entries of all pages of a list. See `collect` for parameters and errors."""
         return await self.collect(
             what, path, version, lambda entry: entry, odata_filter=odata_filter
         )
@@ -86,44 +86,46 @@ class ArmDocuments:
         *,
         odata_filter: str = "",
     ) -> list[T]:
-        """Return what `keep` returns for each entry of a list, which may be too long to hold.
+        """Read all pages of a list, and return the result of `keep` for each entry.
+
+        Entries are converted page by page, because the raw list may be too large to hold in memory.
 
         Parameters:
-            odata_filter: an OData filter; empty for everything.
+            odata_filter: an OData filter; empty for all entries.
 
         Raises:
             AzureError: the service refused, or a page is not a list.
         """
 
-        async def pages() -> list[T]:
-            found: list[T] = []
-            url = self.url(path, version) + (
-                f"&$filter={quote(odata_filter)}" if odata_filter else ""
-            )
+        async def read_pages() -> list[T]:
+            entries: list[T] = []
+            url = self.url(path, version)
+            if odata_filter:
+                url += f"&$filter={quote(odata_filter)}"
             while url:
-                page = await self._send(url)
+                page = await self._fetch(url)
                 if not isinstance(page.get("value"), list):
                     break  # not a page: the pipeline reports it
-                found += map(keep, page["value"])
+                entries += map(keep, page["value"])
                 url = str(page.get("nextLink") or "")
-            return found
+            return entries
 
-        return await self.pipeline.read(what, pages, listing=True)
+        return await self.pipeline.read(what, read_pages, listing=True)
 
     async def send(
         self, what: str, method: str, path: str, version: str, body: JsonObject | None = None
     ) -> Answer:
-        """Send one request that changes something; the rest is as for `Pipeline.send`."""
+        """Send one request that changes something. See `Pipeline.send` for the errors."""
         request = HttpRequest(method, self.url(path, version), json=body)
         return await self.pipeline.send(
             what, lambda: self._resource_manager().send_request(request)
         )
 
-    async def _send(self, url: str, question: JsonObject | None = None) -> dict[str, Any]:
-        """Send one request; the pipeline checks its status."""
+    async def _fetch(self, url: str, question: JsonObject | None = None) -> dict[str, Any]:
+        """GET `url`, or POST `question`; return the JSON body. The pipeline checks the status."""
         request = HttpRequest("POST" if question else "GET", url, json=question)
         response = await self._resource_manager().send_request(request)
-        found = response.json() if response.content else {}
-        if not isinstance(found, dict):
+        document = response.json() if response.content else {}
+        if not isinstance(document, dict):
             raise TypeError("the answer is not a JSON object")
-        return found
+        return document

@@ -1,8 +1,8 @@
 """Sign in to Azure, and open the session that all requests use.
 
-There are three ways: the account of `az login`, a service principal from environment variables,
-or the machine's managed identity. The caller chooses one, so that no one has to find out during an
-incident which credential was used.
+There are three sign-in methods: the account of `az login`, a service principal from environment
+variables, or the machine's managed identity. The caller chooses one, so that no one has to find out
+during an incident which credential was used.
 """
 
 from __future__ import annotations
@@ -57,14 +57,14 @@ __all__ = [
 
 T = TypeVar("T")
 
-_ONE_AT_A_TIME: Final = threading.Lock()  # MSAL's cache file takes one user at a time
+_CLI_TOKEN_LOCK: Final = threading.Lock()  # MSAL's cache file takes one user at a time
 SIGN_IN_SECONDS: Final = 60.0
 """How long to wait for a sign-in or a token."""
 
 MSAL_SECONDS: Final = 20
-"""How long the Azure CLI's library waits for one answer."""
+"""How long MSAL, the Azure CLI's sign-in library, waits for one response."""
 
-_BOUND: Final = "_drengine_bound"
+_CONFIGURED_MARK: Final = "_drengine_bound"
 _MSAL: Final = {"trust": lambda: trusted(os.environ, lab=False)}
 """The CAs of the newest session. The Azure CLI has one configuration per process."""
 
@@ -75,7 +75,7 @@ _NO_CLAIMS: Final = "{}"
 """An empty claims challenge: it asks for nothing more, but MSAL bypasses and updates its cache."""
 
 _ASSERTION_EXPIRED: Final = "AADSTS700024"
-_NEW_ASSERTION: Final = (
+_NEW_ASSERTION_HINT: Final = (
     "The federated token of 'az login' has expired. Get a new one from your pipeline, run 'az login"
     " --service-principal --username CLIENT --tenant TENANT --federated-token TOKEN', and resume."
     " For long runs use --auth environment with an AZURE_FEDERATED_TOKEN_FILE that is kept current."
@@ -85,11 +85,11 @@ _MFA_METHODS: Final = ("mfa", "ngcmfa")
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """A signed-in session with one cloud: one credential, one transport.
+    """A signed-in session with one cloud, with one credential and one transport.
 
     Attributes:
         tenant, subscription: GUIDs.
-        lab: whether every answer must come from a lab.
+        lab: whether every response must come from a lab.
         short_lived: whether new tokens can be fetched only for minutes after the sign-in.
     """
 
@@ -103,14 +103,14 @@ class Session:
     short_lived: bool = False
 
     def pipeline(self) -> Pipeline:
-        """Return what adapters read and send through."""
+        """Return a new pipeline that uses this session's transport and credential."""
         return Pipeline(self.transport, self.credential, self.endpoints, self.patience)
 
     async def whoami(self) -> CloudIdentity:
-        """Return cloud, tenant, subscription and principal.
+        """Return the session's cloud, tenant, subscription and principal.
 
-        Tenant and principal are read from a token for the resource manager. It is not
-        verified: it is our own, and what it says is only compared with the plan.
+        Tenant and principal are read from a token for Resource Manager. The token is not verified:
+        it is the session's own, and its claims are only compared with the plan.
 
         Raises:
             NotAuthorized: no one is signed in.
@@ -127,11 +127,18 @@ class Session:
             lab=self.lab,
         )
 
-    # `az login --federated-token` stores an assertion that expires before an HSM is created.
     async def fetch_tokens_early(self) -> str:
-        """Fetch the tokens of all services now if that can't be done later; return a warning."""
+        """Fetch the tokens for all services now if the sign-in is short-lived.
+
+        `az login --federated-token` stores an assertion that expires before an HSM is created.
+
+        Returns:
+            A warning if a token could not be fetched; otherwise an empty string.
+        """
+        if not self.short_lived:
+            return ""
         failed: dict[str, AzureError] = {}
-        for scope in self.endpoints.data_scopes if self.short_lived else ():
+        for scope in self.endpoints.data_scopes:
             try:
                 await self.credential.get_token_info(scope)
             except AzureError as error:
@@ -140,10 +147,10 @@ class Session:
                     break  # each further try could wait as long
         if not failed:
             return ""
-        first = next(iter(failed.values()))
+        first_error = next(iter(failed.values()))
         return (
             f"No token for {', '.join(failed)}, so a step that needs one may fail:"
-            f" {first.message.rstrip('.')}. {first.hint}"
+            f" {first_error.message.rstrip('.')}. {first_error.hint}"
         ).rstrip()
 
     async def warnings(self) -> Findings:
@@ -170,7 +177,7 @@ class Session:
         await self.transport.shutdown()
 
     async def groups(self) -> list[str] | None:
-        """Return the groups in the principal's token; None if it says that there are too many."""
+        """Return the groups in the principal's token; None if there are too many for a token."""
         token = await self.credential.get_token_info(self.endpoints.resource_manager_scope)
         claims = claims_unverified(token.token)
         if claims.get("hasgroups") or "groups" in (claims.get("_claim_names") or ()):
@@ -185,11 +192,11 @@ async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> Sessi
     """Return a session as `open_session` does, without blocking the event loop.
 
     Parameters:
-        subscription: its id; empty for that of the environment or of the Azure CLI.
+        subscription: an id; empty for the subscription of the environment or the Azure CLI.
 
     Raises:
-        AzureError: transient; the Azure CLI did not end in time.
-        NotAuthorized, LabMismatch: as of `open_session`.
+        AzureError: transient; the Azure CLI did not finish in time.
+        NotAuthorized, LabMismatch: see `open_session`.
     """
     environ = {**os.environ, "AZURE_SUBSCRIPTION_ID": subscription} if subscription else os.environ
     begin = partial(open_session, auth, lab, environ=environ)
@@ -197,21 +204,23 @@ async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> Sessi
         return begin()
     # azure-cli-core prints messages, and stdout is for results
     with contextlib.redirect_stdout(sys.stderr):
-        return await _in_time("signing in with the account", begin)
+        return await _call_cli("signing in with the account", begin)
 
 
 def open_session(auth: AuthKind, lab: bool, *, environ: Mapping[str, str] = os.environ) -> Session:
-    """Return a session for the account that `auth` names; nothing is sent to a service yet.
+    """Return a session for the sign-in method `auth`. No request is sent to a service yet.
 
-    The Azure CLI looks up its authority for it, and blocks: see `session_of`.
+    With the Azure CLI this call blocks while the CLI looks up its sign-in authority. From an event
+    loop, use `session_of`.
 
     Parameters:
         lab: whether the session is for a lab. It then needs the lab's proxy on this machine.
-        environ: names the subscription in AZURE_SUBSCRIPTION_ID; the CLI has an active one, too.
+        environ: AZURE_SUBSCRIPTION_ID selects the subscription. Without it, the Azure CLI uses its
+            active one.
 
     Raises:
-        NotAuthorized: no one is signed in that way.
-        LabMismatch: a lab session without the lab's proxy, or with a way past it.
+        NotAuthorized: no one is signed in with that method.
+        LabMismatch: a lab session has no lab proxy, or could bypass it.
     """
     if auth == "azure-cli":
         return _cli_session(lab, environ)
@@ -222,33 +231,43 @@ def open_session(auth: AuthKind, lab: bool, *, environ: Mapping[str, str] = os.e
 
 def _cli_session(lab: bool, environ: Mapping[str, str]) -> Session:
     if lab:
-        _refuse_ways_past(Endpoints(), environ)
+        _refuse_proxy_bypass(Endpoints(), environ)
     _MSAL["trust"] = cache(partial(trusted, environ, lab=lab))
-    endpoints, provider, active, tenant = _cli_account(environ.get("AZURE_SUBSCRIPTION_ID", ""))
+    endpoints, provider, subscription, tenant = _cli_account(
+        environ.get("AZURE_SUBSCRIPTION_ID", "")
+    )
     if lab:
-        _refuse_ways_past(endpoints, environ)
-    inner = getattr(provider, "_credential", None)  # the CLI doesn't say how it signed in
-    if lab and type(inner).__name__ in ("ManagedIdentityCredential", "CloudShellCredential"):
+        _refuse_proxy_bypass(endpoints, environ)
+    cli_credential = getattr(provider, "_credential", None)  # the CLI doesn't say how it signed in
+    if lab and type(cli_credential).__name__ in (
+        "ManagedIdentityCredential",
+        "CloudShellCredential",
+    ):
         refuse_real_endpoint(environ)
-    proof = getattr(getattr(inner, "_msal_app", None), "client_credential", None)
-    is_federated = isinstance(proof, dict) and "client_assertion" in proof
+    client_credential = getattr(
+        getattr(cli_credential, "_msal_app", None), "client_credential", None
+    )
+    is_federated = isinstance(client_credential, dict) and "client_assertion" in client_credential
 
     async def fetch(scopes: tuple[str, ...], options: TokenRequestOptions) -> AccessTokenInfo:
         try:
-            return await _in_time("getting a token", lambda: _cli_token(provider, scopes, options))
+            return await _call_cli("getting a token", lambda: _cli_token(provider, scopes, options))
         except NotAuthorized as error:
             if _ASSERTION_EXPIRED in error.message:
-                error.hint = _NEW_ASSERTION
+                error.hint = _NEW_ASSERTION_HINT
             elif claims := options.get("claims"):
-                error.hint = _stronger_login(tenant, claims)
+                error.hint = _claims_challenge_hint(tenant, claims)
             raise
 
     transport = SharedTransport(endpoints, lab=lab, environ=environ)
     credential = CachedCredential(fetch, uncached={"claims": _NO_CLAIMS})
-    return Session(endpoints, tenant, active, lab, credential, transport, short_lived=is_federated)
+    return Session(
+        endpoints, tenant, subscription, lab, credential, transport, short_lived=is_federated
+    )
 
 
-async def _in_time(what: str, call: Callable[[], T]) -> T:
+async def _call_cli(what: str, call: Callable[[], T]) -> T:
+    """Run a blocking call of the Azure CLI on a thread; raise `AzureError` if it times out."""
     try:
         return await on_thread(call, SIGN_IN_SECONDS)
     except TimeoutError:
@@ -260,41 +279,43 @@ async def _in_time(what: str, call: Callable[[], T]) -> T:
         ) from None
 
 
-def _refuse_ways_past(endpoints: Endpoints, environ: Mapping[str, str]) -> None:
-    """Refuse an environment in which the Azure CLI would go past the lab's proxy.
+def _refuse_proxy_bypass(endpoints: Endpoints, environ: Mapping[str, str]) -> None:
+    """Refuse an environment in which the Azure CLI would bypass the lab's proxy.
 
     Raises:
-        LabMismatch: names what leads past it.
+        LabMismatch: the proxy is not the lab's, or NO_PROXY covers a host of the cloud.
     """
     lab_proxy(environ)
     from requests.utils import should_bypass_proxies  # noqa: PLC0415 (the Azure CLI needs it)
 
     no_proxy = environ.get("no_proxy") or environ.get("NO_PROXY")
-    past = [
+    bypassed_hosts = [
         host_of(url)
         for url in (endpoints.authority, endpoints.resource_manager)
         if should_bypass_proxies(url, no_proxy=no_proxy)
     ]
-    if past:
+    if bypassed_hosts:
         raise LabMismatch(
             "a lab is reached through its own proxy, but NO_PROXY leads past it to "
-            f"{' and '.join(past)}; nothing was sent",
+            f"{' and '.join(bypassed_hosts)}; nothing was sent",
             hint="unset NO_PROXY no_proxy, or: drengine lab exec -- drengine …",
         )
 
 
-def _bound_msal() -> None:
+def _configure_msal() -> None:
     """Give the Azure CLI's sign-in library the session's CAs, and a timeout: it has none."""
-    from azure.cli.core.auth.identity import Identity  # noqa: PLC0415 (only for this way in)
+    from azure.cli.core.auth.identity import Identity  # noqa: PLC0415 (only for this method)
 
     from drengine.azure.msal_http import msal_client  # noqa: PLC0415
 
-    known = Identity.__dict__.get("_msal_app_kwargs")
-    if not isinstance(known, property) or known.fget is None or hasattr(Identity, _BOUND):
-        return  # another release: the time of `SIGN_IN_SECONDS` holds all the same
-    options = known.fget
-    setattr(Identity, _BOUND, True)
-    Identity._msal_app_kwargs = property(  # noqa: SLF001 (there is no other way in)
+    original = Identity.__dict__.get("_msal_app_kwargs")
+    if not isinstance(original, property) or original.fget is None:
+        return  # another release of the CLI; the limit of `SIGN_IN_SECONDS` still applies
+    if hasattr(Identity, _CONFIGURED_MARK):
+        return  # already configured
+    options = original.fget
+    setattr(Identity, _CONFIGURED_MARK, True)
+    Identity._msal_app_kwargs = property(  # noqa: SLF001 (the CLI has no option for this)
         lambda self: {
             **options(self),
             "timeout": MSAL_SECONDS,
@@ -303,10 +324,10 @@ def _bound_msal() -> None:
     )
 
 
-def _load_locking() -> None:
-    """Load what the Azure CLI locks files with.
+def _import_portalocker() -> None:
+    """Import portalocker, the Azure CLI's file locking library, without its Redis support.
 
-    It would load Redis and OpenTelemetry, too, if they are installed: as long again as the rest.
+    That would import Redis and OpenTelemetry if they are installed, which doubles the import time.
     """
     if "portalocker" not in sys.modules:
         sys.modules["portalocker.redis"] = None  # type: ignore[assignment]
@@ -326,12 +347,12 @@ class CliSubscription:
 
 
 def cli_subscriptions() -> list[CliSubscription]:
-    """Return the subscriptions in the Azure CLI's profile, for its active cloud; nothing is sent.
+    """Return the subscriptions in the Azure CLI's profile for its active cloud, without a request.
 
-    A profile that can't be read has none. The sign-in then reports why.
+    The list is empty if the profile is missing or can't be read. The sign-in then reports why.
     """
-    _load_locking()
-    from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this way in)
+    _import_portalocker()
+    from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this method)
     from azure.cli.core._environment import get_config_dir  # noqa: PLC0415
     from azure.cli.core._profile import Profile  # noqa: PLC0415
     from knack.util import CLIError  # noqa: PLC0415
@@ -342,34 +363,35 @@ def cli_subscriptions() -> list[CliSubscription]:
     try:
         return [
             CliSubscription(
-                id=entry["id"],
-                name=entry["name"],
-                tenant=entry["tenantId"],
-                is_default=bool(entry.get("isDefault")),
-                is_enabled=entry.get("state") in ("Enabled", "PastDue"),
+                id=account["id"],
+                name=account["name"],
+                tenant=account["tenantId"],
+                is_default=bool(account.get("isDefault")),
+                is_enabled=account.get("state") in ("Enabled", "PastDue"),
             )
-            for entry in Profile(cli_ctx=get_default_cli()).load_cached_subscriptions()
+            for account in Profile(cli_ctx=get_default_cli()).load_cached_subscriptions()
         ]
     except (CLIError, OSError, ValueError, KeyError):
         return []
 
 
 def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, str]:
-    _load_locking()
-    from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this way in)
+    """Return the endpoints, credential, subscription and tenant of the Azure CLI's account."""
+    _import_portalocker()
+    from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this method)
     from azure.cli.core._profile import Profile  # noqa: PLC0415
     from knack.util import CLIError  # noqa: PLC0415
     from requests import RequestException  # noqa: PLC0415
 
     try:
-        _bound_msal()
+        _configure_msal()
         cli = get_default_cli()
-        found = Profile(cli_ctx=cli).get_login_credentials(subscription or None)
-        return _cli_endpoints(cli.cloud), *found
+        login = Profile(cli_ctx=cli).get_login_credentials(subscription or None)
+        return _cli_endpoints(cli.cloud), *login
     except RequestException as error:
-        raise _not_reached("signing in with the account", error) from None
+        raise _unreachable_error("signing in with the account", error) from None
     except (CLIError, OSError, ValueError) as error:
-        raise _not_signed_in(error) from None
+        raise _not_signed_in_error(error) from None
     except ImportError as error:
         if not get_default_cli().config.getboolean("core", "encrypt_token_cache", fallback=False):
             raise
@@ -383,46 +405,46 @@ def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, 
 
 
 def _cli_endpoints(cloud: Any) -> Endpoints:
-    known = CLOUDS.get(cloud.name, Endpoints())
+    builtin_cloud = CLOUDS.get(cloud.name, Endpoints())
     return Endpoints(
         name=cloud.name,
         resource_manager=cloud.endpoints.resource_manager.rstrip("/"),
         authority=cloud.endpoints.active_directory.rstrip("/"),
         hsm_suffix=cloud.suffixes.mhsm_dns.lstrip("."),
         storage_suffix=cloud.suffixes.storage_endpoint.lstrip("."),
-        sql_suffix=known.sql_suffix,
+        sql_suffix=builtin_cloud.sql_suffix,
     )
 
 
 def _cli_token(
     provider: SupportsTokenInfo, scopes: tuple[str, ...], options: TokenRequestOptions
 ) -> AccessTokenInfo:
-    from knack.util import CLIError  # noqa: PLC0415 (loaded already by this way in)
+    from knack.util import CLIError  # noqa: PLC0415 (already loaded by the Azure CLI)
 
     try:
-        if not _ONE_AT_A_TIME.acquire(timeout=SIGN_IN_SECONDS):
+        if not _CLI_TOKEN_LOCK.acquire(timeout=SIGN_IN_SECONDS):
             raise TimeoutError("another token is still being waited for")
         try:
             return provider.get_token_info(*scopes, options=options)
         finally:
-            _ONE_AT_A_TIME.release()
+            _CLI_TOKEN_LOCK.release()
     except CLIError as error:
-        raise _not_signed_in(error) from None
+        raise _not_signed_in_error(error) from None
     except (OSError, ValueError) as error:  # requests' connection errors are OSError
-        raise _not_reached("getting a token", error) from None
+        raise _unreachable_error("getting a token", error) from None
 
 
-def _not_reached(what: str, error: Exception) -> AzureError:
+def _unreachable_error(what: str, error: Exception) -> AzureError:
     hint = tls_hint(error)
     message = f"{what} through the Azure CLI: {reason_of(error)}"
     return AzureError(message, transient=not hint, hint=hint)
 
 
 # A plain `az login` may not ask for the stronger sign-in; then the next change is refused again.
-def _stronger_login(tenant: str, claims: str) -> str:
-    """Return how to sign in if a service demands a stronger sign-in than the last one.
+def _claims_challenge_hint(tenant: str, claims: str) -> str:
+    """Return the `az login` command that satisfies a service's claims challenge.
 
-    Source: "Plan for mandatory Microsoft Entra multifactor authentication": the resource manager
+    Source: "Plan for mandatory Microsoft Entra multifactor authentication": Resource Manager
     lets users without it read, and refuses their changes.
     """
     challenge = base64.b64encode(claims.encode()).decode()
@@ -432,7 +454,7 @@ def _stronger_login(tenant: str, claims: str) -> str:
     )
 
 
-def _not_signed_in(error: Exception) -> NotAuthorized:
+def _not_signed_in_error(error: Exception) -> NotAuthorized:
     return NotAuthorized(
         f"signing in with the account of the Azure CLI: {reason_of(error)}", hint="az login"
     )
@@ -441,7 +463,8 @@ def _not_signed_in(error: Exception) -> NotAuthorized:
 def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> Session:
     if lab:
         refuse_real_endpoint(environ)
-    if not (active := environ.get("AZURE_SUBSCRIPTION_ID", "")):
+    subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
+    if not subscription:
         raise NotAuthorized(
             "signing in with the managed identity: AZURE_SUBSCRIPTION_ID not set",
             hint="Set it to the ID of the HSM's subscription.",
@@ -458,11 +481,11 @@ def _managed_identity_session(lab: bool, environ: Mapping[str, str]) -> Session:
             raise AzureError(text, transient=True) from None
 
     tenant = environ.get("AZURE_TENANT_ID", "")  # `whoami` reads it from the token
-    return Session(endpoints, tenant, active, lab, CachedCredential(fetch), transport)
+    return Session(endpoints, tenant, subscription, lab, CachedCredential(fetch), transport)
 
 
 def _environment_session(lab: bool, environ: Mapping[str, str]) -> Session:
-    active = environ.get("AZURE_SUBSCRIPTION_ID", "")
+    subscription = environ.get("AZURE_SUBSCRIPTION_ID", "")
     principal = _ServicePrincipal(
         tenant=environ.get("AZURE_TENANT_ID", ""),
         client=environ.get("AZURE_CLIENT_ID", ""),
@@ -471,7 +494,9 @@ def _environment_session(lab: bool, environ: Mapping[str, str]) -> Session:
         password=Secret(environ.get("AZURE_CLIENT_CERTIFICATE_PASSWORD", "")),
         token_file=environ.get("AZURE_FEDERATED_TOKEN_FILE", ""),
     )
-    missing = principal.missing() + ([] if active else ["AZURE_SUBSCRIPTION_ID"])
+    missing = principal.missing()
+    if not subscription:
+        missing.append("AZURE_SUBSCRIPTION_ID")
     if missing:
         raise NotAuthorized(
             f"signing in from the environment: {', '.join(missing)} not set",
@@ -483,22 +508,27 @@ def _environment_session(lab: bool, environ: Mapping[str, str]) -> Session:
     async def fetch(scopes: tuple[str, ...], options: TokenRequestOptions) -> AccessTokenInfo:
         return await _environment_token(principal, transport, endpoints, scopes, options)
 
-    return Session(endpoints, principal.tenant, active, lab, CachedCredential(fetch), transport)
+    return Session(
+        endpoints, principal.tenant, subscription, lab, CachedCredential(fetch), transport
+    )
 
 
 def _environment_cloud(authority: str) -> Endpoints:
-    found = cloud_of_authority(authority) if authority else Endpoints()
-    if found is None:
+    endpoints = cloud_of_authority(authority) if authority else Endpoints()
+    if endpoints is None:
         raise InputError(
             f"AZURE_AUTHORITY_HOST is {authority!r}, which is no public cloud's",
             hint="use az cloud register, az login and the account of the Azure CLI",
         )
-    return found
+    return endpoints
 
 
 @dataclass(frozen=True, slots=True)
 class _ServicePrincipal:
-    """The variables for a secret, a certificate or a workload identity; the first one set wins."""
+    """A service principal from environment variables.
+
+    It signs in with the first of these that is set: a secret, a certificate, a federated token.
+    """
 
     tenant: str
     client: str
@@ -522,11 +552,12 @@ class _ServicePrincipal:
 
     def assertion(self) -> str:
         """Return the federated token; it is read each time, because the platform replaces it."""
-        if found := read_bounded(Path(self.token_file), 1 << 20).decode().strip():
-            return found
+        if token := read_bounded(Path(self.token_file), 1 << 20).decode().strip():
+            return token
         raise ValueError(f"{self.token_file} is empty")
 
     def missing(self) -> list[str]:
+        """Return the names of the required environment variables that are not set."""
         proof = self.secret.reveal() or self.certificate or self.token_file
         needed = {
             "AZURE_TENANT_ID": self.tenant,
@@ -537,7 +568,7 @@ class _ServicePrincipal:
         return [name for name, value in needed.items() if not value]
 
     def credential(self, **options: Any) -> AsyncSupportsTokenInfo:
-        from azure.identity import aio  # noqa: PLC0415 (250 ms, only for this way in)
+        from azure.identity import aio  # noqa: PLC0415 (250 ms, only for this method)
 
         if self.is_federated:
             assertion = self.assertion()
@@ -561,7 +592,8 @@ async def _environment_token(
     scopes: tuple[str, ...],
     options: TokenRequestOptions,
 ) -> AccessTokenInfo:
-    # a new one each time: the cache above is the only one, so that `forget` is enough
+    # The SDK's credential is created anew each time, so that `CachedCredential` is the only cache
+    # and its `forget` drops every token.
     attempt = Attempt("signing in from the environment", may_change=False, by_post=True)
     try:
         with attempting(attempt):
@@ -574,23 +606,25 @@ async def _environment_token(
         text = f"no answer within {SIGN_IN_SECONDS:g} s"
         raise AzureError(f"{attempt.what}: {text}", transient=True) from None
     except (ClientError, ValueError, OSError) as error:
-        raise _no_token(attempt, error, principal.hint) from None
+        raise _token_error(attempt, error, principal.hint) from None
 
 
-def _no_token(attempt: Attempt, error: Exception, hint: str) -> AzureError:
-    """Return why there is no token: the sign-in service refused, or was not reached."""
+def _token_error(attempt: Attempt, error: Exception, hint: str) -> AzureError:
+    """Return the error for a failed token request: refused, throttled or not reachable."""
     message = f"{attempt.what}: {reason_of(error)}"
-    last = attempt.flights[-1] if attempt.flights else None
-    if last is None or not last.status:
-        if isinstance(error, ClientError) and last is not None:
-            tls = tls_hint(error)
-            return AzureError(message, transient=not tls, hint=tls)
+    if not attempt.flights:  # it failed before any request
         return NotAuthorized(message, hint=hint)
-    is_refusal = any(service_error(last.body, last.headers))
-    if last.status in _REFUSALS and is_refusal:
+    last = attempt.flights[-1]
+    if not last.status:  # no response
+        if isinstance(error, ClientError):
+            certificate_hint = tls_hint(error)
+            return AzureError(message, transient=not certificate_hint, hint=certificate_hint)
+        return NotAuthorized(message, hint=hint)
+    has_service_error = any(service_error(last.body, last.headers))
+    if last.status in _REFUSALS and has_service_error:
         return NotAuthorized(message, status=last.status, hint=hint)
-    kind = Throttled if last.status == _TOO_MANY else AzureError
-    return kind(
+    error_class = Throttled if last.status == _TOO_MANY else AzureError
+    return error_class(
         message,
         status=last.status,
         transient=True,

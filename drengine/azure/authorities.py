@@ -20,32 +20,34 @@ _REQUESTS: Final = "REQUESTS_CA_BUNDLE"
 _CURL: Final = "CURL_CA_BUNDLE"
 _FOLDERS: Final = "SSL_CERT_DIR"
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{8}\.\d+")
-_HOW: Final = (
+_HOW_TO_SET: Final = (
     f"name a PEM file, or a folder prepared with 'openssl rehash', in {_FILE}, {_FOLDERS},"
     f" {_REQUESTS} or {_CURL}"
 )
 
 
 def trusted(environ: Mapping[str, str], *, lab: bool) -> ssl.SSLContext:
-    """Return the TLS settings of a session. A lab session trusts no default CAs.
+    """Return the TLS context of a session. A lab session trusts no default CAs.
 
-    A forgotten variable must not stop a recovery that doesn't need it. So only the main one has
-    to be readable; `tls_hint` reports the others if a certificate is refused.
+    A forgotten variable must not stop a recovery that doesn't need it. So only the main variable
+    has to be readable: SSL_CERT_FILE, or else REQUESTS_CA_BUNDLE; in a lab, the first that is set.
+    `tls_hint` reports problems with the others if a certificate is refused.
 
     Raises:
-        InputFileError: the main variable names something that can't be read.
+        InputFileError: the main variable names a file or folder that can't be read.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    main = next((name for name in (_FILE, _REQUESTS) if environ.get(name)), "")
-    named = list(_named(environ))
+    main_variable = next((name for name in (_FILE, _REQUESTS) if environ.get(name)), "")
+    ca_paths = list(_ca_paths(environ))
     if lab:
         # The lab sets the three files; the folders are left over from the user's shell.
-        named = [(name, path) for name, path in named if name != _FOLDERS] or named
-        main = named[0][0] if named else ""
-    for name, path in named:
-        if (problem := _load(context, name, path)) and name == main:
-            raise InputFileError(problem, hint=f"Unset {name}, or {_HOW}.")
-    if not lab and not main:
+        ca_paths = [(name, path) for name, path in ca_paths if name != _FOLDERS] or ca_paths
+        main_variable = ca_paths[0][0] if ca_paths else ""
+    for name, path in ca_paths:
+        problem = _load(context, name, path)
+        if problem and name == main_variable:
+            raise InputFileError(problem, hint=f"Unset {name}, or {_HOW_TO_SET}.")
+    if not lab and not main_variable:
         context.load_default_certs()
     if not lab and not (environ.get(_REQUESTS) or environ.get(_CURL)):
         import certifi  # noqa: PLC0415 (the Azure CLI's own CAs; not needed in a lab)
@@ -59,16 +61,20 @@ def tls_hint(error: BaseException, environ: Mapping[str, str] = os.environ) -> s
     if "CERTIFICATE_VERIFY_FAILED" not in str(error):
         return ""
     scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    found = [
-        _load(scratch, name, path) or f"{name} is {path}" for name, path in _named(environ)
-    ] or ["none of them is set"]
+    settings = []
+    for name, path in _ca_paths(environ):
+        problem = _load(scratch, name, path)
+        settings.append(problem or f"{name} is {path}")
+    if not settings:
+        settings = ["none of them is set"]
     return (
         "The server's certificate is not trusted. If a proxy inspects TLS, add your"
-        f" company's CA certificate: {_HOW}. Now {'; '.join(found)}."
+        f" company's CA certificate: {_HOW_TO_SET}. Now {'; '.join(settings)}."
     )
 
 
-def _named(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+def _ca_paths(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the variable's name and the path of each CA file or folder in the environment."""
     for name in (_FILE, _REQUESTS, _CURL):
         if path := environ.get(name):
             yield name, path
@@ -81,12 +87,12 @@ def _load(context: ssl.SSLContext, name: str, path: str) -> str:
     try:
         if not Path(path).is_dir():
             context.load_verify_locations(cafile=path)
-        elif any(_HASHED_NAME.fullmatch(one.name) for one in Path(path).iterdir()):
+        elif any(_HASHED_NAME.fullmatch(file.name) for file in Path(path).iterdir()):
             context.load_verify_locations(capath=path)
         else:
             return f"{name} names the folder {path}, which 'openssl rehash' has not prepared"
     except OSError as error:
-        is_content = isinstance(error, ssl.SSLError)
-        reason = "it has no valid PEM certificate" if is_content else error.strerror
+        is_invalid_pem = isinstance(error, ssl.SSLError)
+        reason = "it has no valid PEM certificate" if is_invalid_pem else error.strerror
         return f"{name} names {path}, which cannot be read: {reason}"
     return ""

@@ -20,20 +20,20 @@ if TYPE_CHECKING:
     from azure.storage.blob import UserDelegationKey
 
 LASTS_MS: Final = 48 * 3_600_000
-"""How long a token is valid; the key behind it may be for seven days."""
+"""How long a SAS is valid. Azure allows a user delegation key to last up to seven days."""
 
 RENEWED_MS: Final = 25 * 3_600_000
-"""One that is valid for less is not used for anything new.
+"""A SAS that expires sooner than this is not used for a new request.
 
-Source: backuprestore.json: a token needs to be valid for 24 hours from the call.
+Source: backuprestore.json: a SAS must be valid for 24 hours from the request.
 """
 
 _SKEW_MS: Final = 15 * 60_000
-"""So far the service's clock may be behind ours."""
+"""How far the service's clock may be behind this machine's."""
 
 KEY_QUERY: Final = "restype=service&comp=userdelegationkey"
 
-_FIELDS: Final = {
+_KEY_FIELDS: Final = {
     "SignedOid": "signed_oid",
     "SignedTid": "signed_tid",
     "SignedStart": "signed_start",
@@ -46,18 +46,18 @@ _FIELDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Delegation:
-    """A token, and until when it is valid."""
+    """A user delegation SAS, and when it expires."""
 
     sas: Secret
     until_ms: int
 
     def serves(self, now_ms: int) -> bool:
-        """Whether it may be used for something new."""
+        """Whether the SAS remains valid long enough for a new backup or restore."""
         return self.until_ms - now_ms >= RENEWED_MS
 
 
 def key_request(now_ms: int) -> bytes:
-    """Return the body of the request for a key."""
+    """Return the XML body of a Get User Delegation Key request."""
     root = ET.Element("KeyInfo")
     ET.SubElement(root, "Start").text = utc_seconds(now_ms - _SKEW_MS)
     ET.SubElement(root, "Expiry").text = utc_seconds(now_ms + LASTS_MS)
@@ -65,24 +65,27 @@ def key_request(now_ms: int) -> bytes:
     return body
 
 
-def delegation_of(container_url: str, answer: ET.Element, rights: str, now_ms: int) -> Delegation:
-    """Sign a token for a container with the key in an answer.
+def delegation_of(
+    container_url: str, key_document: ET.Element, permissions: str, now_ms: int
+) -> Delegation:
+    """Sign a SAS for a container with a user delegation key.
 
     Parameters:
-        rights: letters in any order, as in `crdwl`.
+        key_document: the response to Get User Delegation Key.
+        permissions: SAS permission letters in any order, such as `crdwl`.
 
     Raises:
-        TypeError: the answer holds no key.
+        TypeError: the response contains no complete key.
     """
     from azure.storage.blob import ContainerSasPermissions, generate_container_sas  # noqa: PLC0415 (370 ms, when needed)
 
-    place = urlsplit(container_url)
+    url_parts = urlsplit(container_url)
     until_ms = now_ms + LASTS_MS
     token = generate_container_sas(
         account_name=account_of(container_url),
-        container_name=place.path.strip("/"),
-        user_delegation_key=_key(answer),
-        permission=ContainerSasPermissions.from_string(rights),
+        container_name=url_parts.path.strip("/"),
+        user_delegation_key=_parse_delegation_key(key_document),
+        permission=ContainerSasPermissions.from_string(permissions),
         start=utc_seconds(now_ms - _SKEW_MS),
         expiry=utc_seconds(until_ms),
         protocol="https",
@@ -91,19 +94,19 @@ def delegation_of(container_url: str, answer: ET.Element, rights: str, now_ms: i
 
 
 def role_advice(container_url: str) -> str:
-    """Return what an operator lacks whose sign-in may make no token."""
+    """Return the hint for an operator who is not allowed to create a user delegation SAS."""
     return (
         "Making a SAS with your own sign-in needs a role such as Storage Blob Data Contributor on"
         f" {urlsplit(container_url).hostname}; or plan with storage_identity, or a SAS as env:NAME."
     )
 
 
-def _key(answer: ET.Element) -> UserDelegationKey:
+def _parse_delegation_key(key_document: ET.Element) -> UserDelegationKey:
     from azure.storage.blob import UserDelegationKey  # noqa: PLC0415 (as above)
 
     key = UserDelegationKey()  # type: ignore[no-untyped-call] # of a library
-    for tag, name in _FIELDS.items():
-        text = answer.findtext(tag)
+    for tag, name in _KEY_FIELDS.items():
+        text = key_document.findtext(tag)
         if not text:
             raise TypeError(f"the answer has no {tag}")
         setattr(key, name, text)

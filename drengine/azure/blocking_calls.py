@@ -1,6 +1,6 @@
 """Call a function that can block, but wait only for a limited time.
 
-The Azure CLI's libraries have no time limit. An answer that comes too late is dropped, and its
+The Azure CLI's libraries have no time limit. A result that comes too late is dropped, and its
 thread does not keep the process alive.
 """
 
@@ -18,48 +18,50 @@ T = TypeVar("T")
 
 
 async def on_thread(call: Callable[[], T], seconds: float) -> T:
-    """Return what `call` returns, on a thread that does not delay the end of the process.
+    """Run `call` on a daemon thread, and return its result.
 
     Raises:
         TimeoutError: it took longer than `seconds`; the thread continues.
     """
     loop = asyncio.get_running_loop()
-    answer: asyncio.Future[T] = loop.create_future()
+    future: asyncio.Future[T] = loop.create_future()
 
     def settle(value: T | None, error: BaseException | None) -> None:
-        if answer.done():
+        if future.done():
             return
         if error is not None:
-            answer.set_exception(error)
+            future.set_exception(error)
         else:
-            answer.set_result(value)  # type: ignore[arg-type] # None only with an error
+            future.set_result(value)  # type: ignore[arg-type] # None only with an error
 
     def run() -> None:
+        value: T | None = None
+        error: BaseException | None = None
         try:
-            value, error = call(), None
+            value = call()
         except BaseException as caught:  # noqa: BLE001 (the caller handles it)
-            value, error = None, caught
+            error = caught
         with suppress(RuntimeError):  # the loop has ended meanwhile
             loop.call_soon_threadsafe(settle, value, error)
 
     Thread(target=run, name="blocking call", daemon=True).start()
-    await asyncio.wait([answer], timeout=seconds)
-    if not answer.done():
-        answer.cancel()
+    await asyncio.wait([future], timeout=seconds)
+    if not future.done():
+        future.cancel()
         raise TimeoutError
-    return answer.result()
+    return future.result()
 
 
 def restoring_stdout() -> AbstractContextManager[object]:
-    """Undo, after the block, the redirection of a sign-in that still hangs in the Azure CLI."""
+    """Restore `sys.stdout` after the block: a hanging Azure CLI sign-in leaves it redirected."""
     return redirect_stdout(sys.stdout)
 
 
 def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine as `asyncio.run` does, and end when it ends.
+    """Run a coroutine as `asyncio.run` does, but don't wait for the executor's threads at the end.
 
-    The loop looks up names of hosts on threads. Where no server answers, that takes up to a
-    minute, and `asyncio.run` waits for it, even after a request to stop.
+    The loop resolves host names on threads. If no DNS server responds, that takes up to a minute,
+    and `asyncio.run` would wait for it, even after a request to stop.
     """
     with asyncio.Runner() as runner:
         runner.get_loop().set_default_executor(DaemonThreads())
@@ -67,10 +69,10 @@ def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
 
 
 class DaemonThreads(ThreadPoolExecutor):
-    """Makes each call on its own thread, which does not delay the end of the process."""
+    """An executor that runs each call on its own daemon thread, which doesn't delay exit."""
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Begin the call."""
+        """Start `fn` on a new daemon thread, and return the future of its result."""
         future: Future[T] = Future()
 
         def run() -> None:

@@ -1,8 +1,8 @@
-"""Clean an answer of Azure, so that it can be shown to others.
+"""Anonymize a response from Azure, so that it can be shared.
 
 Only what is known to be harmless is kept: the words of Azure's own vocabulary, small numbers, and
-the form of times and addresses. Names and ids become pseudonyms, the same wherever the name is
-found. Every other text becomes `<text>`: tokens, keys, signatures, security domains and the like.
+the format of times and URLs. Names and ids become pseudonyms; a name always gets the same one.
+Every other text becomes `<text>`: tokens, keys, signatures, security domains and the like.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ OTHER: Final = "<neither JSON nor XML>"
 _LARGEST_NUMBER: Final = 999
 _LONGEST_WORDS: Final = 80
 _LONGEST_NAME: Final = 512
-_LONGEST_URL: Final = 32 * 1024  # those of operations are signed, and have thousands of characters
+_LONGEST_URL: Final = 32 * 1024  # signed status URLs have thousands of characters
 _DIGITS: Final = 10
 
 _WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
-_OF_WORDS: Final = re.compile(r"[$@]?[A-Za-z]+(?:[._/+-][A-Za-z]+)*", re.ASCII)
+_WORD_SEQUENCE: Final = re.compile(r"[$@]?[A-Za-z]+(?:[._/+-][A-Za-z]+)*", re.ASCII)
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)?")
 _MAIL: Final = re.compile(r"[^@\s/]+@[^@\s/]+\.[^@\s/]+")
 _NUMBER: Final = re.compile(r"\d{1,5}", re.ASCII)
 _API_VERSION: Final = re.compile(r"(?:\d{4}-\d\d-\d\d|\d\.\d)(?:-preview(?:\.\d)?)?", re.ASCII)
 
-_SAYS_WORDS: Final = frozenset(
+_VOCABULARY_MEMBERS: Final = frozenset(
     {
         "access",
         "action",
@@ -62,12 +62,12 @@ _SAYS_WORDS: Final = frozenset(
         "type",
     }
 )
-"""Members whose name ends so have words of the service as their value."""
-_SAYS_A_NAME: Final = frozenset(
+"""A member whose name ends in one of these words has a value from Azure's vocabulary."""
+_NAME_MEMBERS: Final = frozenset(
     {"id", "ids", "kid", "location", "name", "names", "principal", "region", "sid"}
 )
-_NAMED_BY_PEOPLE: Final = frozenset({"tags", "userassignedidentities"})
-"""Objects whose members are named by people."""
+_USER_NAMED_OBJECTS: Final = frozenset({"tags", "userassignedidentities"})
+"""Objects whose member names are chosen by users."""
 
 _FIXED_NAMES: Final = frozenset({"current", "default"})
 _HOST_LABELS: Final = frozenset(
@@ -87,7 +87,7 @@ _HOST_LABELS: Final = frozenset(
         "windows",
     }
 )
-_MANAGERS: Final = frozenset(
+_RESOURCE_MANAGER_HOSTS: Final = frozenset(
     {"management.azure.com", "management.chinacloudapi.cn", "management.usgovcloudapi.net"}
 )
 _HSM: Final = ".managedhsm."
@@ -114,10 +114,10 @@ _HEADERS: Final = frozenset(
 
 
 class Cleaner:
-    """Cleans answers, with the same pseudonyms for each.
+    """Anonymizes responses, with the same pseudonyms in all of them.
 
     Parameters:
-        key: secret; with it, anyone can find out whether a pseudonym stands for a name.
+        key: the secret HMAC key. Anyone who has it can test whether a pseudonym stands for a name.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -126,71 +126,75 @@ class Cleaner:
     def answer(
         self, method: str, url: str, status: int, headers: Mapping[str, str], body: bytes
     ) -> dict[str, Any]:
-        """Return what may be shown of a request and the answer to it.
+        """Return the anonymized form of a request and its response.
 
         Parameters:
-            headers: of the answer, names in lower case.
-            body: of the answer.
+            headers: the response's headers, with names in lower case.
+            body: the response's body.
         """
         return {
             "method": method,
             "url": self.url(url),
             "status": status,
             "headers": {
-                name: self._header(name, value)
+                name: self._clean_header(name, value)
                 for name, value in sorted(headers.items())
                 if name in _HEADERS
             },
-            "body": self._body(body),
+            "body": self._clean_body(body),
         }
 
-    def _body(self, body: bytes) -> Any:
+    def _clean_body(self, body: bytes) -> Any:
         if not body:
             return None
         try:
             text = body.decode("utf-8-sig").strip()
-            return self.value("", _of_xml(text) if text.startswith("<") else json.loads(text))
+            document = _parse_xml(text) if text.startswith("<") else json.loads(text)
+            return self.value("", document)
         except (ValueError, RecursionError, ET.ParseError):
             return OTHER
 
-    def _header(self, name: str, value: str) -> Any:
+    def _clean_header(self, name: str, value: str) -> Any:
         if name in ("location", "azure-asyncoperation"):
             return self.url(value)
         if name.startswith(("retry-after", "x-ms-ratelimit-")) and _NUMBER.fullmatch(value):
             return int(value)
-        return self._text(name, value)
+        return self._clean_text(name, value)
 
     def value(self, member: str, value: Any) -> Any:
-        """Return what may be shown of a JSON value.
+        """Return the anonymized form of a JSON value.
 
         Parameters:
-            member: the name under which it was; that of the list for the entries of one.
+            member: the name of the member that has this value; for a list entry, that of the list.
         """
         if isinstance(value, dict):
-            by_people = member.lower() in _NAMED_BY_PEOPLE
-            return {
-                self._member(name, by_people=by_people): self.value("" if by_people else name, part)
-                for name, part in value.items()
-            }
+            user_named = member.lower() in _USER_NAMED_OBJECTS
+            cleaned = {}
+            for name, child in value.items():
+                cleaned_name = self._clean_member_name(name, user_named=user_named)
+                cleaned[cleaned_name] = self.value("" if user_named else name, child)
+            return cleaned
         if isinstance(value, list):
-            return [self.value(member, part) for part in value]
+            return [self.value(member, child) for child in value]
         if isinstance(value, str):
-            return self._text(member, value)
+            return self._clean_text(member, value)
         if value is None or isinstance(value, bool):
             return value
         is_small = isinstance(value, int) and abs(value) <= _LARGEST_NUMBER
         return value if is_small else NUMBER
 
-    def _member(self, name: str, *, by_people: bool) -> str:
-        if by_people:
-            return self._path(name) if "/" in name else self._name(name)
-        if name in MEMBERS or _is_of_words(name):
+    def _clean_member_name(self, name: str, *, user_named: bool) -> str:
+        if user_named:
+            return self._clean_arm_path(name) if "/" in name else self._pseudonym(name)
+        if name in MEMBERS or _is_vocabulary(name):
             return name
         return f"member-{self._digest(name)[:_DIGITS]}"
 
-    def _text(self, member: str, text: str) -> str:
-        last = _last_word(member)
-        if not text or text in VALUES or (last in _SAYS_WORDS and _is_of_words(text)):
+    def _clean_text(self, member: str, text: str) -> str:
+        last_word = _last_word(member)
+        if not text or text in VALUES:
+            return text
+        if last_word in _VOCABULARY_MEMBERS and _is_vocabulary(text):
             return text
         if _TIME.fullmatch(text):
             return re.sub(r"\d", "0", text)
@@ -198,13 +202,15 @@ class Cleaner:
             return self.url(text)
         if len(text) > _LONGEST_NAME:
             return TEXT
-        if text.startswith("/") or (last in _SAYS_A_NAME and "/providers/" in text):
-            return self._path(text)
-        is_name = last in _SAYS_A_NAME or GUID.fullmatch(text) or _MAIL.fullmatch(text)
-        return self._name(text) if is_name or _is_ip(text) else TEXT
+        is_name = last_word in _NAME_MEMBERS
+        if text.startswith("/") or (is_name and "/providers/" in text):
+            return self._clean_arm_path(text)
+        if is_name or GUID.fullmatch(text) or _MAIL.fullmatch(text) or _is_ip(text):
+            return self._pseudonym(text)
+        return TEXT
 
     def url(self, url: str) -> str:
-        """Return an address with pseudonyms, and of its query the API version only."""
+        """Return a URL with pseudonyms for names. Of the query, only the API version is kept."""
         try:
             parts = urlsplit(url)
             host = (parts.hostname or "").lower()
@@ -213,51 +219,64 @@ class Cleaner:
         if len(url) > _LONGEST_URL:
             return TEXT
         if not host:
-            return self._path(url) if url.startswith("/") else TEXT
-        path = self._path(parts.path) if host in _MANAGERS else self._data_path(host, parts.path)
-        return f"https://{self._host(host)}{path}{_version(parts)}"
+            return self._clean_arm_path(url) if url.startswith("/") else TEXT
+        path = (
+            self._clean_arm_path(parts.path)
+            if host in _RESOURCE_MANAGER_HOSTS
+            else self._clean_data_path(host, parts.path)
+        )
+        return f"https://{self._clean_host(host)}{path}{_api_version_query(parts)}"
 
-    def _host(self, host: str) -> str:
-        if host in _MANAGERS:
+    def _clean_host(self, host: str) -> str:
+        if host in _RESOURCE_MANAGER_HOSTS:
             return host
         first, *others = host.split(".")
-        kept = [label if label in _HOST_LABELS else self._name(label) for label in others]
-        return ".".join([self._name(first), *kept])
+        kept = [label if label in _HOST_LABELS else self._pseudonym(label) for label in others]
+        return ".".join([self._pseudonym(first), *kept])
 
-    def _path(self, path: str) -> str:
-        """Clean a path of Resource Manager, in which types and names take turns."""
-        shown, is_name, before = [], False, ""
+    def _clean_arm_path(self, path: str) -> str:
+        """Anonymize a Resource Manager path, in which resource types and names alternate."""
+        cleaned = []
+        expects_name = False
+        previous = ""
         for segment in path.split("/"):
             if not segment:
-                shown.append("")
+                cleaned.append("")
                 continue
-            kind = segment.lower()
-            if kind == "providers" or before == "providers":  # a namespace follows, then a type
-                kept, is_name = _is_of_words(segment), False
+            if "providers" in (segment.lower(), previous):  # a namespace follows, then a type
+                is_kept = _is_vocabulary(segment)
+                expects_name = False
+            elif expects_name:
+                is_kept = segment in _FIXED_NAMES
+                expects_name = False
             else:
-                kept = segment in _FIXED_NAMES if is_name else _is_of_words(segment)
-                is_name = not is_name
-            shown.append(segment if kept else self._name(segment))
-            before = kind
-        return "/".join(shown)
+                is_kept = _is_vocabulary(segment)
+                expects_name = True
+            cleaned.append(segment if is_kept else self._pseudonym(segment))
+            previous = segment.lower()
+        return "/".join(cleaned)
 
-    def _data_path(self, host: str, path: str) -> str:
-        """Clean a path of an HSM: `/keys/NAME/VERSION/wrapkey`; elsewhere all are names."""
+    def _clean_data_path(self, host: str, path: str) -> str:
+        """Anonymize a data plane path, such as an HSM's `/keys/NAME/VERSION/wrapkey`.
+
+        On any host but an HSM, every segment is treated as a name.
+        """
         segments = path.strip("/").split("/")
-        if _HSM in host and "providers" in segments:
-            return self._path(path)
-        has_name = segments[0] != "securitydomain"
-        shown = [
-            segment
-            if not segment
-            or (_HSM in host and not (has_name and at == 1) and _is_of_words(segment))
-            else self._name(segment)
-            for at, segment in enumerate(segments)
-        ]
-        return "/" + "/".join(shown)
+        is_hsm = _HSM in host
+        if is_hsm and "providers" in segments:
+            return self._clean_arm_path(path)
+        cleaned = []
+        for index, segment in enumerate(segments):
+            is_name = index == 1 and segments[0] != "securitydomain"
+            is_vocabulary = is_hsm and not is_name and _is_vocabulary(segment)
+            if not segment or is_vocabulary:
+                cleaned.append(segment)
+            else:
+                cleaned.append(self._pseudonym(segment))
+        return "/" + "/".join(cleaned)
 
-    def _name(self, text: str) -> str:
-        """Return the pseudonym of a name; Azure's names don't differ by letter case."""
+    def _pseudonym(self, text: str) -> str:
+        """Return the pseudonym of a name. Like Azure, it ignores letter case."""
         digest = self._digest(unquote(text).lower())
         if not GUID.fullmatch(text):
             return f"name-{digest[:_DIGITS]}"
@@ -274,31 +293,32 @@ def _last_word(member: str) -> str:
     return words[-1].lower() if words else ""
 
 
-def _is_of_words(text: str) -> bool:
-    """Tell whether a text consists of words of Azure's vocabulary only."""
-    if len(text) > _LONGEST_WORDS or not _OF_WORDS.fullmatch(text):
+def _is_vocabulary(text: str) -> bool:
+    """Whether a text consists only of words from Azure's vocabulary."""
+    if len(text) > _LONGEST_WORDS or not _WORD_SEQUENCE.fullmatch(text):
         return False
     return all(word.lower() in WORDS for word in _WORD.findall(text))
 
 
-def _of_xml(text: str) -> dict[str, Any]:
-    """Return XML as JSON would have it; of repeated elements it has one, with all their members."""
+def _parse_xml(text: str) -> dict[str, Any]:
+    """Convert XML to a JSON object. Repeated elements become one that has all their members."""
     if "<!DOCTYPE" in text:
         raise ValueError("no answer of the service declares a document type")
     root = ET.fromstring(text)  # noqa: S314 (entities need the document type)
-    return {root.tag: _of_element(root)}
+    return {root.tag: _convert_element(root)}
 
 
-def _of_element(element: ET.Element) -> Any:
+def _convert_element(element: ET.Element) -> Any:
     if not len(element):
         return element.text
-    found: dict[str, Any] = {}
-    for part in element:
-        value, before = _of_element(part), found.get(part.tag)
-        if isinstance(value, dict) and isinstance(before, dict):
-            value = {**before, **value}
-        found[part.tag] = value
-    return found
+    members: dict[str, Any] = {}
+    for child in element:
+        converted = _convert_element(child)
+        earlier = members.get(child.tag)
+        if isinstance(converted, dict) and isinstance(earlier, dict):
+            converted = {**earlier, **converted}
+        members[child.tag] = converted
+    return members
 
 
 def _is_ip(text: str) -> bool:
@@ -309,7 +329,7 @@ def _is_ip(text: str) -> bool:
     return True
 
 
-def _version(parts: SplitResult) -> str:
+def _api_version_query(parts: SplitResult) -> str:
     query = {name.lower(): value for name, value in parse_qsl(parts.query)}
     version = query.get("api-version", "")
     return f"?api-version={version}" if _API_VERSION.fullmatch(version) else ""

@@ -30,11 +30,11 @@ from drengine.errors import GuardError
 
 
 class AzureCloud:
-    """`ports.Cloud` over one session; an asynchronous context manager.
+    """Implements `ports.Cloud` with one session. Use it as an asynchronous context manager.
 
     Parameters:
-        loads: modules to load while the first operation is waited for.
-        others: further subscriptions with HSMs that are read and changed.
+        loads: modules to import in the background while the first long operation runs.
+        others: additional subscriptions whose HSMs are read and changed.
     """
 
     identity: ports.Identity
@@ -53,8 +53,8 @@ class AzureCloud:
     ) -> None:
         self._session = session
         self._pipeline = session.pipeline()
-        self._data: dict[str, AzureHsmData] = {}
-        self._manager: AsyncARMPipelineClient[HttpRequest, AsyncHttpResponse] | None = None
+        self._hsm_data_by_host: dict[str, AzureHsmData] = {}
+        self._arm_client: AsyncARMPipelineClient[HttpRequest, AsyncHttpResponse] | None = None
         self.identity = session
         documents = ArmDocuments(self._pipeline, self._resource_manager)
         tenant = Tenant(documents, session.subscription, others)
@@ -84,7 +84,7 @@ class AzureCloud:
     def look_for(
         self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None
     ) -> None:
-        """Have lists of HSMs cover the subscriptions of these HSMs, and of some standbys."""
+        """Make lists of HSMs also cover the subscriptions of these HSMs and their standbys."""
         self._hsms.places.look_for(names, ids, standbys_of=standbys_of)
 
     async def __aenter__(self) -> Self:
@@ -101,14 +101,16 @@ class AzureCloud:
                 f"{uri} is not a Managed HSM of {self._pipeline.endpoints.name}: its host must "
                 f"end with .{self._pipeline.endpoints.hsm_suffix}; nothing was sent"
             )
-        return self._data.setdefault(host, AzureHsmData(self._pipeline, f"https://{host}"))
+        return self._hsm_data_by_host.setdefault(
+            host, AzureHsmData(self._pipeline, f"https://{host}")
+        )
 
     def _hsm_sender(self, uri: str) -> Sender:
         return self._hsm(uri).client
 
     def _resource_manager(self) -> Sender:
-        if self._manager is None:
+        if self._arm_client is None:
             options = self._pipeline.resource_manager_options()
             del options["credential_scopes"]  # the policy has them already
-            self._manager = AsyncARMPipelineClient(**options)
-        return self._manager
+            self._arm_client = AsyncARMPipelineClient(**options)
+        return self._arm_client

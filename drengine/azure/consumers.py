@@ -1,8 +1,8 @@
-"""Find what uses the keys of an HSM beside SQL Managed Instances, and have it use other keys.
+"""Find the consumers of an HSM's keys other than SQL Managed Instances, and switch their keys.
 
-Azure Resource Graph finds every kind of resource by the text of its properties, without the HSM.
-It lags, and it has neither the keys that are linked to SQL servers nor the encryption scopes of
-storage accounts. So the kinds that a run can switch are also listed directly.
+Azure Resource Graph finds every resource type by the text of its properties, without the HSM.
+But it lags, and it has neither the keys that are linked to SQL servers nor the encryption scopes of
+storage accounts. So the types that a run can switch are also listed directly.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from itertools import chain
+from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
 from drengine.azure.answers import service_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.hsms import arm_operation, posted_operation
 from drengine.azure.sql import API_VERSION as SQL_API
-from drengine.azure.sql import VAULT_KEY, database_of, key_of, protector_of
+from drengine.azure.sql import VAULT_KEY, database_of, key_of, principals_of, protector_of
 from drengine.azure.tenant import Tenant
 from drengine.errors import AzureError, Throttled
 from drengine.model.addresses import is_on_host
@@ -51,7 +52,6 @@ from drengine.model.key_users import (
 )
 from drengine.model.listing import Listing
 
-T = TypeVar("T")
 _Errors: TypeAlias = dict[str, AzureError]
 _Documents: TypeAlias = Mapping[str, Mapping[str, Any]]
 
@@ -69,8 +69,8 @@ _LISTED_AS: Final = {
 }
 _INSTANCES: Final = "Microsoft.Sql/managedInstances"
 
-_NO_USERS: Final = "microsoft.network/private"
-"""Private endpoints and their DNS zones name the HSM's address, and use no key."""
+_PRIVATE_NETWORK_TYPES: Final = "microsoft.network/private"
+"""Private endpoints and their DNS zones contain the HSM's address, but use no key."""
 
 _ABSENT: Final = frozenset({"ResourceNotFound", "ResourceGroupNotFound", "NotFound"})
 _QUERY: Final = r"""resources
@@ -83,7 +83,7 @@ _QUERY: Final = r"""resources
 
 
 class ArmConsumers:
-    """`ports.Consumers` for every subscription that the signed-in user can read."""
+    """Implements `ports.Consumers` for every subscription that the signed-in user can read."""
 
     def __init__(self, documents: ArmDocuments, tenant: Tenant) -> None:
         self._documents = documents
@@ -100,131 +100,165 @@ class ArmConsumers:
         scopes: bool = True,
         earlier: ResourceListing | None = None,
     ) -> KeyUsers:
-        """Return everything that names the host of an HSM as the place of its key."""
+        """Return every resource that has a key on the HSM `host`, and what could not be read."""
         errors: dict[str, AzureError] = {}
         if earlier is None:
             indexed, listing = await gather(
-                self._indexed(host, errors), self._read_listing(subscriptions, scopes=scopes)
+                self._search_graph(host, errors), self._read_listing(subscriptions, scopes=scopes)
             )
         else:
-            indexed, listing = await self._indexed(host, errors), earlier
+            indexed = await self._search_graph(host, errors)
+            listing = earlier
         errors |= listing.errors
-        is_final = not any(error.transient for error in listing.errors.values())
+        is_reusable = not any(error.transient for error in listing.errors.values())
 
-        rest = [one for one in indexed if one.id.lower() not in listing.documents]
-        unlisted = _by_id(await each(partial(self._document, errors), rest))
+        graph_only = [
+            consumer for consumer in indexed if consumer.id.lower() not in listing.documents
+        ]
+        unlisted = _by_id(await each(partial(self._read_unlisted, errors), graph_only))
         docs = {**listing.documents, **unlisted}
-        children = {**listing.children, **await self._children(unlisted, errors, scopes=scopes)}
-        found = _flat(await each(partial(self._uses_in, host, children, errors), docs.values()))
-        # Resource Graph is all that is known of other kinds, and of what can't be read.
-        found += [one for one in rest if one.type not in _APIS or one.id.lower() in errors]
-        failed = {key.rpartition("/providers/")[0] for key in errors}
+        children = {
+            **listing.children,
+            **await self._read_children(unlisted, errors, scopes=scopes),
+        }
+        find_in = partial(self._find_consumers_in, host, children, errors)
+        consumers = list(chain.from_iterable(await each(find_in, docs.values())))
+        # For other types, and for resources that can't be read, Resource Graph is the only source.
+        consumers += [
+            consumer
+            for consumer in graph_only
+            if consumer.type not in _APIS or consumer.id.lower() in errors
+        ]
+        principals = frozenset(
+            principal.lower()
+            for doc in docs.values()
+            for principal in principals_of(doc.get("identity") or {})
+        )
         return KeyUsers(
-            consumers=tuple(sorted(found, key=lambda one: one.id.lower())),
-            subscriptions=tuple(
-                one
-                for one in subscriptions
-                if f"/subscriptions/{one.lower()}" not in failed and _GRAPH not in errors
-            ),
+            consumers=tuple(sorted(consumers, key=lambda consumer: consumer.id.lower())),
+            subscriptions=_fully_searched_subscriptions(subscriptions, errors),
             unread=describe_gaps(errors),
             errors=errors,
-            principals=frozenset(
-                principal.lower()
-                for doc in docs.values()
-                for principal in principals_of(doc.get("identity") or {})
-            ),
+            principals=principals,
             resources=tuple(map(_listed_resource, docs.values())),
-            listing=listing if is_final else None,
+            listing=listing if is_reusable else None,
         )
 
     async def read(self, consumer: Consumer) -> Consumer | None:
-        """Return a consumer as it is now, None where it does not exist."""
+        """Return a consumer's current state; None if it doesn't exist."""
         version = _APIS[consumer.type]
-        found = await self._documents.find(
+        doc = await self._documents.find(
             f"reading {consumer.name}", quote(consumer.id), version, absent=_ABSENT
         )
-        if found is None or consumer.type != SQL_SERVER:
-            return None if found is None else consumer_of(found)
+        if doc is None:
+            return None
+        if consumer.type != SQL_SERVER:
+            return parse_consumer(doc)
         protector = await self.protector(consumer.id)
-        return replace(consumer_of(found, protector.uri), auto_rotation=protector.auto_rotation)
+        return replace(parse_consumer(doc, protector.uri), auto_rotation=protector.auto_rotation)
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
-        """Have a disk encryption set or a storage account use another key."""
-        own: dict[str, Any] = {"activeKey": {"keyUrl": kid}}
+        """Switch a disk encryption set or a storage account to another key."""
+        properties: dict[str, Any] = {"activeKey": {"keyUrl": kid}}
         if consumer.type == STORAGE_ACCOUNT:
             path = quote(consumer.id)
-            now = await self._documents.get(f"reading {consumer.name}", path, _STORAGE_API)
-            own = {"encryption": storage_encryption(now, kid)}
-        what, version = f"having {consumer.name} use {kid}", _APIS[consumer.type]
-        return await self._written(what, "PATCH", consumer.id, own, version)
+            account = await self._documents.get(f"reading {consumer.name}", path, _STORAGE_API)
+            properties = {"encryption": storage_encryption(account, kid)}
+        what = f"having {consumer.name} use {kid}"
+        version = _APIS[consumer.type]
+        return await self._write_properties(what, "PATCH", consumer.id, properties, version)
 
     async def keys(self, server: str) -> Sequence[InstanceKey]:
         """Return the key rows of a server."""
         return [key_of(row) for row in await self._key_documents(server)]
 
     async def _key_documents(self, server: str) -> list[dict[str, Any]]:
-        what = f"listing the keys of the server {_name(server)}"
-        return await self._listed(what, f"{server}/keys")
+        what = f"listing the keys of the server {_server_name(server)}"
+        return await self._list_sql(what, f"{server}/keys")
 
     async def protector(self, server: str) -> Protector:
         """Return the protector of a server."""
-        what = f"reading the protector of the server {_name(server)}"
+        what = f"reading the protector of the server {_server_name(server)}"
         path = f"{quote(server)}/{_PROTECTOR}"
         return protector_of(await self._documents.get(what, path, SQL_API))
 
     async def put_key(self, server: str, key_name: str, kid: str) -> Operation:
         """Add a key row to a server."""
-        what = f"adding the key {key_name} to the server {_name(server)}"
-        own = {"serverKeyType": VAULT_KEY, "uri": kid}
-        return await self._written(what, "PUT", f"{server}/keys/{key_name}", own, SQL_API)
+        what = f"adding the key {key_name} to the server {_server_name(server)}"
+        properties = {"serverKeyType": VAULT_KEY, "uri": kid}
+        return await self._write_properties(
+            what, "PUT", f"{server}/keys/{key_name}", properties, SQL_API
+        )
 
     async def put_protector(self, server: str, key_name: str) -> Operation:
         """Make a key row the protector of a server."""
-        what = f"setting the protector of the server {_name(server)} to {key_name}"
-        own = {"serverKeyName": key_name, "serverKeyType": VAULT_KEY, "autoRotationEnabled": False}
-        return await self._written(what, "PUT", f"{server}/{_PROTECTOR}", own, SQL_API)
+        what = f"setting the protector of the server {_server_name(server)} to {key_name}"
+        properties = {
+            "serverKeyName": key_name,
+            "serverKeyType": VAULT_KEY,
+            "autoRotationEnabled": False,
+        }
+        return await self._write_properties(
+            what, "PUT", f"{server}/{_PROTECTOR}", properties, SQL_API
+        )
 
     async def start_auto_rotation(self, server: str, key_name: str) -> Operation:
         """Turn on automatic rotation of a server's protector, which is this key row."""
-        what = f"turning on automatic rotation of the protector of the server {_name(server)}"
-        own = {"serverKeyName": key_name, "serverKeyType": VAULT_KEY, "autoRotationEnabled": True}
-        return await self._written(what, "PUT", f"{server}/{_PROTECTOR}", own, SQL_API)
+        what = (
+            f"turning on automatic rotation of the protector of the server {_server_name(server)}"
+        )
+        properties = {
+            "serverKeyName": key_name,
+            "serverKeyType": VAULT_KEY,
+            "autoRotationEnabled": True,
+        }
+        return await self._write_properties(
+            what, "PUT", f"{server}/{_PROTECTOR}", properties, SQL_API
+        )
 
     async def databases(self, server: str) -> Sequence[Database]:
-        """Return the databases of a server; `master` has no key."""
-        found = await self._listed(
-            f"listing the databases of the server {_name(server)}", f"{server}/databases"
+        """Return the databases of a server, except `master`, which has no key."""
+        docs = await self._list_sql(
+            f"listing the databases of the server {_server_name(server)}", f"{server}/databases"
         )
-        return [one for one in map(database_of, found) if one.name != "master"]
+        return [database for database in map(database_of, docs) if database.name != "master"]
 
     async def start_revalidate(self, server: str) -> Operation | None:
         """Ask a server to check its protector, and its inaccessible databases, again."""
-        what = f"asking the server {_name(server)} to check its key again"
+        what = f"asking the server {_server_name(server)} to check its key again"
         path = quote(f"{server}/{_PROTECTOR}/revalidate")
-        answer = await self._documents.send(what, "POST", path, SQL_API)
-        return None if answer.status == _OK else posted_operation(what, answer, server)
+        response = await self._documents.send(what, "POST", path, SQL_API)
+        return None if response.status == _OK else posted_operation(what, response, server)
 
-    async def _indexed(self, host: str, errors: _Errors) -> list[Consumer]:
-        """Return what Resource Graph shows."""
+    async def _search_graph(self, host: str, errors: _Errors) -> list[Consumer]:
+        """Return the consumers that Resource Graph finds. A failure is added to `errors`."""
         query = _QUERY.format(host=host, pattern=host.replace(".", r"\."))
         try:
             rows = await self._tenant.query(f"searching Resource Graph for {host}", query)
         except AzureError as error:
             errors[_GRAPH] = error
             return []
-        found = (row_of(row, host) for row in rows)
-        return [one for one in found if one.key_uri and not one.type.startswith(_NO_USERS)]
+        consumers = (parse_graph_row(row, host) for row in rows)
+        return [
+            consumer
+            for consumer in consumers
+            if consumer.key_uri and not consumer.type.startswith(_PRIVATE_NETWORK_TYPES)
+        ]
 
     async def _read_listing(self, subscriptions: Sequence[str], *, scopes: bool) -> ResourceListing:
+        """List the resources of the switchable types, with their keys and encryption scopes."""
         errors: _Errors = {}
-        documents = _by_id(await self._list(subscriptions, errors))
-        children = await self._children(documents, errors, scopes=scopes)
+        documents = _by_id(await self._list_resources(subscriptions, errors))
+        children = await self._read_children(documents, errors, scopes=scopes)
         return ResourceListing(documents, children, errors)
 
-    async def _list(self, subscriptions: Sequence[str], errors: _Errors) -> list[dict[str, Any]]:
-        """Return the resources of the kinds that are listed directly; note each incomplete list.
+    async def _list_resources(
+        self, subscriptions: Sequence[str], errors: _Errors
+    ) -> list[dict[str, Any]]:
+        """Return the resources of the types in `_LISTED_AS`; add each incomplete list to `errors`.
 
-        The caller lists the managed instances, but one read of the permissions covers them, too.
+        The caller lists the managed instances. The permission to list them is checked here, because
+        one read of the permissions covers all types.
         """
 
         async def list_kind(kind: str) -> Listing[dict[str, Any]]:
@@ -245,18 +279,23 @@ class ArmConsumers:
                     errors.setdefault(list_path(subscription, kind), error)
         return [doc for listing in listings for doc in listing.entries]
 
-    async def _document(self, errors: _Errors, indexed: Consumer) -> dict[str, Any] | None:
-        """Read a resource that only Resource Graph showed, if its kind can be read."""
+    async def _read_unlisted(self, errors: _Errors, indexed: Consumer) -> dict[str, Any] | None:
+        """Read a resource that only Resource Graph found.
+
+        Return None if its type is not supported, if it no longer exists, or if the read fails. A
+        failure is added to `errors`.
+        """
         if indexed.type not in _APIS:
             return None
-        what, version = f"reading {indexed.name}", _APIS[indexed.type]
+        what = f"reading {indexed.name}"
+        version = _APIS[indexed.type]
         try:
             return await self._documents.find(what, quote(indexed.id), version, absent=_ABSENT)
         except AzureError as error:
             errors[indexed.id.lower()] = error
             return None
 
-    async def _children(
+    async def _read_children(
         self, documents: _Documents, errors: _Errors, *, scopes: bool
     ) -> dict[str, Sequence[Mapping[str, Any]]]:
         """Return the keys of each SQL server and the encryption scopes of each storage account."""
@@ -274,80 +313,98 @@ class ArmConsumers:
                 _note_unread(errors, resource, error)
             return ()
 
-        children = await each(read, [consumer_of(doc) for doc in documents.values()])
+        children = await each(read, [parse_consumer(doc) for doc in documents.values()])
         return dict(zip(documents, children, strict=True))
 
-    async def _uses_in(
+    async def _find_consumers_in(
         self,
         host: str,
         children: Mapping[str, Sequence[Mapping[str, Any]]],
         errors: _Errors,
         doc: Mapping[str, Any],
     ) -> list[Consumer]:
-        """Return a resource if it uses a key of an HSM, and its encryption scopes that do."""
-        resource = consumer_of(doc)
-        key = str(doc["id"]).lower()
+        """Return the consumers in one resource: the resource itself, and its encryption scopes."""
+        resource = parse_consumer(doc)
+        resource_id = str(doc["id"]).lower()
         linked = tuple(sorted(set(keys_in(doc.get("properties"), host))))
-        found = []
+        consumers = []
         if linked:
             in_use = resource.key_uri if is_on_host(resource.key_uri, host) else linked[0]
-            found.append(replace(resource, key_uri=in_use, linked=linked))
+            consumers.append(replace(resource, key_uri=in_use, linked=linked))
         if resource.type != SQL_SERVER:
-            scopes = (scope_of(doc, scope) for scope in children[key])
-            return [*found, *(scope for scope in scopes if is_on_host(scope.key_uri, host))]
-        if key in errors:
-            return found  # its keys were not read, so only its own document can name one
+            scopes = (parse_encryption_scope(doc, scope) for scope in children[resource_id])
+            return [*consumers, *(scope for scope in scopes if is_on_host(scope.key_uri, host))]
+        if resource_id in errors:
+            return consumers  # the server's keys were not read, so only its document can name one
         try:
-            return await self._server(host, resource, [key_of(row) for row in children[key]])
+            rows = [key_of(row) for row in children[resource_id]]
+            return await self._server_as_consumer(host, resource, rows)
         except AzureError as error:
             _note_unread(errors, resource, error)
-            return found
+            return consumers
 
-    async def _server(
+    async def _server_as_consumer(
         self, host: str, server: Consumer, rows: Sequence[InstanceKey]
     ) -> list[Consumer]:
-        """Return a SQL server if it needs a key of an HSM.
+        """Return a list with the SQL server if it needs a key of the HSM `host`, else an empty one.
 
-        A key that is also linked from another place is not needed there: a server that was switched
-        keeps its old rows.
+        A server that was switched keeps its old key rows. So a key is not needed if the same key
+        material is also linked from another HSM or vault, unless the key is the protector.
         """
-        if not (here := [row for row in rows if is_on_host(row.uri, host)]):
+        rows_on_host = [row for row in rows if is_on_host(row.uri, host)]
+        if not rows_on_host:
             return []
-        current = (await self.protector(server.id)).with_row(rows)
-        protector, server = current.uri, replace(server, auto_rotation=current.auto_rotation)
-        elsewhere = {row.thumbprint for row in rows if row not in here} - {""}
-        needed = [protector] if is_on_host(protector, host) else []
-        needed += [row.uri for row in here if row.thumbprint not in elsewhere]
-        linked = tuple(sorted(set(needed)))
-        return [replace(server, key_uri=needed[0], linked=linked)] if needed else []
+        protector = (await self.protector(server.id)).with_row(rows)
+        server = replace(server, auto_rotation=protector.auto_rotation)
+        thumbprints_elsewhere = {row.thumbprint for row in rows if row not in rows_on_host} - {""}
+        needed = [protector.uri] if is_on_host(protector.uri, host) else []
+        needed += [row.uri for row in rows_on_host if row.thumbprint not in thumbprints_elsewhere]
+        if not needed:
+            return []
+        return [replace(server, key_uri=needed[0], linked=tuple(sorted(set(needed))))]
 
-    async def _listed(self, what: str, path: str) -> list[dict[str, Any]]:
+    async def _list_sql(self, what: str, path: str) -> list[dict[str, Any]]:
         return await self._documents.list_all(what, quote(path), SQL_API)
 
-    async def _written(
-        self, what: str, method: str, path: str, own: JsonObject, version: str
+    async def _write_properties(
+        self, what: str, method: str, path: str, properties: JsonObject, version: str
     ) -> Operation:
-        answer = await self._documents.send(what, method, quote(path), version, {"properties": own})
-        return arm_operation(answer, path, self._documents.url(quote(path), version))
+        response = await self._documents.send(
+            what, method, quote(path), version, {"properties": properties}
+        )
+        return arm_operation(response, path, self._documents.url(quote(path), version))
 
 
 def _by_id(documents: Iterable[Mapping[str, Any] | None]) -> _Documents:
     return {str(doc["id"]).lower(): doc for doc in documents if doc and doc.get("id")}
 
 
+def _fully_searched_subscriptions(subscriptions: Sequence[str], errors: _Errors) -> tuple[str, ...]:
+    """Return the subscriptions in which no list failed; none if Resource Graph failed."""
+    if _GRAPH in errors:
+        return ()
+    failed_scopes = {path.rpartition("/providers/")[0] for path in errors}
+    return tuple(
+        subscription
+        for subscription in subscriptions
+        if f"/subscriptions/{subscription.lower()}" not in failed_scopes
+    )
+
+
 def _note_unread(errors: _Errors, resource: Consumer, error: AzureError) -> None:
-    if error.service_code not in _ABSENT:  # it was deleted since it was listed
+    """Record a failed read, unless the resource was deleted after it was listed."""
+    if error.service_code not in _ABSENT:
         errors[resource.id.lower()] = _as_gap(resource.type, error)
 
 
 def _listed_resource(doc: Mapping[str, Any]) -> ListedResource:
     protector = str((doc.get("properties") or {}).get("keyId") or "")  # of a SQL server
-    resource = consumer_of(doc, protector)
+    resource = parse_consumer(doc, protector)
     return ListedResource(resource.id, resource.name, resource.key_uri, resource.principals)
 
 
 def _as_gap(kind: str, error: AzureError) -> AzureError:
-    """Return an error; for throttling by Storage, one that makes no caller try again.
+    """Return the error to record for a failed read. Throttling by Storage becomes non-transient.
 
     Storage allows 100 lists in five minutes, so repeating the search would keep it throttled.
     """
@@ -356,11 +413,7 @@ def _as_gap(kind: str, error: AzureError) -> AzureError:
     return AzureError(error.message, status=error.status, service_code=error.service_code)
 
 
-def _flat(lists: Iterable[Iterable[T]]) -> list[T]:
-    return [one for some in lists for one in some]
-
-
-def _name(server: str) -> str:
+def _server_name(server: str) -> str:
     return part_of_id(server, "servers")
 
 
@@ -370,8 +423,8 @@ def keys_in(value: object, host: str) -> Iterator[str]:
     Services either store the whole URI, or the HSM's address next to the key's name and version.
     """
     if isinstance(value, list):
-        for entry in value:
-            yield from keys_in(entry, host)
+        for child in value:
+            yield from keys_in(child, host)
     elif isinstance(value, dict):
         members = {str(name).lower(): member for name, member in value.items()}
         for member in members.values():
@@ -381,13 +434,13 @@ def keys_in(value: object, host: str) -> Iterator[str]:
 
 
 def key_settings(value: object, host: str, path: str = "properties") -> Iterator[str]:
-    """Yield `PATH=VALUE` for each address of an HSM, and for what a command must send with it."""
+    """Yield `PATH=VALUE` for each property that has the HSM's address, or must be sent with it."""
     if isinstance(value, list):
-        for at, entry in enumerate(value):
-            yield from key_settings(entry, host, f"{path}[{at}]")
+        for index, child in enumerate(value):
+            yield from key_settings(child, host, f"{path}[{index}]")
     elif isinstance(value, dict):
-        texts = {name: one for name, one in value.items() if isinstance(one, str)}
-        addresses = [name for name, one in texts.items() if any(keys_in(one, host))]
+        texts = {name: text for name, text in value.items() if isinstance(text, str)}
+        addresses = [name for name, text in texts.items() if any(keys_in(text, host))]
         for name, member in value.items():
             is_needed = addresses and texts.get(name) and name.lower() in SENT_WITH_KEY
             if name in addresses or is_needed:
@@ -395,15 +448,16 @@ def key_settings(value: object, host: str, path: str = "properties") -> Iterator
             yield from key_settings(member, host, f"{path}.{name}")
 
 
-def _with_key(uri: str, beside: Mapping[str, Any]) -> str:
-    if "/keys/" in uri.lower() or not beside.get("keyname"):
+def _with_key(uri: str, siblings: Mapping[str, Any]) -> str:
+    """Append the key's name and version from the sibling properties, if `uri` names no key yet."""
+    if "/keys/" in uri.lower() or not siblings.get("keyname"):
         return uri
-    parts = (str(beside.get(part) or "") for part in ("keyname", "keyversion"))
+    parts = (str(siblings.get(part) or "") for part in ("keyname", "keyversion"))
     return "/".join([uri.rstrip("/"), "keys", *filter(None, parts)])
 
 
-def row_of(row: Mapping[str, Any], host: str) -> Consumer:
-    """Return a row of Resource Graph. What an odd row lacks is taken from its id."""
+def parse_graph_row(row: Mapping[str, Any], host: str) -> Consumer:
+    """Convert a Resource Graph row to a consumer. Missing columns are derived from its id."""
     resource_id = str(row.get("id") or "")
     linked = list(dict.fromkeys(keys_in(row.get("properties"), host)))
     return Consumer(
@@ -422,7 +476,7 @@ def row_of(row: Mapping[str, Any], host: str) -> Consumer:
 
 
 def _health_of(properties: object) -> str:
-    """Return the state of a flexible server, SQL database or Cosmos DB account; else nothing."""
+    """Return the state of a flexible server, SQL database or Cosmos DB account; "" if unknown."""
     if not isinstance(properties, dict):
         return ""
     key_status = str(properties.get("customerManagedKeyStatus") or "").lower()
@@ -434,67 +488,54 @@ def _health_of(properties: object) -> str:
     return service_word(state) if isinstance(state, str) else ""
 
 
-def consumer_of(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
-    """Return the facts of a resource.
+def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
+    """Convert a resource's document to a consumer.
 
     Parameters:
-        key_uri: the key of a server, which its own document does not have.
+        key_uri: the protector of a SQL server, which is not in the server's own document.
     """
-    own, resource = doc.get("properties") or {}, str(doc["id"])
-    encryption = own.get("encryption") or {}
-    chosen = str((encryption.get("identity") or {}).get("userAssignedIdentity") or "")
-    active = str((own.get("activeKey") or {}).get("keyUrl") or "")
-    rotates = bool(own.get("previousKeys"))
+    properties = doc.get("properties") or {}
+    resource_id = str(doc["id"])
+    encryption = properties.get("encryption") or {}
+    encryption_identity = str((encryption.get("identity") or {}).get("userAssignedIdentity") or "")
+    key_identity = encryption_identity or str(properties.get("primaryUserAssignedIdentityId") or "")
+    active_key = str((properties.get("activeKey") or {}).get("keyUrl") or "")
+    account_key = encryption.get("keyvaultproperties") or {}
+    if properties.get("previousKeys"):  # a key rotation is in progress
+        state = "Updating"
+    else:
+        state = service_word(properties.get("provisioningState") or properties.get("state"))
     return Consumer(
-        id=resource,
+        id=resource_id,
         type=str(doc["type"]).lower(),
         name=str(doc["name"]),
-        resource_group=part_of_id(resource, "resourceGroups"),
+        resource_group=part_of_id(resource_id, "resourceGroups"),
         location=region_key(str(doc.get("location") or "")),
-        subscription=part_of_id(resource, "subscriptions"),
-        key_uri=key_uri or active or _account_key(encryption),
-        principals=principals_of(
-            doc.get("identity") or {}, chosen or str(own.get("primaryUserAssignedIdentityId") or "")
-        ),
-        state="Updating"
-        if rotates
-        else service_word(own.get("provisioningState") or own.get("state")),
-        used_uri=str(
-            (encryption.get("keyvaultproperties") or {}).get("currentVersionedKeyIdentifier") or ""
-        ),
+        subscription=part_of_id(resource_id, "subscriptions"),
+        key_uri=key_uri or active_key or _account_key(encryption),
+        principals=principals_of(doc.get("identity") or {}, key_identity),
+        state=state,
+        used_uri=str(account_key.get("currentVersionedKeyIdentifier") or ""),
         first=str((doc.get("tags") or {}).get(FIRST_TAG)).lower() in ("yes", "true"),
     )
 
 
-def scope_of(account: Mapping[str, Any], doc: Mapping[str, Any]) -> Consumer:
-    """Return the facts of an encryption scope of a storage account."""
-    of_account = consumer_of(account)
-    own = doc.get("properties") or {}
+def parse_encryption_scope(account: Mapping[str, Any], doc: Mapping[str, Any]) -> Consumer:
+    """Convert an encryption scope of a storage account to a consumer."""
+    parent = parse_consumer(account)
+    properties = doc.get("properties") or {}
     return replace(
-        of_account,
-        id=f"{of_account.id}/encryptionScopes/{doc['name']}",
+        parent,
+        id=f"{parent.id}/encryptionScopes/{doc['name']}",
         type=SCOPE,
-        name=f"{of_account.name}/{doc['name']}",
-        key_uri=str((own.get("keyVaultProperties") or {}).get("keyUri") or ""),
-        state=service_word(own.get("state")),
+        name=f"{parent.name}/{doc['name']}",
+        key_uri=str((properties.get("keyVaultProperties") or {}).get("keyUri") or ""),
+        state=service_word(properties.get("state")),
     )
 
 
-def principals_of(identity: Mapping[str, Any], chosen: str = "") -> tuple[str, ...]:
-    """Return the object ids of a resource's identities, the one that uses its key first.
-
-    Parameters:
-        chosen: id of the user-assigned identity that it is to use; by default its own.
-    """
-    assigned = identity.get("userAssignedIdentities") or {}
-    ordered = sorted(assigned, key=lambda name: (name.lower() != chosen.lower(), name.lower()))
-    found = [str((assigned[name] or {}).get("principalId") or "") for name in ordered]
-    own = str(identity.get("principalId") or "")
-    return tuple(filter(None, [*found, own] if chosen else [own, *found]))
-
-
 def _account_key(encryption: Mapping[str, Any]) -> str:
-    """Return the key of a storage account; without a version where it follows the newest."""
+    """Return a storage account's key URI, without a version if it follows the newest; or ""."""
     key = encryption.get("keyvaultproperties") or {}
     if not key.get("keyname"):
         return ""
@@ -502,14 +543,14 @@ def _account_key(encryption: Mapping[str, Any]) -> str:
 
 
 def storage_encryption(doc: Mapping[str, Any], kid: str) -> dict[str, Any]:
-    """Return the settings with which a storage account uses another key with the same identity."""
-    now = (doc.get("properties") or {}).get("encryption") or {}
+    """Return the settings that switch a storage account to `kid` and keep its identity."""
+    current = (doc.get("properties") or {}).get("encryption") or {}
     vault, _, key = kid.partition("/keys/")
     name, _, version = key.partition("/")
-    found: dict[str, Any] = {
+    encryption: dict[str, Any] = {
         "keySource": "Microsoft.Keyvault",
         "keyvaultproperties": {"keyvaulturi": vault, "keyname": name, "keyversion": version},
     }
-    if identity := now.get("identity"):
-        found["identity"] = identity
-    return found
+    if identity := current.get("identity"):
+        encryption["identity"] = identity
+    return encryption

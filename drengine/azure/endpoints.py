@@ -36,7 +36,7 @@ class Endpoints:
 
     @property
     def resource_manager_host(self) -> str:
-        """The resource manager's host, with its port where it is not 443."""
+        """The host of Resource Manager, with its port unless that is 443."""
         return host_of(self.resource_manager)
 
     @property
@@ -47,7 +47,7 @@ class Endpoints:
     @property
     def vault_suffix(self) -> str:
         """The DNS suffix of Key Vault vaults."""
-        # in each public cloud the two differ by this label alone
+        # In each public cloud, the suffixes of HSMs and vaults differ only in this label.
         return self.hsm_suffix.replace("managedhsm", "vault", 1)
 
     @property
@@ -60,11 +60,13 @@ class Endpoints:
         }
 
     def scope_of(self, host: str) -> str:
-        """Return the scope of the tokens that `host` takes; empty if it takes none."""
+        """Return the token scope for `host`; empty if the host gets no token."""
         if host == self.resource_manager_host:
             return self.resource_manager_scope
-        scopes = self.data_scopes.items()
-        return next((scope for scope, suffix in scopes if host.endswith(f".{suffix}")), "")
+        for scope, suffix in self.data_scopes.items():
+            if host.endswith(f".{suffix}"):
+                return scope
+        return ""
 
     def is_hsm(self, host: str) -> bool:
         """Tell whether `host` is a Managed HSM of this cloud."""
@@ -75,7 +77,7 @@ class Endpoints:
         return host.endswith(f".{self.vault_suffix}")
 
     def allows(self, host: str) -> bool:
-        """Tell whether this session may talk to `host`."""
+        """Whether a session with this cloud may send requests to `host`."""
         return (
             host in (self.resource_manager_host, host_of(self.authority))
             or self.is_hsm(host)
@@ -86,7 +88,7 @@ class Endpoints:
 
 @lru_cache
 def host_of(url: str) -> str:
-    """Return the host of `url` in lower case, with its port where it is not 443."""
+    """Return the host of `url` in lower case, with its port unless that is 443."""
     parts = urlsplit(url)
     host = (parts.hostname or "").lower()
     return host if parts.port in (None, 443) else f"{host}:{parts.port}"
@@ -120,7 +122,7 @@ CLOUDS: Final = MappingProxyType(
 
 
 def cloud_of_authority(authority: str) -> Endpoints | None:
-    """Return the cloud whose sign-in host is that of `authority` (a host or a URL)."""
+    """Return the public cloud that signs in at `authority` (a host or URL); None if none does."""
     url = authority if "://" in authority else f"https://{authority}"
-    found = [cloud for cloud in CLOUDS.values() if host_of(cloud.authority) == host_of(url)]
-    return found[0] if found else None
+    clouds = [cloud for cloud in CLOUDS.values() if host_of(cloud.authority) == host_of(url)]
+    return clouds[0] if clouds else None

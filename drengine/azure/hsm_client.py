@@ -27,25 +27,27 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def load_while_waiting(*more: str) -> None:
-    """Load the library of the data plane, and modules for later, on a thread of its own.
+def load_while_waiting(*modules: str) -> None:
+    """Import the HSM data plane library and `modules` on a background thread.
 
-    A recovery would otherwise spend that time between its steps; while an HSM is being created
+    A recovery would otherwise spend that time between its steps. While an HSM is being created,
     there is nothing else to do.
     """
-    Thread(target=_load, args=more, name="loading", daemon=True).start()
+    Thread(target=_import_modules, args=modules, name="loading", daemon=True).start()
 
 
-def _load(*more: str) -> None:
-    for name in ("azure.keyvault.administration.aio", *more):
+def _import_modules(*modules: str) -> None:
+    for name in ("azure.keyvault.administration.aio", *modules):
         with suppress(ImportError):  # the code that needs it will report it
             import_module(name)
 
 
 class HsmClient:
-    """Sends requests to the HSM at `uri`, with an API version where they name none.
+    """Sends requests to the HSM at `uri` through the clients of azure-keyvault-administration.
 
-    It is never closed: the transport is the session's.
+    Those share the HSM's authentication challenge, so the HSM asks for a token only once, and only
+    one SDK library is loaded. They add an API version to a request that has none, and neither retry
+    nor follow redirects. The client is never closed, because the session owns the transport.
     """
 
     def __init__(self, pipeline: Pipeline, uri: str) -> None:
@@ -53,33 +55,35 @@ class HsmClient:
         self.uri = uri.rstrip("/")
 
     def send_request(self, request: HttpRequest) -> Awaitable[AsyncHttpResponse]:
-        """Send a request whose URL begins with its path; the pipeline checks the answer."""
+        """Send a request whose URL may be just a path. The pipeline checks the response."""
         # Every client of the library has this method.
         return self.roles.send_request(request)
 
     async def collect(self, what: str, path: str, keep: Callable[[dict[str, Any]], T]) -> list[T]:
-        """Return what `keep` returns for each entry of a list, which may be too long to hold.
+        """Read all pages of a list, and return the result of `keep` for each entry.
+
+        Entries are converted page by page, because the raw list may be too large to hold in memory.
 
         Parameters:
-            what: text for messages, as in `Pipeline.read`.
+            what: describes the request in error messages, as in `Pipeline.read`.
 
         Raises:
             AzureError: the service refused, or a page is not a list.
         """
 
-        async def pages() -> list[T]:
-            found: list[T] = []
+        async def read_pages() -> list[T]:
+            entries: list[T] = []
             url = path
             while url:
                 response = await self.send_request(HttpRequest("GET", url))
                 page = response.json()
                 if not isinstance(page, dict) or not isinstance(page.get("value"), list):
                     break  # not a page: the pipeline reports it
-                found += map(keep, page["value"])
+                entries += map(keep, page["value"])
                 url = str(page.get("nextLink") or "")
-            return found
+            return entries
 
-        return await self.pipeline.read(what, pages, listing=True)
+        return await self.pipeline.read(what, read_pages, listing=True)
 
     @cached_property
     def roles(self) -> KeyVaultAccessControlClient:

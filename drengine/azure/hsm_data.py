@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from azure.core.rest import HttpRequest
@@ -41,14 +41,16 @@ from drengine.model.times import utc_seconds
 from drengine.text import decode_text
 
 if TYPE_CHECKING:
-    from azure.keyvault.administration import KeyVaultRoleAssignment
+    from azure.keyvault.administration import KeyVaultRoleAssignment, KeyVaultRoleDefinition
+
+T = TypeVar("T")
 
 ROLE_PREFIX: Final = "Microsoft.KeyVault/providers/Microsoft.Authorization/roleDefinitions/"
 _CHECKS_SINCE: Final = "7.6"
 UPLOAD_STATUS_PATH: Final = "/securitydomain/upload/pending"
 DOWNLOAD_STATUS_PATH: Final = "/securitydomain/download/pending"
 _ROLES_AT_ONCE: Final = 4
-"""An HSM answers five requests about roles a second: of many that wait, some would time out.
+"""An HSM handles five role requests per second. If many were waiting, some would time out.
 
 Source: "Azure Managed HSM service limits".
 """
@@ -56,14 +58,14 @@ Source: "Azure Managed HSM service limits".
 _NOT_FOUND: Final = 404
 _CONFLICT: Final = 409
 _BUSY: Final = "Conflict"
-"""Code of a 409 while a backup or restore is under way; during a restore every call gets it."""
+"""The code of a 409 while a backup or restore runs. During a restore, every request gets it."""
 
-_NEVER: Final = frozenset({"NotFound", "ResourceNotFound", "404"})
-"""Codes of a 404 that say that no security domain was ever uploaded: no recording has one."""
+_NEVER_UPLOADED: Final = frozenset({"NotFound", "ResourceNotFound", "404"})
+"""Codes of a 404 that mean that no security domain was uploaded. No recording confirms them."""
 
 
 class AzureHsmData:
-    """`ports.HsmData` of the HSM at `uri`."""
+    """Implements `ports.HsmData` for the HSM at `uri`."""
 
     def __init__(self, pipeline: Pipeline, uri: str) -> None:
         self._pipeline = pipeline
@@ -75,29 +77,29 @@ class AzureHsmData:
         request = HttpRequest("GET", "/securitydomain/upload")
         response = await self._pipeline.read(what, lambda: self.client.send_request(request))
         try:
-            return transfer_key(response.json())
+            return parse_transfer_key(response.json())
         except (ValueError, KeyError, TypeError, IndexError):
             raise AzureError(f"{what}: the answer carries no certificate") from None
 
     async def start_upload(self, blob: bytes) -> Operation:
         request = HttpRequest("POST", "/securitydomain/upload", json={"value": decode_text(blob)})
-        answer = await self._pipeline.send(
+        response = await self._pipeline.send(
             f"uploading the security domain to {self._uri}",
             lambda: self.client.send_request(request),
         )
         return Operation(
             kind=OperationKind.SD_UPLOAD,
-            url=answer.status_url or f"{self._uri}{UPLOAD_STATUS_PATH}",
+            url=response.status_url or f"{self._uri}{UPLOAD_STATUS_PATH}",
             resource=self._uri,
-            request_id=answer.request_id,
-            retry_after_ms=answer.retry_after_ms,
+            request_id=response.request_id,
+            retry_after_ms=response.retry_after_ms,
         )
 
     async def upload_status(self) -> OperationStatus | None:
         request = HttpRequest("GET", UPLOAD_STATUS_PATH)
         what = f"asking {self._uri} for the state of the security domain"
         response = await self._pipeline.find(
-            what, lambda: self.client.send_request(request), absent=_NEVER
+            what, lambda: self.client.send_request(request), absent=_NEVER_UPLOADED
         )
         if response is None:
             return None
@@ -108,25 +110,25 @@ class AzureHsmData:
     async def start_download(
         self, certificates: Sequence[bytes], required: int
     ) -> tuple[bytes, Operation]:
-        """POST /securitydomain/download; the domain is in the answer."""
+        """POST /securitydomain/download; the response contains the security domain."""
         body = download_body(certificates, required)
         request = HttpRequest("POST", "/securitydomain/download", json=body)
         what = f"downloading the security domain of {self._uri}"
-        answer = await self._pipeline.send(what, lambda: self.client.send_request(request))
-        value = answer.json().get("value")
-        if not isinstance(value, str) or not value:
+        response = await self._pipeline.send(what, lambda: self.client.send_request(request))
+        domain = response.json().get("value")
+        if not isinstance(domain, str) or not domain:
             raise UnknownOutcome(
-                f"{what}: accepted with {answer.status}, but the answer holds no domain",
+                f"{what}: accepted with {response.status}, but the answer holds no domain",
                 hint="download it again: the HSM keeps the domain, only the wrapping is new",
             )
         operation = Operation(
             kind=OperationKind.SD_DOWNLOAD,
-            url=answer.status_url or f"{self._uri}{DOWNLOAD_STATUS_PATH}",
+            url=response.status_url or f"{self._uri}{DOWNLOAD_STATUS_PATH}",
             resource=self._uri,
-            request_id=answer.request_id,
-            retry_after_ms=answer.retry_after_ms,
+            request_id=response.request_id,
+            retry_after_ms=response.retry_after_ms,
         )
-        return value.encode(), operation
+        return domain.encode(), operation
 
     async def start_backup(self, target: StorageTarget) -> Operation:
         request = HttpRequest("POST", "/backup", json=storage_body(target))
@@ -142,9 +144,9 @@ class AzureHsmData:
         return is_since(self._pipeline.transport.sent_url(url), _CHECKS_SINCE)
 
     async def start_restore_check(self, target: StorageTarget, folder: str) -> Operation | None:
-        """PUT /prerestore: the service's own check; changes nothing that lasts.
+        """PUT /prerestore: start the service's own restore check, which changes nothing that lasts.
 
-        Where it was not deployed yet, HSMs answered 501: None is returned for it.
+        Return None if the HSM responds with 501, as HSMs did where the check was not deployed yet.
         """
         request = HttpRequest("PUT", "/prerestore", json=_restore_body(target, folder))
         what = f"checking whether {folder} can be restored into {self._uri}"
@@ -166,7 +168,7 @@ class AzureHsmData:
         return await hsm_keys.newest_version(self.client, key)
 
     async def version(self, key: str, version: str) -> KeyVersion | None:
-        """Return one version of a key, with its public part; None where there is none."""
+        """Return one version of a key with its public part; None if it doesn't exist."""
         return await hsm_keys.newest_version(self.client, f"{key}/{version}")
 
     async def key_names(self) -> Sequence[str]:
@@ -185,13 +187,13 @@ class AzureHsmData:
         )
 
     async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
-        """POST a new version of an RSA key, with the type, length, uses and tags of the newest.
+        """Create a version of an RSA key with the type, size, operations and tags of the newest.
 
-        POST rotate makes one only for a key that has a rotation policy. Source: "Configure key
+        POST rotate is not used, because it needs a rotation policy. Source: "Configure key
         autorotation in Azure Key Vault Managed HSM".
         """
-        like = {"kty": newest.kty, "key_size": newest.bits, "key_ops": list(newest.key_ops)}
-        body = {**like, "tags": newest.tags, **hsm_keys.expiry_body(expires)}
+        parameters = {"kty": newest.kty, "key_size": newest.bits, "key_ops": list(newest.key_ops)}
+        body = {**parameters, "tags": newest.tags, **hsm_keys.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{newest.name}/create", json=body)
         what = f"making a new version of the key {newest.name} of {self._uri}"
         await self._pipeline.send(what, lambda: self.client.send_request(request))
@@ -207,9 +209,9 @@ class AzureHsmData:
     async def delete_key(self, key: str) -> str:
         request = HttpRequest("DELETE", f"/keys/{key}")
         what = f"deleting the key {key} of {self._uri}"
-        answer = await self._pipeline.send(what, lambda: self.client.send_request(request))
-        purged = answer.json().get("scheduledPurgeDate")
-        return utc_seconds(purged * 1000) if isinstance(purged, int) else ""
+        response = await self._pipeline.send(what, lambda: self.client.send_request(request))
+        purge_time = response.json().get("scheduledPurgeDate")
+        return utc_seconds(purge_time * 1000) if isinstance(purge_time, int) else ""
 
     async def purge_date(self, key: str) -> str | None:
         return await hsm_keys.purge_date(self.client, key)
@@ -219,73 +221,71 @@ class AzureHsmData:
         await hsm_keys.recover_key(self.client, key)
 
     async def change_key(self, kid: str, attributes: Mapping[str, Any]) -> None:
-        """PATCH attributes of one key version; the others stay."""
+        """PATCH attributes of one key version; its other attributes are unchanged."""
         await hsm_keys.change_key(self.client, kid, attributes)
 
     async def role_assignments(self, *keys: str) -> Sequence[RoleAssignment]:
-        """Return the role assignments of the whole HSM, and those of the keys that are named.
+        """Return the role assignments of the whole HSM and of the given keys.
 
-        A list of the whole HSM lacks those of single keys. Source: "Managed HSM role management".
+        The list for the whole HSM omits assignments on single keys. Source: "Managed HSM role
+        management".
         """
-        found: dict[str, RoleAssignment] = {}
+        by_name: dict[str, RoleAssignment] = {}
 
         async def add(scope: str) -> None:
-            # Each list of a key repeats those of the whole HSM: they are kept once.
-            found.update({one.name: one for one in await self._roles_at(scope)})
+            # Each key's list repeats the assignments of the whole HSM; keep only one of each.
+            assignments = await self._roles_at(scope)
+            by_name.update({assignment.name: assignment for assignment in assignments})
 
         scopes = ("/", *(f"/keys/{key}" for key in keys))
         with waiting_for_others(_BUSY):
             await each(add, scopes, at_once=_ROLES_AT_ONCE)
         return sorted(
-            found.values(), key=lambda one: (one.scope, one.role, one.principal, one.name)
+            by_name.values(),
+            key=lambda assignment: (
+                assignment.scope,
+                assignment.role,
+                assignment.principal,
+                assignment.name,
+            ),
         )
 
     async def _roles_at(self, scope: str) -> Sequence[RoleAssignment]:
         """Return the role assignments listed at a scope; none if its key does not exist."""
         what = f"listing the role assignments at {scope} of {self._uri}"
 
-        async def pages() -> list[RoleAssignment]:
+        async def read_pages() -> list[RoleAssignment]:
             listed = self.client.roles.list_role_assignments(scope)
-            return [_role_assignment(one) async for one in listed]
+            return [_parse_role_assignment(assignment) async for assignment in listed]
 
         try:
-            return await self._pipeline.read(what, pages, listing=True)
+            return await self._pipeline.read(what, read_pages, listing=True)
         except AzureError as error:
             if scope != "/" and error.status == _NOT_FOUND and error.service_code:
                 return ()
             raise
 
     async def role_actions(self) -> Mapping[str, Sequence[str]]:
-        async def pages() -> dict[str, list[str]]:
-            return {
-                _guid(role.name or ""): [
-                    action for one in role.permissions or () for action in one.data_actions or ()
-                ]
-                async for role in self.client.roles.list_role_definitions("/")
-            }
-
-        what = f"listing the role definitions of {self._uri}"
-        with waiting_for_others(_BUSY):
-            return await self._pipeline.read(what, pages, listing=True)
+        return await self._read_role_definitions(_data_actions)
 
     async def key_operations(self) -> Mapping[str, frozenset[str]]:
-        async def pages() -> dict[str, frozenset[str]]:
-            return {
-                _guid(role.name or ""): frozenset(
-                    operation
-                    for permission in role.permissions or ()
-                    for operation in find_key_operations(permission.data_actions or ())
-                    - find_key_operations(permission.not_data_actions or ())
-                )
-                async for role in self.client.roles.list_role_definitions("/")
-            }
+        return await self._read_role_definitions(_allowed_key_operations)
+
+    async def _read_role_definitions(
+        self, parse: Callable[[KeyVaultRoleDefinition], T]
+    ) -> dict[str, T]:
+        """Return the result of `parse` for each role definition, by the role's GUID."""
+
+        async def read_pages() -> dict[str, T]:
+            roles = self.client.roles.list_role_definitions("/")
+            return {_role_guid(role.name or ""): parse(role) async for role in roles}
 
         what = f"listing the role definitions of {self._uri}"
         with waiting_for_others(_BUSY):
-            return await self._pipeline.read(what, pages, listing=True)
+            return await self._pipeline.read(what, read_pages, listing=True)
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
-        role = ROLE_PREFIX + _guid(assignment.role)
+        role = ROLE_PREFIX + _role_guid(assignment.role)
         create = partial(
             self.client.roles.create_role_assignment,
             assignment.scope.rstrip("/") or "/",
@@ -303,7 +303,10 @@ class AzureHsmData:
 
     async def settings(self) -> Mapping[str, str]:
         async def read() -> dict[str, str]:
-            return {one.name: one.value async for one in self.client.settings.list_settings()}
+            return {
+                setting.name: setting.value
+                async for setting in self.client.settings.list_settings()
+            }
 
         with waiting_for_others(_BUSY):
             return await self._pipeline.read(f"reading the settings of {self._uri}", read)
@@ -333,34 +336,39 @@ class AzureHsmData:
     async def _start_job(
         self, what: str, request: HttpRequest, route: str, target: StorageTarget
     ) -> Operation:
+        """Start a backup or restore job, and return the operation to poll.
+
+        Raises:
+            UnknownOutcome: the request was accepted, but the response has no job id.
+        """
         with waiting_for_others(_BUSY):
-            answer = await self._pipeline.send(
-                what, lambda: self.client.send_request(request), secrets=_texts_of(target)
+            response = await self._pipeline.send(
+                what, lambda: self.client.send_request(request), secrets=_secrets_of(target)
             )
-        job = str(answer.json().get("jobId") or "") or _job_of(answer.status_url)
+        job = str(response.json().get("jobId") or "") or _job_id_in(response.status_url)
         if not job:
             raise UnknownOutcome(
-                f"{what}: accepted with {answer.status}, but the answer names no job; it runs, "
+                f"{what}: accepted with {response.status}, but the answer names no job; it runs, "
                 "and cannot be asked for",
                 hint="look at the HSM and at the container before anything is sent again",
             )
         return Operation(
             kind=OperationKind.HSM_JOB,
-            url=answer.status_url or f"{self._uri}/{route}/{job}/pending",
+            url=response.status_url or f"{self._uri}/{route}/{job}/pending",
             job=job,
             resource=self._uri,
-            request_id=answer.request_id,
-            retry_after_ms=answer.retry_after_ms,
+            request_id=response.request_id,
+            retry_after_ms=response.retry_after_ms,
         )
 
 
-def transfer_key(doc: Mapping[str, Any]) -> TransferKey:
-    """Return the exchange key of an answer; the service nests it as text or as an object.
+def parse_transfer_key(doc: Mapping[str, Any]) -> TransferKey:
+    """Parse the exchange key in a response, where it is either a JSON string or an object.
 
-    The fingerprint is computed here and not taken from the answer.
+    The fingerprint is computed here, not taken from the response.
 
     Raises:
-        ValueError, KeyError, TypeError, IndexError: there is no certificate in it.
+        ValueError, KeyError, TypeError, IndexError: the response contains no certificate.
     """
     key = doc["transfer_key"]
     if isinstance(key, str):
@@ -373,7 +381,7 @@ def transfer_key(doc: Mapping[str, Any]) -> TransferKey:
 
 
 def storage_body(target: StorageTarget) -> dict[str, Any]:
-    """Return how a request describes `target`: with a SAS, or for the managed identity."""
+    """Return the request body that names a container, with a SAS or for the managed identity."""
     if target.sas is None:
         return {"storageResourceUri": target.container_url, "useManagedIdentity": True}
     return {
@@ -394,29 +402,56 @@ def _restore_body(target: StorageTarget, folder: str) -> dict[str, Any]:
     return {"sasTokenParameters": storage_body(target), "folderToRestore": folder}
 
 
-def _texts_of(target: StorageTarget) -> list[str]:
+def _secrets_of(target: StorageTarget) -> list[str]:
     return [sas_text(target)] if target.sas is not None else []
 
 
-def _job_of(url: str) -> str:
+def _job_id_in(url: str) -> str:
+    """Return the job id in a status URL that ends in `JOB/pending`; otherwise ""."""
     parts = urlsplit(url).path.strip("/").split("/")
     return parts[-2] if len(parts) > 1 and parts[-1] == "pending" else ""
 
 
-def _guid(role: str) -> str:
+def _role_guid(role: str) -> str:
     return role.rsplit("/", 1)[-1].lower()
 
 
-def _role_assignment(item: KeyVaultRoleAssignment) -> RoleAssignment:
+def _data_actions(role: KeyVaultRoleDefinition) -> list[str]:
+    """Return the data actions of a role, ignoring its exclusions."""
+    actions: list[str] = []
+    for permission in role.permissions or ():
+        actions += permission.data_actions or ()
+    return actions
+
+
+def _allowed_key_operations(role: KeyVaultRoleDefinition) -> frozenset[str]:
+    """Return the key operations that a role allows, after its exclusions."""
+    allowed: set[str] = set()
+    for permission in role.permissions or ():
+        granted = find_key_operations(permission.data_actions or ())
+        excluded = find_key_operations(permission.not_data_actions or ())
+        allowed |= granted - excluded
+    return frozenset(allowed)
+
+
+def _parse_role_assignment(assignment: KeyVaultRoleAssignment) -> RoleAssignment:
     """Convert the SDK's model, in which a missing member is None.
 
     Raises:
         ValueError: a member is missing.
     """
-    own = item.properties
-    if not (item.name and own and own.scope and own.role_definition_id and own.principal_id):
+    properties = assignment.properties
+    if not (
+        assignment.name
+        and properties
+        and properties.scope
+        and properties.role_definition_id
+        and properties.principal_id
+    ):
         raise ValueError("a role assignment is incomplete")
-    role = _guid(own.role_definition_id)
+    role = _role_guid(properties.role_definition_id)
     # The SDK returns `/` and `/keys` as members of an enum, whose `str()` is the member's name.
-    scope = own.scope.value if isinstance(own.scope, Enum) else own.scope
-    return RoleAssignment(name=item.name, scope=scope, role=role, principal=own.principal_id)
+    scope = properties.scope.value if isinstance(properties.scope, Enum) else properties.scope
+    return RoleAssignment(
+        name=assignment.name, scope=scope, role=role, principal=properties.principal_id
+    )

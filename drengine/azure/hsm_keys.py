@@ -30,42 +30,46 @@ _NOT_FOUND: Final = 404
 
 
 async def key_names(client: HsmClient) -> Sequence[str]:
-    """Return the names of all keys, ordered."""
+    """Return the names of all keys, sorted."""
     what = f"listing the keys of {client.uri}"
-    return sorted(await client.collect(what, "/keys", lambda item: _parts(item["kid"])[0]))
+    return sorted(await client.collect(what, "/keys", lambda key: _split_kid(key["kid"])[0]))
 
 
 async def ask_for_one(client: HsmClient) -> None:
-    """Ask for one entry of the list of keys; the whole one has 200 pages in a full HSM."""
+    """Request only the first entry of the key list. The whole list has 200 pages in a full HSM."""
     request = HttpRequest("GET", "/keys?maxresults=1")
     what = f"asking {client.uri} for a key"
     await client.pipeline.read(what, lambda: client.send_request(request), listing=True)
 
 
 async def key_versions(client: HsmClient) -> Sequence[KeyVersion]:
-    """Return every version of every key, ordered by name and time."""
+    """Return every version of every key, sorted by name and creation time."""
     names = await key_names(client)
-    kids = await each(partial(_kids, client), names, at_once=_AT_ONCE)
-    found = await each(partial(_key, client), chain(*kids), at_once=_AT_ONCE)
-    return sorted(found, key=lambda key: (key.name, key.created or 0, key.version))
+    kids = await each(partial(_list_version_ids, client), names, at_once=_AT_ONCE)
+    versions = await each(partial(_read_key, client), chain(*kids), at_once=_AT_ONCE)
+    return sorted(versions, key=lambda key: (key.name, key.created or 0, key.version))
 
 
 async def versions_of(client: HsmClient, name: str) -> Sequence[KeyVersion]:
     """Return the versions of one key, without their public parts; none if it does not exist."""
     what = f"listing the versions of the key {name} of {client.uri}"
     try:
-        found = await client.collect(what, f"/keys/{name}/versions", _listed_version)
+        versions = await client.collect(what, f"/keys/{name}/versions", _parse_listed_version)
     except AzureError as error:
         if error.status == _NOT_FOUND and error.service_code:
             return ()
         raise
-    return sorted(found, key=lambda key: key.created or 0)
+    return sorted(versions, key=lambda key: key.created or 0)
 
 
 async def newest_version(client: HsmClient, name: str) -> KeyVersion | None:
-    """Return the newest version of one key, with its public part; None where there is none."""
+    """Return the newest version of a key with its public part; None if it doesn't exist.
+
+    Parameters:
+        name: the key's name; or `NAME/VERSION` to get that version instead.
+    """
     try:
-        return await _key(client, f"{client.uri}/keys/{name}")
+        return await _read_key(client, f"{client.uri}/keys/{name}")
     except AzureError as error:
         if error.status == _NOT_FOUND and error.service_code:
             return None
@@ -73,26 +77,26 @@ async def newest_version(client: HsmClient, name: str) -> KeyVersion | None:
 
 
 def expiry_body(expires: int | None) -> dict[str, Any]:
-    """Return the part of a request that gives a new key its expiry date, if it has one."""
+    """Return the part of a request body that sets a new key's expiry date; empty for no expiry."""
     return {} if expires is None else {"attributes": {"exp": expires}}
 
 
 async def purge_date(client: HsmClient, name: str) -> str | None:
-    """Return when a deleted key is purged, None where no deleted key has that name."""
+    """Return when a deleted key will be purged; None if no deleted key has that name."""
     request = HttpRequest("GET", f"/deletedkeys/{name}")
 
-    async def answer() -> dict[str, Any]:
+    async def read_deleted_key() -> dict[str, Any]:
         return dict((await client.send_request(request)).json())
 
     try:
-        found = await client.pipeline.read(
-            f"reading the deleted key {name} of {client.uri}", answer
+        deleted_key = await client.pipeline.read(
+            f"reading the deleted key {name} of {client.uri}", read_deleted_key
         )
     except AzureError as error:
         if error.status == _NOT_FOUND and error.service_code:
             return None
         raise
-    return utc_text(1000 * int(found.get("scheduledPurgeDate") or 0))
+    return utc_text(1000 * int(deleted_key.get("scheduledPurgeDate") or 0))
 
 
 async def recover_key(client: HsmClient, name: str) -> None:
@@ -103,7 +107,7 @@ async def recover_key(client: HsmClient, name: str) -> None:
 
 
 async def change_key(client: HsmClient, kid: str, attributes: Mapping[str, Any]) -> None:
-    """PATCH attributes of one key version; the others stay.
+    """PATCH attributes of one key version; its other attributes are unchanged.
 
     Raises:
         GuardError: the key is on another HSM than this client.
@@ -121,9 +125,11 @@ def _refuse_other_hsm(client: HsmClient, kid: str) -> None:
         )
 
 
-def _listed_version(item: Mapping[str, Any]) -> KeyVersion:
-    kid, attributes = str(item["kid"]), item.get("attributes") or {}
-    name, version = _parts(kid)
+def _parse_listed_version(listed_key: Mapping[str, Any]) -> KeyVersion:
+    """Convert an entry of a version list, which has attributes but no public part."""
+    kid = str(listed_key["kid"])
+    attributes = listed_key.get("attributes") or {}
+    name, version = _split_kid(kid)
     return KeyVersion(
         name=name,
         version=version,
@@ -138,25 +144,30 @@ def _listed_version(item: Mapping[str, Any]) -> KeyVersion:
     )
 
 
-def _parts(kid: str) -> tuple[str, str]:
-    """Return name and version of the key in a list; the version is empty where it has none."""
+def _split_kid(kid: str) -> tuple[str, str]:
+    """Return the name and version in a key id; the version is empty if the id has none."""
     _, name, *version = urlsplit(kid).path.strip("/").split("/")
     return name, "".join(version)
 
 
-async def use_key(client: HsmClient, use: str, kid: str, algorithm: str, value: bytes) -> bytes:
-    """POST `value` to `use` (such as wrapkey, decrypt or sign) of the key `kid`.
+async def use_key(
+    client: HsmClient, operation: str, kid: str, algorithm: str, value: bytes
+) -> bytes:
+    """Have the HSM perform `operation` (such as wrapkey, decrypt or sign) on `value` with a key.
+
+    The SDK would encrypt with the public key on this machine, which proves nothing about the HSM.
+    So the request always goes to the service.
 
     Raises:
         GuardError: the key is on another HSM than this client.
-        AzureError: the service refused, or its answer carries no value.
+        AzureError: the service refused, or its response has no value.
     """
     _refuse_other_hsm(client, kid)
     body = {"alg": algorithm, "value": to_base64url(value)}
     if algorithm.endswith("CBC"):  # only random bytes are encrypted, so one IV does for all
         body["iv"] = to_base64url(bytes(16))
-    request = HttpRequest("POST", f"{urlsplit(kid).path.rstrip('/')}/{use}", json=body)
-    what = f"asking the HSM for {use} with {kid}"
+    request = HttpRequest("POST", f"{urlsplit(kid).path.rstrip('/')}/{operation}", json=body)
+    what = f"asking the HSM for {operation} with {kid}"
     response = await client.pipeline.read(what, lambda: client.send_request(request), by_post=True)
     try:
         return from_base64url(str(response.json()["value"]))
@@ -164,31 +175,31 @@ async def use_key(client: HsmClient, use: str, kid: str, algorithm: str, value: 
         raise AzureError(f"{what}: the answer carries no value") from None
 
 
-async def _kids(client: HsmClient, name: str) -> list[str]:
+async def _list_version_ids(client: HsmClient, name: str) -> list[str]:
     what = f"listing the versions of the key {name}"
-    return await client.collect(what, f"/keys/{name}/versions", lambda item: str(item["kid"]))
+    return await client.collect(what, f"/keys/{name}/versions", lambda version: str(version["kid"]))
 
 
-async def _key(client: HsmClient, kid: str) -> KeyVersion:
-    # the newest version, whatever the client's own is: older ones do not show external keys
+async def _read_key(client: HsmClient, kid: str) -> KeyVersion:
+    # Use the newest API version, whatever the SDK's is: older ones don't show external keys.
     request = HttpRequest("GET", f"{urlsplit(kid).path}?api-version={HSM.tested[0]}")
 
-    async def answer() -> tuple[dict[str, Any], str]:
+    async def read_bundle() -> tuple[dict[str, Any], str]:
         response = await client.send_request(request)
         return dict(response.json()), response.request.url
 
-    found, url = await client.pipeline.read(f"reading the key {kid}", answer)
-    return key_version(found, has_external=is_since(url, _EXTERNAL_SINCE))
+    bundle, url = await client.pipeline.read(f"reading the key {kid}", read_bundle)
+    return key_version(bundle, has_external=is_since(url, _EXTERNAL_SINCE))
 
 
 def key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -> KeyVersion:
-    """Return the facts of a key bundle: public parts and attributes.
+    """Convert a key bundle to a key version with its public part and attributes.
 
     Parameters:
-        has_external: whether its API version knows keys outside Azure.
+        has_external: whether the bundle's API version reports keys that are stored outside Azure.
 
     Raises:
-        AzureError: it names no version of a key.
+        AzureError: the bundle's key id has no version.
     """
     key = bundle.get("key") or {}
     attributes = bundle.get("attributes") or {}

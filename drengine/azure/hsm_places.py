@@ -15,11 +15,11 @@ from drengine.model.ids import part_of_id
 from drengine.model.listing import Listing
 from drengine.model.standby import OF_TAG
 
-_ALL: Final = """resources
+_ALL_HSMS_QUERY: Final = """resources
 | where type == 'microsoft.keyvault/managedhsms'
 | project id, name, subscriptionId
 | order by id asc"""
-_STANDBYS: Final = f"""resources
+_STANDBYS_QUERY: Final = f"""resources
 | where type == 'microsoft.keyvault/managedhsms'
 | where isnotempty(tags['{OF_TAG}'])
 | project id, subscriptionId, tags
@@ -27,10 +27,14 @@ _STANDBYS: Final = f"""resources
 
 
 class HsmPlaces:
-    """Widens `Tenant.listed`.
+    """Finds the subscriptions that contain a session's HSMs, and adds them to `Tenant.listed`.
+
+    Listing every subscription for each read would take hundreds of requests, so they are found
+    once.
 
     Parameters:
-        names_in: returns the lower-case names of the HSMs in some subscriptions, also deleted ones.
+        names_in: returns the lower-case names of the HSMs in the given subscriptions, including
+            deleted HSMs.
     """
 
     def __init__(
@@ -44,7 +48,11 @@ class HsmPlaces:
     def look_for(
         self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None
     ) -> None:
-        """Have the first listing locate these HSMs. If that fails, the next listing tries again."""
+        """Locate these HSMs when HSMs are next listed. If that fails, the next listing tries again.
+
+        Parameters:
+            standbys_of: passed to `locate_standbys`; None to locate no standbys.
+        """
 
         async def search() -> None:
             await self.locate(names, ids)
@@ -54,11 +62,12 @@ class HsmPlaces:
         self._pending = search
 
     async def locate_standbys(self, source: str) -> None:
-        """Add the subscriptions in which Resource Graph has a standby of an HSM; if empty, of any.
+        """Add the subscriptions in which Resource Graph finds a standby of the HSM `source`.
 
-        An outage in another team's subscription must not stop the recovery of this HSM.
+        If `source` is empty, the standbys of all HSMs count. Otherwise they are left out, because
+        an outage in another team's subscription must not stop the recovery of this HSM.
         """
-        rows = await self._indexed("searching for standby HSMs", _STANDBYS)
+        rows = await self._search_graph("searching for standby HSMs", _STANDBYS_QUERY)
         await self._add(
             _subscription_of(row)
             for row in rows
@@ -66,7 +75,7 @@ class HsmPlaces:
         )
 
     async def listed(self) -> Sequence[str]:
-        """Return the subscriptions to list."""
+        """Finish a pending search, and return the subscriptions in which to list HSMs."""
         async with self._searching:
             if self._pending is not None:
                 await self._pending()
@@ -74,51 +83,61 @@ class HsmPlaces:
         return self._tenant.listed
 
     async def locate(self, names: Sequence[str], ids: Sequence[str]) -> dict[str, str]:
-        """Add the subscriptions of these HSMs; return why one that an id names can't be read.
+        """Add the subscriptions of the HSMs with these names or resource ids.
+
+        Returns:
+            The reason for each subscription that an id or Resource Graph names, but can't be read.
 
         Raises:
-            AzureError: transient. Going on would make an HSM that exists look lost.
+            AzureError: a read failed transiently. Continuing would make an existing HSM look lost.
         """
-        unread = await self._add(part_of_id(one, "subscriptions") for one in ids)
-        wanted = {name.lower() for name in names} - {one.rpartition("/")[2].lower() for one in ids}
-        if not wanted:
+        unread = await self._add(part_of_id(hsm_id, "subscriptions") for hsm_id in ids)
+        unlocated = {name.lower() for name in names} - {
+            hsm_id.rpartition("/")[2].lower() for hsm_id in ids
+        }
+        if not unlocated:
             return unread
         subscriptions, gaps = await self._tenant.everywhere()
         _raise_transient(gaps)
-        if not (others := self._unlisted(subscriptions)):
+        others = self._not_yet_listed(subscriptions)
+        if not others:
             return unread
-        wanted -= set((await self._names_in(self._tenant.listed)).entries)
-        if wanted:
-            rows = await self._indexed("searching for Managed HSMs", _ALL)
+        unlocated -= set((await self._names_in(self._tenant.listed)).entries)
+        if unlocated:
+            rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
             indexed = {str(row.get("name")).lower(): _subscription_of(row) for row in rows}
-            unread |= await self._add(indexed[name] for name in wanted & indexed.keys())
-            wanted -= indexed.keys()
-        if wanted:  # Resource Graph has no deleted HSMs, and none that were just created
-            # Their gaps are no error here: `ArmHsms.trace` reports them if an HSM isn't found.
+            unread |= await self._add(indexed[name] for name in unlocated & indexed.keys())
+            unlocated -= indexed.keys()
+        if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created
+            # Unreadable subscriptions are ignored: `ArmHsms.trace` reports them if it needs them.
             names_by_subscription = (await self._names_in(others)).by_subscription
             self._tenant.widen(
                 subscription
-                for subscription, held in names_by_subscription.items()
-                if not wanted.isdisjoint(held)
+                for subscription, hsm_names in names_by_subscription.items()
+                if not unlocated.isdisjoint(hsm_names)
             )
         return unread
 
     async def _add(self, subscriptions: Iterable[str]) -> dict[str, str]:
-        """Add the readable ones. One that was deleted with the HSM must not stop a recovery."""
-        listing = await self._names_in(self._unlisted(subscriptions))
+        """Add the subscriptions that can be read, and return the reason for each of the others.
+
+        Only a transient failure raises: a subscription that was deleted together with the HSM must
+        not stop a recovery.
+        """
+        listing = await self._names_in(self._not_yet_listed(subscriptions))
         _raise_transient(listing.gaps)
         self._tenant.widen(listing.by_subscription)
         return {subscription: error.message for subscription, error in listing.gaps.items()}
 
-    def _unlisted(self, subscriptions: Iterable[str]) -> list[str]:
+    def _not_yet_listed(self, subscriptions: Iterable[str]) -> list[str]:
         listed = {"", *map(str.lower, self._tenant.listed)}
-        return sorted({one.lower() for one in subscriptions} - listed)
+        return sorted({subscription.lower() for subscription in subscriptions} - listed)
 
-    async def _indexed(self, what: str, query: str) -> list[dict[str, Any]]:
+    async def _search_graph(self, what: str, query: str) -> list[dict[str, Any]]:
         try:
             return await self._tenant.query(what, query)
         except AzureError:
-            return []  # the subscriptions are listed instead, where a name is known
+            return []  # `locate` then lists the subscriptions to find an HSM by its name
 
 
 def _subscription_of(row: Mapping[str, Any]) -> str:

@@ -31,7 +31,7 @@ _NOT_WRITTEN_PROPERTIES: Final = frozenset(
         *("privateEndpointConnections", "securityDomainProperties", "createMode"),
     }
 )
-"""The properties that the specification marks as read-only, and one that is only for a create."""
+"""The properties that the specification marks as read-only, and `createMode`."""
 
 
 async def update_hsm(
@@ -40,12 +40,20 @@ async def update_hsm(
     read: Callable[[], Awaitable[Document | None]],
     send: Callable[[str, JsonObject], Awaitable[Operation]],
 ) -> Operation:
-    """Start an update of an HSM, and return the operation to follow.
+    """Start an update of an HSM with PATCH, and return the operation to poll.
+
+    PUT is used only if tags can't be patched. Azure has been reported to return 500 for every PATCH
+    of an HSM's tags, and the Azure CLI and Terraform change tags with a PUT of the whole resource.
+    A PUT is the more dangerous request: it creates an HSM that is missing, and may reset each
+    property that it leaves out. Source: github.com/Azure/azure-powershell/issues/28396
+
+    An update takes minutes, so the step that sent it compares the other settings when it reads the
+    result back (`actions/lookup/hsm_update`).
 
     Parameters:
         patch: the new `tags` (all of them), or the `properties` that change.
-        read: returns the HSM's document, None if it doesn't exist.
-        send: sends one request with that method and body.
+        read: returns the HSM's document, or None if it doesn't exist.
+        send: sends one request with the given method and body.
 
     Raises:
         AzureError: the HSM doesn't exist, or the update was refused.
@@ -64,10 +72,10 @@ async def update_hsm(
         if error.status != _INTERNAL_ERROR or patch.keys() != {"tags"}:
             raise
         # The PATCH may still take effect. That is safe: both requests write the same tags.
-        now = await _read_again(read)
-        if now is None or not _may_put(before, now):
+        current = await _read_again(read)
+        if current is None or not _may_put(before, current):
             raise
-    return await send("PUT", {**_writable(now), **patch})
+    return await send("PUT", {**_unchanged_put_body(current), **patch})
 
 
 def _with_firewall(patch: JsonObject, hsm: Document) -> JsonObject:
@@ -76,37 +84,36 @@ def _with_firewall(patch: JsonObject, hsm: Document) -> JsonObject:
     A change without them was refused with "ByPass property is invalid".
     Source: github.com/Azure/azure-cli/issues/18779
     """
-    changed, rules = patch.get("properties"), (hsm.get("properties") or {}).get("networkAcls")
+    changed = patch.get("properties")
+    rules = (hsm.get("properties") or {}).get("networkAcls")
     if not isinstance(changed, Mapping) or not rules:
         return patch
     return {**patch, "properties": {"networkAcls": rules, **changed}}
 
 
 async def _read_again(read: Callable[[], Awaitable[Document | None]]) -> Document | None:
-    """Return the HSM, None if it can't be read: the caller must hear of the PATCH, not of this."""
+    """Return the HSM; None if the read fails, so that the caller reports the PATCH's error."""
     try:
         return await read()
     except AzureError:
         return None
 
 
-def _may_put(before: Document, now: Document) -> bool:
-    """Whether the HSM is idle, is in one region, and has the tags that it had before the PATCH.
-
-    Other tags mean that the PATCH took effect after all, or that someone else has written them.
-    """
-    own = now.get("properties") or {}
-    return (
-        str(own.get("provisioningState")).lower() == "succeeded"
-        and all(region.get("isPrimary") for region in own.get("regions") or ())
-        and (now.get("tags") or {}) == (before.get("tags") or {})
-    )
+def _may_put(before: Document, current: Document) -> bool:
+    """Whether a PUT may replace a failed PATCH, given the HSM before the PATCH and now."""
+    properties = current.get("properties") or {}
+    if str(properties.get("provisioningState")).lower() != "succeeded":
+        return False  # the HSM is not idle
+    if not all(region.get("isPrimary") for region in properties.get("regions") or ()):
+        return False  # the body of the PUT lists no additional regions
+    # Other tags mean that the PATCH took effect after all, or that someone else has written them.
+    return (current.get("tags") or {}) == (before.get("tags") or {})
 
 
-def _writable(hsm: Document) -> dict[str, Any]:
+def _unchanged_put_body(hsm: Document) -> dict[str, Any]:
     """Return the body of a PUT that changes nothing.
 
-    It is the document as it was read, so that it keeps members that this code doesn't know.
+    It is built from the document as read, so that it keeps members that this code doesn't know.
     """
     body = {name: value for name, value in hsm.items() if name not in _NOT_WRITTEN}
     body["properties"] = {
@@ -118,5 +125,7 @@ def _writable(hsm: Document) -> dict[str, Any]:
     if str(identity.get("type", "None")).lower() != "none":
         body["identity"] = {"type": identity["type"]}
         if assigned := identity.get("userAssignedIdentities"):
-            body["identity"]["userAssignedIdentities"] = {one: {} for one in assigned}
+            body["identity"]["userAssignedIdentities"] = {
+                identity_id: {} for identity_id in assigned
+            }
     return body

@@ -12,13 +12,14 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 
-from drengine.azure.answers import Answer, service_word
+from drengine.azure.answers import service_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.hsm_places import HsmPlaces
 from drengine.azure.hsm_update import update_hsm
+from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import waiting_for_others
 from drengine.azure.tenant import Tenant
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     DeletedHsm,
@@ -26,7 +27,6 @@ from drengine.model.cloud import (
     NameCheck,
     NewHsm,
     Operation,
-    OperationKind,
     find_named,
 )
 from drengine.model.gather import gather
@@ -41,14 +41,14 @@ API_VERSION: Final = "2026-05-15"
 _NOT_FOUND: Final = 404
 _NO_GROUP: Final = "ResourceGroupNotFound"
 _ABSENT: Final = frozenset({"ResourceNotFound", _NO_GROUP, "NotFound", "404"})
-"""Codes of a 404 that say that an HSM is not there; the last two are its provider's own."""
+"""Codes of a 404 that mean that an HSM doesn't exist. The last two come from its provider."""
 
 _LIVE: Final = "Microsoft.KeyVault/managedHSMs"
 _DELETED: Final = "Microsoft.KeyVault/deletedManagedHSMs"
 _SURVEY_SECONDS: Final = 60.0
-"""A recovery waits no longer for a bystander's subscription that throttles or doesn't respond."""
+"""The longest that a recovery waits for unrelated subscriptions that throttle or don't respond."""
 
-_TO_SETTLE: Final = (
+_READER_ROLE_HINT: Final = (
     "The role Reader on its subscription would settle that; it has the permissions"
     " Microsoft.KeyVault/managedHSMs/read and Microsoft.KeyVault/deletedManagedHsms/read"
 )
@@ -57,19 +57,20 @@ _OPEN_NETWORK: Final[JsonObject] = {"bypass": "AzureServices", "defaultAction": 
 
 
 class ArmHsms:
-    """`ports.ManagedHsms`; HSMs are listed in the subscriptions of `Tenant.listed`."""
+    """Implements `ports.ManagedHsms`. HSMs are listed in the subscriptions of `Tenant.listed`."""
 
     def __init__(self, documents: ArmDocuments, tenant: Tenant) -> None:
         self._documents = documents
         self._tenant = tenant
-        self.places = HsmPlaces(tenant, self._names)
+        self.places = HsmPlaces(tenant, self._list_names)
         self._subscription = tenant.own
-        self._provider = _provider_of(tenant.own)
+        self._provider = _provider_path(tenant.own)
 
     async def get(self, resource_group: str, name: str) -> HsmResource | None:
-        what, path = f"reading the Managed HSM {name}", self._path(resource_group, name)
-        found = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
-        return None if found is None else self._resource(found)
+        what = f"reading the Managed HSM {name}"
+        path = self._path(resource_group, name)
+        doc = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
+        return None if doc is None else self._parse_hsm(doc)
 
     async def all(self) -> Sequence[HsmResource]:
         return (await self._list_live(await self.places.listed())).require_all()
@@ -82,7 +83,7 @@ class ArmHsms:
         return await self.places.locate(names, ids)
 
     async def has_group(self, resource_group: str) -> bool:
-        """Whether the subscription has that resource group: the HSMs in it can be listed."""
+        """Whether the resource group exists, which is checked by listing the HSMs in it."""
         what = f"listing the Managed HSMs of the resource group {resource_group}"
         path = self._path(resource_group, "").rstrip("/")
         try:
@@ -128,9 +129,12 @@ class ArmHsms:
             async with asyncio.timeout(_SURVEY_SECONDS):
                 survey = await self.survey()
         except TimeoutError:
-            why = f"the search of all subscriptions took longer than {_SURVEY_SECONDS:.0f} s"
-            return HsmTrace(is_name_available=is_available, why_unknown=f"{why}. {_TO_SETTLE}")
-        live, deleted = find_named(survey.live, name), find_named(survey.deleted, name)
+            reason = f"the search of all subscriptions took longer than {_SURVEY_SECONDS:.0f} s"
+            return HsmTrace(
+                is_name_available=is_available, why_unknown=f"{reason}. {_READER_ROLE_HINT}"
+            )
+        live = find_named(survey.live, name)
+        deleted = find_named(survey.deleted, name)
         if live:
             return HsmTrace(live=live, is_name_available=is_available)
         if deleted:
@@ -138,12 +142,14 @@ class ArmHsms:
         if direct.is_gone:
             return HsmTrace(is_name_available=is_available)
         if is_available is False:
-            why = "its name is in use, but no list that you can read shows it"
+            reason = "its name is in use, but no list that you can read shows it"
         else:
-            why = _why_lists_prove_nothing(survey, resource_id)
-        if not why:
+            reason = _why_lists_prove_nothing(survey, resource_id)
+        if not reason:
             return HsmTrace()
-        return HsmTrace(is_name_available=is_available, why_unknown=f"{why}. {_TO_SETTLE}")
+        return HsmTrace(
+            is_name_available=is_available, why_unknown=f"{reason}. {_READER_ROLE_HINT}"
+        )
 
     async def _read_directly(self, name: str, resource_id: str, region: str) -> HsmTrace:
         """Read an HSM by its id. Unlike a list, such a read is never filtered by permission."""
@@ -154,7 +160,7 @@ class ArmHsms:
                 return HsmTrace(live=live)
             if not region:
                 return HsmTrace(why_unknown="its region is not known")
-            provider = _provider_of(part_of_id(resource_id, "subscriptions"))
+            provider = _provider_path(part_of_id(resource_id, "subscriptions"))
             doc = await self._documents.find(
                 f"reading the soft-deleted Managed HSM {name}",
                 f"{provider}/locations/{quote(region_key(region))}/deletedManagedHSMs/{quote(name)}",
@@ -163,17 +169,19 @@ class ArmHsms:
             )
         except AzureError as error:
             return HsmTrace(why_unknown=error.message)
-        return HsmTrace(deleted=None if doc is None else deleted_hsm(doc))
+        return HsmTrace(deleted=None if doc is None else parse_deleted_hsm(doc))
 
     async def _list_live(self, subscriptions: Sequence[str]) -> Listing[HsmResource]:
         what = "listing the Managed HSMs"
-        return await self._tenant.read(subscriptions, what, _LIVE, API_VERSION, self._resource)
+        return await self._tenant.read(subscriptions, what, _LIVE, API_VERSION, self._parse_hsm)
 
     async def _list_deleted(self, subscriptions: Sequence[str]) -> Listing[DeletedHsm]:
         what = "listing the soft-deleted Managed HSMs"
-        return await self._tenant.read(subscriptions, what, _DELETED, API_VERSION, deleted_hsm)
+        return await self._tenant.read(
+            subscriptions, what, _DELETED, API_VERSION, parse_deleted_hsm
+        )
 
-    async def _names(self, subscriptions: Sequence[str]) -> Listing[str]:
+    async def _list_names(self, subscriptions: Sequence[str]) -> Listing[str]:
         """Return the names of HSMs, deleted ones included where the caller may list them."""
         live = await self._list_live(subscriptions)
         deleted = await self._list_deleted(list(live.by_subscription))
@@ -186,8 +194,9 @@ class ArmHsms:
         transient = {place: error for place, error in deleted.gaps.items() if error.transient}
         return Listing(names, {**transient, **live.gaps})
 
-    def _resource(self, doc: Mapping[str, Any]) -> HsmResource:
-        hsm = hsm_resource(doc)
+    def _parse_hsm(self, doc: Mapping[str, Any]) -> HsmResource:
+        """Parse an HSM. If it is in another subscription, its resource group is named by its id."""
+        hsm = parse_hsm(doc)
         if is_same_id(part_of_id(hsm.id, "subscriptions"), self._subscription):
             return hsm
         return replace(hsm, resource_group=hsm.id.partition("/providers/")[0])
@@ -207,15 +216,17 @@ class ArmHsms:
         return await self._start(f"creating the Managed HSM {new.name}", "PUT", path, hsm_body(new))
 
     async def regions(self, resource_group: str, name: str) -> Mapping[str, str]:
-        what, path = f"listing the regions of {name}", f"{self._path(resource_group, name)}/regions"
-        found = await self._documents.list_all(what, path, API_VERSION)
+        what = f"listing the regions of {name}"
+        path = f"{self._path(resource_group, name)}/regions"
+        regions = await self._documents.list_all(what, path, API_VERSION)
         return {
-            region_key(str(one.get("name", ""))): service_word(one.get("provisioningState"))
-            for one in found
+            region_key(str(region.get("name", ""))): service_word(region.get("provisioningState"))
+            for region in regions
         }
 
     async def start_update(self, resource_group: str, name: str, patch: JsonObject) -> Operation:
-        what, path = f"updating the Managed HSM {name}", self._path(resource_group, name)
+        what = f"updating the Managed HSM {name}"
+        path = self._path(resource_group, name)
         read = partial(self._documents.find, what, path, API_VERSION, absent=_ABSENT)
         with waiting_for_others("409", "Conflict"):
             return await update_hsm(
@@ -223,15 +234,15 @@ class ArmHsms:
             )
 
     async def start_delete(self, resource_group: str, name: str) -> Operation:
-        """Soft-delete the resource; while it is being changed that is refused."""
+        """Soft-delete the HSM. Azure refuses this while the HSM is being changed."""
         path = self._path(resource_group, name)
         with waiting_for_others("409", "Conflict"):
             return await self._start(f"deleting the Managed HSM {name}", "DELETE", path)
 
     async def start_recover(self, deleted: DeletedHsm, tenant: str, sku: str) -> Operation:
-        """Bring a soft-deleted resource back, with its keys and roles.
+        """Recover a soft-deleted HSM with its keys and roles.
 
-        The service once compared the letter case of `Recover`, and demands the tenant.
+        The service requires the tenant, and has been case-sensitive about `Recover`.
         """
         body = {
             "location": deleted.location,
@@ -244,16 +255,16 @@ class ArmHsms:
 
     async def start_purge(self, location: str, name: str, subscription: str = "") -> Operation:
         what = f"purging the deleted Managed HSM {name}"
-        provider = _provider_of(subscription or self._subscription)
+        provider = _provider_path(subscription or self._subscription)
         path = f"{provider}/locations/{quote(location)}/deletedManagedHSMs/{quote(name)}"
-        answer = await self._documents.send(what, "POST", f"{path}/purge", API_VERSION)
-        return posted_operation(what, answer, unquote(path))
+        response = await self._documents.send(what, "POST", f"{path}/purge", API_VERSION)
+        return posted_operation(what, response, unquote(path))
 
     async def _start(
         self, what: str, method: str, path: str, body: JsonObject | None = None
     ) -> Operation:
-        answer = await self._documents.send(what, method, path, API_VERSION, body)
-        return arm_operation(answer, unquote(path), self._documents.url(path, API_VERSION))
+        response = await self._documents.send(what, method, path, API_VERSION, body)
+        return arm_operation(response, unquote(path), self._documents.url(path, API_VERSION))
 
     def _path(self, resource_group: str, name: str) -> str:
         group = quote(group_id(self._subscription, resource_group))
@@ -261,58 +272,26 @@ class ArmHsms:
 
 
 def _why_lists_prove_nothing(survey: HsmSurvey, resource_id: str) -> str:
-    """Return why an HSM that a survey lacks may exist; empty if its place was listed whole."""
-    own = part_of_id(resource_id, "subscriptions").lower()
+    """Return why an HSM may exist although the survey didn't find it.
+
+    The result is empty if the HSM's subscription was listed completely. Without a resource id, that
+    must be true of all subscriptions.
+    """
+    hsm_subscription = part_of_id(resource_id, "subscriptions").lower()
     for subscription, error in survey.gaps.items():
-        if own in ("", subscription.lower()):
+        if hsm_subscription in ("", subscription.lower()):
             return gap_text(error)
-    if own and own not in survey.subscriptions:
-        return f"its subscription {own} can't be read"
+    if hsm_subscription and hsm_subscription not in survey.subscriptions:
+        return f"its subscription {hsm_subscription} can't be read"
     return ""
 
 
-def _provider_of(subscription: str) -> str:
+def _provider_path(subscription: str) -> str:
     return f"/subscriptions/{subscription}/providers/Microsoft.KeyVault"
 
 
-def arm_operation(answer: Answer, resource: str, resource_url: str) -> Operation:
-    """Return the operation that the answer to a changing request names.
-
-    Where it names none, the service has finished or shows the state on the resource:
-    the status URL is then the resource's own. That holds for a resource which was written or
-    deleted, never for an action on one (`posted_operation`).
-    """
-    named = answer.status_url
-    return Operation(
-        kind=OperationKind.ARM,
-        url=named or resource_url,
-        job=named.partition("?")[0].rsplit("/", 1)[-1],
-        resource=resource,
-        request_id=answer.request_id,
-        retry_after_ms=answer.retry_after_ms,
-    )
-
-
-def posted_operation(what: str, answer: Answer, resource: str) -> Operation:
-    """Return the operation that the answer to an action on a resource names.
-
-    The state of the resource says nothing about the action.
-
-    Raises:
-        UnknownOutcome: the answer names none.
-    """
-    if not answer.status_url:
-        raise UnknownOutcome(
-            f"{what}: accepted with {answer.status}, but the answer names no operation; it may "
-            "run, and cannot be asked for",
-            hint="nothing is sent again before the service was asked what is there: "
-            "drengine resume",
-        )
-    return arm_operation(answer, resource, "")
-
-
 def hsm_body(new: NewHsm) -> dict[str, Any]:
-    """Return the body that creates `new`.
+    """Return the request body that creates an HSM.
 
     Purge protection is sent only if it is true, as for a vault, which refuses `false`.
     """
@@ -342,62 +321,62 @@ def hsm_body(new: NewHsm) -> dict[str, Any]:
 
 
 def sku_body(name: str) -> dict[str, str]:
-    """Return a SKU as requests have it: its family is the letter after the underscore."""
+    """Return a SKU in the form of a request. Its family is the letter after the underscore."""
     return {"family": name.rpartition("_")[2][:1], "name": name}
 
 
-def hsm_resource(doc: Mapping[str, Any]) -> HsmResource:
-    """Return the facts of a managedHSMs document."""
-    own = doc.get("properties") or {}
-    domain = own.get("securityDomainProperties") or {}
+def parse_hsm(doc: Mapping[str, Any]) -> HsmResource:
+    """Parse a managedHSMs document."""
+    properties = doc.get("properties") or {}
+    domain = properties.get("securityDomainProperties") or {}
     identities = (doc.get("identity") or {}).get("userAssignedIdentities") or {}
     return HsmResource(
         id=str(doc.get("id", "")),
         name=str(doc.get("name", "")),
         resource_group=part_of_id(str(doc.get("id", "")), "resourceGroups"),
         location=str(doc.get("location", "")),
-        uri=str(own.get("hsmUri") or ""),
-        provisioning_state=service_word(own.get("provisioningState")),
-        status_message=str(own.get("statusMessage") or ""),
+        uri=str(properties.get("hsmUri") or ""),
+        provisioning_state=service_word(properties.get("provisioningState")),
+        status_message=str(properties.get("statusMessage") or ""),
         activation_status=service_word(domain.get("activationStatus")),
-        purge_protection=bool(own.get("enablePurgeProtection")),
-        soft_delete_days=int(own.get("softDeleteRetentionInDays") or 0),
-        tenant=str(own.get("tenantId") or ""),
-        admins=tuple(str(admin) for admin in own.get("initialAdminObjectIds") or ()),
+        purge_protection=bool(properties.get("enablePurgeProtection")),
+        soft_delete_days=int(properties.get("softDeleteRetentionInDays") or 0),
+        tenant=str(properties.get("tenantId") or ""),
+        admins=tuple(str(admin) for admin in properties.get("initialAdminObjectIds") or ()),
         identities=tuple(identities),
         tags=dict(doc.get("tags") or {}),
-        network=dict(own.get("networkAcls") or {}),
-        public_access=service_word(own.get("publicNetworkAccess")) or "Enabled",
+        network=dict(properties.get("networkAcls") or {}),
+        public_access=service_word(properties.get("publicNetworkAccess")) or "Enabled",
         sku=str((doc.get("sku") or {}).get("name") or ""),
-        regions=tuple(_further_regions(own)),
-        private_endpoints=tuple(_approved_endpoints(own)),
+        regions=tuple(_additional_regions(properties)),
+        private_endpoints=tuple(_approved_endpoints(properties)),
         created_at=str((doc.get("systemData") or {}).get("createdAt") or ""),
     )
 
 
-def _further_regions(own: Mapping[str, Any]) -> Iterator[str]:
-    for region in own.get("regions") or ():
+def _additional_regions(properties: Mapping[str, Any]) -> Iterator[str]:
+    for region in properties.get("regions") or ():
         if not region.get("isPrimary"):
             yield region_key(str(region.get("name", "")))
 
 
-def _approved_endpoints(own: Mapping[str, Any]) -> Iterator[str]:
-    for connection in own.get("privateEndpointConnections") or ():
-        about = connection.get("properties") or {}
-        state = about.get("privateLinkServiceConnectionState") or {}
+def _approved_endpoints(properties: Mapping[str, Any]) -> Iterator[str]:
+    for connection in properties.get("privateEndpointConnections") or ():
+        details = connection.get("properties") or {}
+        state = details.get("privateLinkServiceConnectionState") or {}
         if str(state.get("status", "")).lower() == "approved":
-            yield str((about.get("privateEndpoint") or {}).get("id") or connection.get("id", ""))
+            yield str((details.get("privateEndpoint") or {}).get("id") or connection.get("id", ""))
 
 
-def deleted_hsm(doc: Mapping[str, Any]) -> DeletedHsm:
-    """Return the facts of a deletedManagedHSMs document."""
-    own = doc.get("properties") or {}
+def parse_deleted_hsm(doc: Mapping[str, Any]) -> DeletedHsm:
+    """Parse a deletedManagedHSMs document."""
+    properties = doc.get("properties") or {}
     return DeletedHsm(
         name=str(doc.get("name", "")),
-        location=str(own.get("location") or ""),
-        deletion_date=str(own.get("deletionDate") or ""),
-        scheduled_purge_date=str(own.get("scheduledPurgeDate") or ""),
-        purge_protection=bool(own.get("purgeProtectionEnabled")),
-        hsm_id=str(own.get("mhsmId") or ""),
-        tags=dict(own.get("tags") or {}),
+        location=str(properties.get("location") or ""),
+        deletion_date=str(properties.get("deletionDate") or ""),
+        scheduled_purge_date=str(properties.get("scheduledPurgeDate") or ""),
+        purge_protection=bool(properties.get("purgeProtectionEnabled")),
+        hsm_id=str(properties.get("mhsmId") or ""),
+        tags=dict(properties.get("tags") or {}),
     )

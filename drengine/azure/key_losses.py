@@ -1,4 +1,4 @@
-"""Read from the activity log when databases lost their key, and when groups failed over."""
+"""Read the activity log: when databases lost their key, and when failover groups failed over."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from drengine.model.times import instant_ms
 
 ACTIVITY_API: Final = "2015-04-01"
 ACTIVITY: Final = "providers/Microsoft.Insights/eventtypes/management/values"
-"""The activity log, under a subscription."""
+"""The path of the activity log, relative to a subscription."""
 
 _LOST: Final = "makemanageddbinaccessible"
 _HEALED: Final = "makemanageddatabaseaccessible"
 _EVENT_FIELDS: Final = ("operationName", "eventName", "properties", "description")
-"""Where an entry of the activity log may name its event: recorded ones had no `eventName`."""
+"""The fields in which a log entry may name its event. Recorded entries had no `eventName`."""
 
-_MANY: Final = 1000
-_KEPT_SECONDS: Final = 60.0
+_CACHE_ABOVE_LOSSES: Final = 1000
+_CACHE_SECONDS: Final = 60.0
 
 
 class _Healing(NamedTuple):
-    """An entry of the activity log: a database is accessible again."""
+    """An activity log entry that says that a database is accessible again."""
 
     instance: str
     database: str
@@ -36,68 +36,75 @@ class _Healing(NamedTuple):
 
 
 class KeyLossLog:
-    """The entries about databases that lost their key.
+    """Reads the activity log entries about databases that lost their key.
 
-    Hundreds of groups ask for the same log, which has an entry or more for each database. So a long
-    one is read by one at a time, and at most once a minute.
+    Hundreds of groups request the same log, which has at least one entry for each database. So only
+    one read runs at a time, and a long log is cached for a minute.
     """
 
     def __init__(self, documents: ArmDocuments, subscription: str) -> None:
         self._documents = documents
         self._subscription = subscription
         self._reading = asyncio.Lock()
-        self._long: dict[tuple[str, str], tuple[float, Sequence[KeyLoss]]] = {}
+        self._cache: dict[tuple[str, str], tuple[float, Sequence[KeyLoss]]] = {}
 
     async def losses(self, resource_group: str, since: str) -> Sequence[KeyLoss]:
-        """Return when databases of a group's instances lost their key, the oldest loss first.
+        """Return when the databases in a resource group lost their key, the oldest loss first.
 
-        A filter of the log names a whole group or one resource, and each database is one.
+        The whole group's log is read, because a filter can only name a group or a single resource,
+        and each database is a resource.
         """
         async with self._reading:
-            read_at, known = self._long.get((resource_group, since), (0.0, ()))
-            if known and time.monotonic() - read_at < _KEPT_SECONDS:
-                return known
+            read_at, cached = self._cache.get((resource_group, since), (0.0, ()))
+            if cached and time.monotonic() - read_at < _CACHE_SECONDS:
+                return cached
             group = group_id(self._subscription, resource_group)
             name = part_of_id(group, "resourceGroups")
-            span = f"eventTimestamp ge '{since}' and resourceGroupName eq '{name}'"
-            found = await self._documents.collect(
+            odata_filter = f"eventTimestamp ge '{since}' and resourceGroupName eq '{name}'"
+            entries = await self._documents.collect(
                 f"reading the activity log of the resource group {name}",
                 f"/subscriptions/{part_of_id(group, 'subscriptions')}/{ACTIVITY}",
                 ACTIVITY_API,
-                _read_entry,
-                odata_filter=span,
+                _parse_key_event,
+                odata_filter=odata_filter,
             )
-            losses = _mark_healed(entry for entry in found if entry is not None)
-            if len(losses) > _MANY:
-                self._long[resource_group, since] = (time.monotonic(), losses)
+            losses = _mark_healed(entry for entry in entries if entry is not None)
+            if len(losses) > _CACHE_ABOVE_LOSSES:
+                self._cache[resource_group, since] = (time.monotonic(), losses)
             return losses
 
 
 async def logged_operations(
     documents: ArmDocuments, group: str, operations: Sequence[str], since: str
 ) -> list[tuple[str, str, str]]:
-    """Return operation, resource id and time of each entry of these operations, unless it failed.
+    """Return the operation, resource id and time of each log entry of these operations.
+
+    Operations that failed are left out; those that have not ended are included.
 
     Parameters:
         group: the id of a resource group.
-        since: UTC text.
+        since: a UTC timestamp.
     """
     wanted = {operation.lower(): operation for operation in operations}
     name = part_of_id(group, "resourceGroups")
-    found = await documents.collect(
+    matches = await documents.collect(
         f"reading the activity log of the resource group {name}",
         f"/subscriptions/{part_of_id(group, 'subscriptions')}/{ACTIVITY}",
         ACTIVITY_API,
-        lambda doc: doc if _value(doc, "operationName") in wanted else None,
+        lambda doc: doc if _member_value(doc, "operationName") in wanted else None,
         odata_filter=f"eventTimestamp ge '{since}' and resourceGroupName eq '{name}'",
     )
-    entries = [doc for doc in found if doc is not None]
+    entries = [doc for doc in matches if doc is not None]
     # One operation has an entry for its start and one for its end.
-    failed = {doc.get("correlationId") for doc in entries if _value(doc, "status") == "failed"}
-    failed -= {doc.get("correlationId") for doc in entries if _value(doc, "status") == "succeeded"}
+    failed = {
+        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "failed"
+    }
+    failed -= {
+        doc.get("correlationId") for doc in entries if _member_value(doc, "status") == "succeeded"
+    }
     return [
         (
-            wanted[_value(doc, "operationName")],
+            wanted[_member_value(doc, "operationName")],
             str(doc.get("resourceId") or ""),
             str(doc.get("eventTimestamp") or ""),
         )
@@ -106,14 +113,15 @@ async def logged_operations(
     ]
 
 
-def _value(doc: Mapping[str, Any], member: str) -> str:
+def _member_value(doc: Mapping[str, Any], member: str) -> str:
+    """Return the lower-case `value` of a log entry's member, such as its `status`."""
     return str((doc.get(member) or {}).get("value") or "").lower()
 
 
-def _read_entry(doc: Mapping[str, Any]) -> KeyLoss | _Healing | None:
-    """Return what an entry of the activity log says of a lost key, None if it has another topic."""
+def _parse_key_event(doc: Mapping[str, Any]) -> KeyLoss | _Healing | None:
+    """Parse a log entry about a lost or regained key; None if it is about something else."""
     event = json.dumps([doc.get(part) for part in _EVENT_FIELDS]).lower()
-    status = _value(doc, "status")
+    status = _member_value(doc, "status")
     # the log also calls managed instances `managedServers`
     resource = str(doc.get("resourceId") or "")
     instance = part_of_id(resource, "managedInstances") or part_of_id(resource, "managedServers")

@@ -20,16 +20,18 @@ _FIRST_PAGE: Final = 50
 
 
 class KitContainer:
-    """One blob container. Every method raises `AzureError` if the service refuses.
+    """The blob container of a kit. Every method raises `AzureError` if the service refuses.
 
-    A blob in the archive tier counts as missing: it can't be read for hours, and the others can.
+    A blob in the archive tier is treated as missing: reading it would take hours, and the other
+    blobs can be read now.
 
     Attributes:
-        archived: the names of such blobs, as far as they were listed or read.
+        archived: the names of the blobs that were found in the archive tier so far.
     """
 
     def __init__(self, pipeline: Pipeline, url: str) -> None:
-        self._pipeline, self._url = pipeline, url
+        self._pipeline = pipeline
+        self._url = url
         self.archived: frozenset[str] = frozenset()
         self._client = ContainerClient.from_container_url(
             url,
@@ -43,9 +45,9 @@ class KitContainer:
         )
 
     async def page(self, prefix: str, marker: str) -> tuple[list[str], str]:
-        """Return one page of names in ascending order, and the marker of the next, if any."""
+        """Return one page of sorted blob names, and the next marker ("" after the last page)."""
 
-        async def listed() -> tuple[list[str], str]:
+        async def list_page() -> tuple[list[str], str]:
             size = None if marker else _FIRST_PAGE
             blobs = self._client.list_blobs(prefix, include=["metadata"], results_per_page=size)
             pages: Any = blobs.by_page(marker or None)
@@ -54,18 +56,18 @@ class KitContainer:
             self.archived = (self.archived | {blob.name for blob in files}) - set(names)
             return names, pages.continuation_token or ""
 
-        return await self._pipeline.read(f"listing {self._url}/{prefix}", listed)
+        return await self._pipeline.read(f"listing {self._url}/{prefix}", list_page)
 
     async def read(self, name: str, max_bytes: int) -> bytes | None:
-        """Return a blob's content; None if there is none, or it is larger than `max_bytes`."""
+        """Return a blob's content; None if it is missing, archived or larger than `max_bytes`."""
 
-        async def downloaded() -> bytes | None:
+        async def download() -> bytes | None:
             stream = await self._client.download_blob(name)
             return await stream.readall() if stream.size <= max_bytes else None
 
         what = f"reading {self._url}/{name}"
         try:
-            data = await self._pipeline.find(what, downloaded, absent=("BlobNotFound",))
+            data = await self._pipeline.find(what, download, absent=("BlobNotFound",))
         except AzureError as error:
             if error.service_code not in _ARCHIVED:
                 raise
@@ -92,5 +94,5 @@ class KitContainer:
 
 
 def _is_directory(blob: BlobProperties) -> bool:
-    """An account with a hierarchical namespace lists each directory as an empty blob."""
+    """Whether a blob is a directory, which a hierarchical namespace lists as an empty blob."""
     return not blob.size and "hdi_isfolder" in map(str.lower, blob.metadata or ())

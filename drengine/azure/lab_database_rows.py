@@ -6,7 +6,6 @@ the owner of the database.
 
 from __future__ import annotations
 
-from typing import Final
 from urllib.parse import quote
 
 from azure.core import AsyncPipelineClient
@@ -17,14 +16,18 @@ from drengine.errors import AzureError
 
 
 class LabRows:
-    """`ports.DatabaseRows` of a session; reads rows in a lab only."""
+    """Implements `ports.DatabaseRows`: reads known rows to prove that a database can be used.
+
+    This works only in a lab. drengine has no login for real databases, so there the runbook asks
+    the owner of the database.
+    """
 
     def __init__(self, pipeline: Pipeline, *, lab: bool) -> None:
         self._pipeline = pipeline
         self._lab = lab
 
     async def canary(self, fqdn: str, database: str) -> str | None:
-        """Return a digest of the canary rows; None if this session has no way to read rows.
+        """Return a digest of the canary rows; None outside a lab.
 
         Raises:
             AzureError: the database refused.
@@ -33,17 +36,14 @@ class LabRows:
             return None
         what = f"reading the canary rows of {database} at {fqdn}"
         url = f"https://{fqdn}/databases/{quote(database, safe='')}/canary"
-        # without a token: the lab's databases take none, and a real one must never get ours
+        # No token is sent: the lab's databases need none, and a real database must never get ours.
         client: AsyncPipelineClient[HttpRequest, AsyncHttpResponse] = AsyncPipelineClient(
             f"https://{fqdn}", policies=[], transport=self._pipeline.transport
         )
         response = await self._pipeline.read(
             what, lambda: client.send_request(HttpRequest("GET", url)), again=False
         )
-        found = response.json()
-        if not isinstance(found, dict) or not found.get(_DIGEST):
+        body = response.json()
+        if not isinstance(body, dict) or not body.get("sha256"):
             raise AzureError(f"{what}: the answer carries no digest")
-        return str(found[_DIGEST])
-
-
-_DIGEST: Final = "sha256"
+        return str(body["sha256"])

@@ -21,7 +21,9 @@ from drengine.errors import AzureError, LabMismatch, NotAuthorized
 _WHAT: Final = "signing in with the managed identity"
 _TIMEOUT_SECONDS: Final = (5, 20)
 _BUSY: Final = frozenset({404, 408, 410, 429})
-"""Source: "How to use managed identities on an Azure VM to acquire an access token": retry."""
+"""Statuses to retry. Source: "How to use managed identities on an Azure VM to acquire an access
+token".
+"""
 _FAULTS: Final = 500
 _HINT: Final = (
     "Check that this machine has a managed identity. For a user-assigned one, set AZURE_CLIENT_ID"
@@ -54,12 +56,13 @@ class _DirectClient:
         Raises:
             AzureError: transient; the endpoint is busy or is being updated.
         """
-        import requests  # noqa: PLC0415 (only for this way in)
+        import requests  # noqa: PLC0415 (only for this sign-in method)
 
         with requests.Session() as session:
             session.trust_env = False
             response = session.get(url, **options, timeout=_TIMEOUT_SECONDS, allow_redirects=False)
-        if (status := response.status_code) in _BUSY or status >= _FAULTS:
+        status = response.status_code
+        if status in _BUSY or status >= _FAULTS:
             headers = {name.lower(): value for name, value in response.headers.items()}
             raise AzureError(
                 f"{_WHAT}: its endpoint returned {status}",
@@ -75,29 +78,29 @@ def managed_identity_token(client_id: str, scope: str) -> AccessTokenInfo:
     """Return a token; this call blocks.
 
     Parameters:
-        client_id: of a user-assigned identity; empty for the system-assigned one.
+        client_id: the id of a user-assigned identity; empty for the system-assigned one.
 
     Raises:
         NotAuthorized: the endpoint has no such identity.
         AzureError: transient; the endpoint can't be reached, or its response can't be read.
     """
-    import msal  # noqa: PLC0415 (only for this way in)
+    import msal  # noqa: PLC0415 (only for this sign-in method)
 
-    identity = (
-        msal.UserAssignedManagedIdentity(client_id=client_id)
-        if client_id
-        else msal.SystemAssignedManagedIdentity()
-    )
-    secrets = [header] if (header := os.environ.get("IDENTITY_HEADER")) else []
+    if client_id:
+        identity = msal.UserAssignedManagedIdentity(client_id=client_id)
+    else:
+        identity = msal.SystemAssignedManagedIdentity()
+    secret_header = os.environ.get("IDENTITY_HEADER")
+    secrets = [secret_header] if secret_header else []
     try:
         client = msal.ManagedIdentityClient(identity, http_client=_DirectClient())
-        found = client.acquire_token_for_client(resource=scope.removesuffix("/.default"))
+        response = client.acquire_token_for_client(resource=scope.removesuffix("/.default"))
     except msal.ManagedIdentityError as error:
         raise NotAuthorized(f"{_WHAT}: {reason_of(error)}", hint=_HINT) from None
-    except (OSError, ValueError, AttributeError) as error:  # the last: JSON that is no object
+    except (OSError, ValueError, AttributeError) as error:  # AttributeError: not a JSON object
         reason = without(secrets, reason_of(error))
         raise AzureError(f"{_WHAT}: {reason}", transient=True, hint=_HINT) from None
-    if "access_token" not in found:
-        reason = redacted(str(found.get("error_description") or "no token was returned"))
+    if "access_token" not in response:
+        reason = redacted(str(response.get("error_description") or "no token was returned"))
         raise NotAuthorized(f"{_WHAT}: {without(secrets, reason)}", hint=_HINT)
-    return AccessTokenInfo(found["access_token"], int(time.time()) + int(found["expires_in"]))
+    return AccessTokenInfo(response["access_token"], int(time.time()) + int(response["expires_in"]))

@@ -38,7 +38,7 @@ class _Adapter(HTTPAdapter):
         """Leave verification to the context; requests would add its own CAs to it."""
 
     def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:
-        # requests takes the host or user of an address without a scheme for the scheme
+        # If a proxy address has no scheme, requests mistakes its host or user name for one.
         proxy = select_proxy(request.url or "", options.get("proxies"))
         options["proxies"] = {"all": proxy_url(proxy)} if proxy else {}
         options["timeout"] = options.get("timeout") or self._seconds

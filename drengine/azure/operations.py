@@ -1,4 +1,4 @@
-"""Ask once how a long operation is going, with nothing but what the journal contains.
+"""Identify the long operation that a response starts, and poll it using only the journal's data.
 
 An unknown status counts as running, so that a time limit decides and not a guess.
 """
@@ -15,6 +15,7 @@ from azure.core.exceptions import AzureError as ClientError
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine.azure.answers import (
+    Answer,
     absolute_url,
     code_text,
     place_text,
@@ -23,7 +24,7 @@ from drengine.azure.answers import (
 )
 from drengine.azure.endpoints import Endpoints, host_of
 from drengine.azure.pipeline import Pipeline
-from drengine.errors import AzureError, GuardError
+from drengine.errors import AzureError, GuardError, UnknownOutcome
 from drengine.model.cloud import Operation, OperationKind, OperationState, OperationStatus
 
 _DONE: Final = frozenset({"success", "succeeded", "completed", "activated"})
@@ -31,26 +32,60 @@ _FAILED: Final = frozenset({"failed", "failure", "canceled", "cancelled"})
 _ACCEPTED: Final = 202
 _GONE: Final = frozenset({404, 410})
 _NOT_GONE: Final = frozenset({"", "SubscriptionNotFound", "InvalidResourceType"})
-"""Codes of a 404 that do not say of the operation that it is gone; a web page has none."""
+"""Codes of a 404 that don't prove that the operation is gone. A web page has no code."""
 
 _FAILURES_OF_THE_OPERATION: Final = frozenset({400, 409, 412, 422, 424})
-"""Answers of the resource manager to a Location poll that are the operation's own end."""
+"""Statuses with which Resource Manager reports, on a Location URL, that the operation failed."""
+
+
+def arm_operation(response: Answer, resource: str, resource_url: str) -> Operation:
+    """Return the operation that a PUT, PATCH or DELETE of a resource started.
+
+    If the response has no status URL, the service has finished or shows the state on the resource,
+    so `resource_url` is polled. That is never true of a POST action: use `posted_operation`.
+    """
+    status_url = response.status_url
+    return Operation(
+        kind=OperationKind.ARM,
+        url=status_url or resource_url,
+        job=status_url.partition("?")[0].rsplit("/", 1)[-1],
+        resource=resource,
+        request_id=response.request_id,
+        retry_after_ms=response.retry_after_ms,
+    )
+
+
+def posted_operation(what: str, response: Answer, resource: str) -> Operation:
+    """Return the operation that a POST action on a resource started.
+
+    Raises:
+        UnknownOutcome: the response has no status URL. The state of the resource is no substitute,
+            because it says nothing about the action.
+    """
+    if not response.status_url:
+        raise UnknownOutcome(
+            f"{what}: accepted with {response.status}, but the answer names no operation; it may "
+            "run, and cannot be asked for",
+            hint="nothing is sent again before the service was asked what is there: "
+            "drengine resume",
+        )
+    return arm_operation(response, resource, "")
 
 
 class Sender(Protocol):
     """An authenticated client that takes raw requests."""
 
     def send_request(self, request: HttpRequest) -> Awaitable[AsyncHttpResponse]:
-        """Send the request; the answer is returned whatever its status."""
+        """Send the request, and return the response whatever its status."""
 
 
 class HttpOperations:
-    """`ports.Operations` over the session's authenticated pipeline.
+    """Implements `ports.Operations` with the session's authenticated pipeline.
 
     Parameters:
-        resource_manager: returns the client for the resource manager.
+        resource_manager: returns the client for Resource Manager.
         hsm: returns the client for the HSM at a URI.
-        waiting: called once, when an operation is seen running for the first time.
+        waiting: called once, the first time that any operation is found to be running.
     """
 
     def __init__(
@@ -64,30 +99,33 @@ class HttpOperations:
         self._resource_manager = resource_manager
         self._hsm = hsm
         self._waiting: Callable[[], None] | None = waiting
-        self._moved: dict[str, str] = {}
+        self._newest_urls: dict[str, str] = {}
 
     async def poll(self, operation: Operation) -> OperationStatus:
-        """Ask for the state of the operation; a transient fault, but no 429, is tried again.
+        """Return the state of the operation. Transient errors other than 429 are retried.
 
-        The resource manager may name a new Location with each answer. The last one is asked,
-        as long as this process lives; where it is gone, the first one again.
+        Resource Manager may return a new Location with each response. This process then polls the
+        newest one, and falls back to the original one if that is gone.
 
         Raises:
             GuardError: the status URL is on another host than the service.
-            AzureError: the service refused, or cannot be reached.
+            AzureError: the service refused, or can't be reached.
         """
         check_status_url(operation, self._pipeline.endpoints)
-        moved = self._moved.get(operation.url)
-        found = await self._asked(replace(operation, url=moved) if moved else operation)
-        if moved and found.state is OperationState.LOST:
-            del self._moved[operation.url]
-            found = await self._asked(operation)
-        if found.state is OperationState.RUNNING and self._waiting is not None:
-            waiting, self._waiting = self._waiting, None
+        newest_url = self._newest_urls.get(operation.url)
+        status = await self._read_status(
+            replace(operation, url=newest_url) if newest_url else operation
+        )
+        if newest_url and status.state is OperationState.LOST:
+            del self._newest_urls[operation.url]
+            status = await self._read_status(operation)
+        if status.state is OperationState.RUNNING and self._waiting is not None:
+            waiting = self._waiting
+            self._waiting = None
             waiting()
-        return found
+        return status
 
-    async def _asked(self, operation: Operation) -> OperationStatus:
+    async def _read_status(self, operation: Operation) -> OperationStatus:
         is_arm = operation.kind is OperationKind.ARM
         sender = self._resource_manager() if is_arm else self._hsm(operation.resource)
         request = HttpRequest("GET", operation.url)
@@ -101,69 +139,76 @@ class HttpOperations:
             if error.status in _GONE and error.service_code not in _NOT_GONE:
                 return OperationStatus(OperationState.LOST, detail=error.message)
             if error.status in _GONE and not error.service_code:
-                error.transient = True  # of something in between
+                error.transient = True  # it came from a proxy or gateway, not from the service
             if is_arm and error.status in _FAILURES_OF_THE_OPERATION:
                 return OperationStatus(
                     OperationState.FAILED, detail=error.message, error_code=error.service_code
                 )
             raise
-        headers = _lower(response.headers)
+        headers = {name.lower(): value for name, value in response.headers.items()}
         if response.status_code == _ACCEPTED:
-            self._adopt(operation, absolute_url(operation.url, headers.get("location", "")))
+            self._follow_location(
+                operation, absolute_url(operation.url, headers.get("location", ""))
+            )
         return status_of(operation, response.status_code, headers, body)
 
-    def _adopt(self, operation: Operation, url: str) -> None:
-        """Remember a newer Location, where it is one and on the same host."""
-        if not _is_location(operation) or not _is_location(newer := replace(operation, url=url)):
+    def _follow_location(self, operation: Operation, url: str) -> None:
+        """Poll `url` from now on, if both it and the current URL are Locations on the same host."""
+        if not _is_location(operation):
+            return
+        newer = replace(operation, url=url)
+        if not _is_location(newer):
             return
         with suppress(GuardError):
             check_status_url(newer, self._pipeline.endpoints)
-            first = next((k for k, v in self._moved.items() if v == operation.url), operation.url)
-            self._moved[first] = url
+            original_urls = (
+                original
+                for original, newest in self._newest_urls.items()
+                if newest == operation.url
+            )
+            self._newest_urls[next(original_urls, operation.url)] = url
 
 
 def document_of(what: str, response: AsyncHttpResponse) -> dict[str, Any]:
-    """Return the JSON object that an answer holds; an empty body is an empty one.
+    """Return a response's body as a JSON object; an empty body is an empty object.
 
     Raises:
         AzureError: transient; the body is something else.
     """
     try:
-        found = response.json() if response.content else {}
+        document = response.json() if response.content else {}
     except (ValueError, RecursionError, ClientError):
-        found = None
-    if not isinstance(found, dict):
+        document = None
+    if not isinstance(document, dict):
         raise AzureError(
             f"{what}: the answer {response.status_code} is not one of the service",
             status=response.status_code,
             transient=True,
         )
-    return found
+    return document
 
 
-# The request carries a token, so the URL must use https and belong to the service that runs the
-# operation.
 def check_status_url(operation: Operation, endpoints: Endpoints) -> None:
-    """Check that the status URL is where the operation's own service is.
+    """Check that the status URL uses https and belongs to the service that runs the operation.
 
     Raises:
-        GuardError: it is not; a token sent there would be given away.
+        GuardError: it doesn't. A poll carries a token, which would be given away.
     """
     try:
-        host, scheme = host_of(operation.url), urlsplit(operation.url).scheme
+        host = host_of(operation.url)
+        scheme = urlsplit(operation.url).scheme
     except ValueError:
         raise GuardError(
             f"the status URL of {operation.resource} cannot be read; it was not asked",
             hint="check the resource itself instead",
         ) from None
-    expected = (
-        endpoints.resource_manager_host
-        if operation.kind is OperationKind.ARM
-        else host_of(operation.resource)
-    )
-    is_hsm = operation.kind is not OperationKind.ARM
-    wrong_kind = is_hsm and not endpoints.is_hsm(host)
-    if scheme != "https" or host != expected or wrong_kind:
+    if operation.kind is OperationKind.ARM:
+        expected = endpoints.resource_manager_host
+        is_own_host = host == expected
+    else:
+        expected = host_of(operation.resource)
+        is_own_host = host == expected and endpoints.is_hsm(host)
+    if scheme != "https" or not is_own_host:
         raise GuardError(
             f"the status URL of {operation.resource} is on {host or 'no host'}, "
             f"expected {expected}; it was not asked",
@@ -174,21 +219,21 @@ def check_status_url(operation: Operation, endpoints: Endpoints) -> None:
 def status_of(
     operation: Operation, status: int, headers: Mapping[str, str], body: object
 ) -> OperationStatus:
-    """Return what an answer to a poll says; pure."""
-    found: dict[str, Any] = body if isinstance(body, dict) else {}
-    error = _error_of(found)
-    wait = retry_after_seconds(headers)
+    """Interpret the response to a poll. No request is sent."""
+    document: dict[str, Any] = body if isinstance(body, dict) else {}
+    error = _error_of(document)
+    wait_seconds = retry_after_seconds(headers)
     return OperationStatus(
-        state=_state(operation, status, found, is_error=bool(error)),
-        detail=_detail(found, error),
+        state=_operation_state(operation, status, document, is_error=bool(error)),
+        detail=_status_detail(document, error),
         error_code=code_text(error.get("code")),
-        result=place_text(found.get("azureStorageBlobContainerUri")),
-        retry_after_ms=None if wait is None else round(wait * 1000),
+        result=place_text(document.get("azureStorageBlobContainerUri")),
+        retry_after_ms=None if wait_seconds is None else round(wait_seconds * 1000),
     )
 
 
 def _error_of(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the error that a body holds; empty where all its members are, as of old services."""
+    """Return the error in a body. An error without code and message, from old services, is none."""
     error = body.get("error")
     if error is None and "code" in body and "message" in body:
         error = {"code": body["code"], "message": body["message"]}
@@ -197,16 +242,16 @@ def _error_of(body: Mapping[str, Any]) -> dict[str, Any]:
     return {"message": str(error)} if error else {}
 
 
-def _state(
+def _operation_state(
     operation: Operation, status: int, body: Mapping[str, Any], *, is_error: bool
 ) -> OperationState:
-    word = str(body.get("status") or "").lower()
-    if word in _FAILED:
+    state = str(body.get("status") or "").lower()
+    if state in _FAILED:
         return OperationState.FAILED
-    if word in _DONE:
+    if state in _DONE:
         # "Succeeded" with an error inside was not a success
         return OperationState.FAILED if is_error else OperationState.SUCCEEDED
-    if word:
+    if state:
         return OperationState.RUNNING
     if is_error:
         return OperationState.FAILED
@@ -220,33 +265,36 @@ def _state_of_resource(
 ) -> OperationState:
     """Return the state if the URL is a Location or the resource itself."""
     properties = body.get("properties")
-    word = str(properties.get("provisioningState") or "") if isinstance(properties, dict) else ""
-    if word.lower() in _FAILED:
+    state = ""
+    if isinstance(properties, dict):
+        state = str(properties.get("provisioningState") or "").lower()
+    if state in _FAILED:
         return OperationState.FAILED
     if status == _ACCEPTED:
         return OperationState.RUNNING
     if _is_location(operation):
         return OperationState.SUCCEEDED
-    done = word.lower() in _DONE or (not word and bool(body))
-    return OperationState.SUCCEEDED if done else OperationState.RUNNING
+    if state in _DONE:
+        return OperationState.SUCCEEDED
+    if body and not state:  # the resource exists, and reports no provisioning state
+        return OperationState.SUCCEEDED
+    return OperationState.RUNNING
 
 
 def _is_location(operation: Operation) -> bool:
-    """Whether the URL answers 202 until the operation is over (…OperationResults/ID)."""
+    """Whether the status URL is a Location, which returns 202 until the operation has ended."""
     is_arm = operation.kind is OperationKind.ARM
     return is_arm and "operationresults" in urlsplit(operation.url).path.lower()
 
 
 def _is_resource(operation: Operation) -> bool:
-    path, resource = urlsplit(operation.url).path, operation.resource
+    """Whether the status URL is the URL of the resource itself."""
+    path = unquote(urlsplit(operation.url).path)
+    resource = unquote(operation.resource)
     is_arm = operation.kind is OperationKind.ARM
-    return is_arm and unquote(path).strip("/").lower() == unquote(resource).strip("/").lower()
+    return is_arm and path.strip("/").lower() == resource.strip("/").lower()
 
 
-def _detail(body: Mapping[str, Any], error: Mapping[str, Any]) -> str:
+def _status_detail(body: Mapping[str, Any], error: Mapping[str, Any]) -> str:
     text = error.get("message") or body.get("status_details") or body.get("statusDetails") or ""
     return redacted(str(text))
-
-
-def _lower(headers: Mapping[str, str]) -> dict[str, str]:
-    return {name.lower(): value for name, value in headers.items()}

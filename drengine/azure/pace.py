@@ -1,7 +1,7 @@
-"""Limit the reads that are under way at once, and keep them within Azure's budgets.
+"""Limit the number of concurrent reads, and keep them within Azure's rate limits.
 
 All reads of a process share the limits, whichever step, guard or child run they are for. In a lab,
-whose time may run faster, they hold by the lab's time. The workers of a fleet share the budgets.
+whose time may run faster, the limits use the lab's clock. The workers of a fleet share the budgets.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ UNDER_WAY: Final = 32
 
 BUCKET: Final = 250
 PER_SECOND: Final = 25
-"""How many reads the resource manager allows at once, and how many more each second.
+"""The size of Resource Manager's token bucket for reads, and how fast it refills.
 
 Source: "Understand how Azure Resource Manager throttles requests", for each subscription and
-principal in the public cloud. Other clouds count by the hour, and say so with a 429.
+principal in the public cloud. Other clouds have hourly limits, which they enforce with a 429.
 """
 
 LONGEST_PAUSE_SECONDS: Final = 30.0
@@ -32,32 +32,32 @@ LONGEST_PAUSE_SECONDS: Final = 30.0
 
 
 class Budget:
-    """A bucket of reads that fills by the second; a read that takes more than is left must wait.
+    """A token bucket of reads that refills continuously. When it is empty, a read must wait.
 
     Parameters:
-        seconds: returns the time that has passed since any moment.
+        seconds: a monotonic clock, in seconds.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        self._left = float(BUCKET)
-        self._at = seconds()
+        self._reads_left = float(BUCKET)
+        self._filled_at = seconds()
 
     def take(self) -> float:
-        """Take one read, and return for how many seconds it has to wait."""
+        """Take one read from the bucket, and return how many seconds it has to wait."""
         self._fill()
-        self._left -= 1
-        return max(-self._left / PER_SECOND, 0.0)
+        self._reads_left -= 1
+        return max(-self._reads_left / PER_SECOND, 0.0)
 
     def empty(self) -> None:
-        """Note that the service has none left: others use the same principal."""
+        """Empty the bucket after the service throttled a read: others use the same principal."""
         self._fill()
-        self._left = min(self._left, 0.0)
+        self._reads_left = min(self._reads_left, 0.0)
 
     def _fill(self) -> None:
         now = self._seconds()
-        self._left = min(BUCKET, self._left + (now - self._at) * PER_SECOND)
-        self._at = now
+        self._reads_left = min(BUCKET, self._reads_left + (now - self._filled_at) * PER_SECOND)
+        self._filled_at = now
 
 
 MakeBudget: TypeAlias = Callable[[str, Callable[[], float]], Budget]
@@ -66,49 +66,49 @@ _SHARED: Final[ContextVar[MakeBudget | None]] = ContextVar("shared budgets", def
 
 @contextmanager
 def sharing(make: MakeBudget) -> Iterator[None]:
-    """Let the event loops that begin in this block read from budgets that others use, too.
+    """Make the event loops that start in this block use budgets that are shared with others.
 
     Parameters:
-        make: returns the budget of a name.
+        make: returns the budget for a name and a clock.
     """
-    before = _SHARED.set(make)
+    token = _SHARED.set(make)
     try:
         yield
     finally:
-        _SHARED.reset(before)
+        _SHARED.reset(token)
 
 
 class Pace:
-    """What the reads of one event loop share."""
+    """The concurrency limit, budgets and pauses that all reads of one event loop share."""
 
     def __init__(self) -> None:
-        self._turns = asyncio.Semaphore(UNDER_WAY)
+        self._slots = asyncio.Semaphore(UNDER_WAY)
         self._budgets: dict[str, Budget] = {}
         self._paused_until: dict[str, float] = {}
         self._lab_clock: Clock | None = None
-        self._ahead = 0.0
-        self._shared = _SHARED.get() or (lambda _, seconds: Budget(seconds))
-        self._latest = (0.0, 0.0)
+        self._lab_lead_seconds = 0.0
+        self._make_budget = _SHARED.get() or (lambda _, seconds: Budget(seconds))
+        self._last_readings = (0.0, 0.0)
 
     def follow(self, lab_clock: Clock) -> None:
-        """Count a lab's seconds from now on; while its time does not move, those of the machine."""
+        """Use a lab's clock from now on, or the machine's clock whenever that runs faster."""
         self._lab_clock = lab_clock
-        self._latest = (time.monotonic(), lab_clock.now_ms() / 1000)
+        self._last_readings = (time.monotonic(), lab_clock.now_ms() / 1000)
 
     @asynccontextmanager
     async def turn(self, host: str, budget: str = "") -> AsyncIterator[None]:
-        """Wait until one more read may leave for `host`, and count it until the block ends.
+        """Wait until a read may be sent to `host`, and hold one concurrency slot during the block.
 
         Parameters:
-            budget: the name of the budget that it is taken from; empty for none.
+            budget: the name of the budget that the read is taken from; empty for none.
         """
         if budget:
             if budget not in self._budgets:
-                self._budgets[budget] = self._shared(budget, self._seconds)
+                self._budgets[budget] = self._make_budget(budget, self._seconds)
             await self._sleep(self._budgets[budget].take())
         while True:  # a pause may begin while it waits for its turn
             await self._sleep(self._pause_left(budget or host))
-            async with self._turns:
+            async with self._slots:
                 if self._pause_left(budget or host) <= 0:
                     yield
                     return
@@ -117,7 +117,7 @@ class Pace:
         return self._paused_until[name] - self._seconds() if name in self._paused_until else 0.0
 
     def slow_down(self, host: str, budget: str, seconds: float | None) -> None:
-        """Delay all reads of a budget, or else to a host, that has just refused one with 429."""
+        """After a 429, pause all reads of that budget, or of that host if there is no budget."""
         if budget in self._budgets:
             self._budgets[budget].empty()
         pause = min(seconds or 0.0, LONGEST_PAUSE_SECONDS)
@@ -126,13 +126,14 @@ class Pace:
         self._paused_until[name] = max(self._paused_until.get(name, 0.0), until)
 
     def _seconds(self) -> float:
+        """Return the monotonic time, plus the time by which a lab's clock has run ahead of it."""
         now = time.monotonic()
         if self._lab_clock is not None:
-            before, lab_before = self._latest
+            before, lab_before = self._last_readings
             lab_now = self._lab_clock.now_ms() / 1000
-            self._ahead += max(lab_now - lab_before - (now - before), 0.0)
-            self._latest = (now, lab_now)
-        return now + self._ahead
+            self._lab_lead_seconds += max(lab_now - lab_before - (now - before), 0.0)
+            self._last_readings = (now, lab_now)
+        return now + self._lab_lead_seconds
 
     async def _sleep(self, seconds: float) -> None:
         if seconds <= 0:
@@ -149,5 +150,5 @@ _PACES: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, Pace]] = WeakKeyDicti
 
 
 def pace() -> Pace:
-    """Return what all reads of this process share; it has one event loop."""
+    """Return the `Pace` of the running event loop. A process has only one loop."""
     return _PACES.setdefault(asyncio.get_running_loop(), Pace())

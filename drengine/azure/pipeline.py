@@ -1,7 +1,7 @@
 """Send a request and report one of three results: accepted, refused, or unknown.
 
-Reads are repeated if the error may pass. A request that changes something is sent exactly once.
-If its answer is lost, the result is `UnknownOutcome`, and the caller must check the effect
+A read is retried after a transient error. A request that changes something is sent exactly once.
+If its response is lost, the result is `UnknownOutcome`, and the caller must check the effect
 before sending again.
 """
 
@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 _UNAUTHORIZED: Final = 401
 _NOT_ACTIVATED: Final = "until it is activated"
-_NOT_LET_IN: Final = "Client address"
+_FIREWALL_REFUSAL: Final = "Client address"
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
 _TIMED_OUT: Final = 408
@@ -59,14 +59,14 @@ _FAULTS: Final = 500
 
 _REFUSED_READ: Final = re.compile(r"perform action '([^']+/read)' over scope '([^']+)'")
 _GRANT: Final = "a grant takes minutes"
-"""Is in the hint of each 403 that a new role or group would remove."""
+"""Appears in the hint of each 403 that a new role or group membership would fix."""
 
-_NO_PERMISSION: Final = (
+_NO_PERMISSION_HINT: Final = (
     f"A role is missing, is not effective yet ({_GRANT}), or a firewall is in"
     " between: check the grants of who is signed in here, and the firewall of what was asked;"
     " drengine explain DR-A010"
 )
-_NEW_GROUPS: Final = (
+_NEW_GROUPS_HINT: Final = (
     "Your groups or roles have changed since the refused token was issued. A new token was fetched,"
     " but the request wasn't sent again: resume the run, or repeat the command"
 )
@@ -80,40 +80,40 @@ NO_REPEATS: Final = MappingProxyType(
         "permit_redirects": False,
     }
 )
-"""Options of an SDK client that neither sends again, nor waits, nor follows a redirect."""
+"""Options that keep an SDK client from retrying, waiting and following redirects."""
 
 SILENT: Final = logging.getLogger("drengine.azure.silent")
 SILENT.disabled = True
-"""A logger that writes nothing: the SDKs' own would write headers and URLs."""
+"""A logger that writes nothing. The SDKs' own loggers would write headers and URLs."""
 
 
 class Credential(AsyncTokenCredential, Protocol):
-    """A credential whose tokens can be dropped when a service no longer takes them."""
+    """A credential whose tokens can be dropped when a service no longer accepts them."""
 
     def forget(self) -> None:
         """Drop cached tokens, so that the next one is fresh."""
 
     async def renew(self, scope: str, since: float) -> bool:
-        """Replace a token after a 403; return whether its groups or roles changed `since`."""
+        """Replace a token after a 403; return whether its groups or roles changed after `since`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """How often and how long a read is tried.
+    """How often and for how long a read is retried.
 
     Attributes:
-        tries: how often at most.
-        first_wait_seconds: doubled with every try, with jitter.
-        longest_wait_seconds: of our own waits.
-        longest_asked_seconds: a service that asks for more is not asked again from here: the
-            engine records the wait, and it outlives this process.
-        throttled_seconds: how long a read waits in all where too many are made. The number of
-            tries is not limited then: hundreds of instances are read at once, each in turn.
-        outage_seconds: how long a read waits in all for a network that was there before. A run
-            has none: the engine records its waits.
-        manager_outage_seconds: the same for Resource Manager alone. That is for a plan: an HSM or
-            an account that doesn't answer may be the disaster itself.
-        sleep: waits.
+        tries: the maximum number of tries.
+        first_wait_seconds: the wait before the first retry. It doubles with each try, with jitter.
+        longest_wait_seconds: the limit of that doubling.
+        longest_asked_seconds: if a service asks for a longer wait, the read fails instead. The
+            engine then records the wait, so that it outlives this process.
+        throttled_seconds: how long a throttled read waits in total. `tries` doesn't apply then,
+            because hundreds of instances are read at once and have to take turns.
+        outage_seconds: how long a read waits in total for a network that worked before. It is zero
+            in a run, where the engine records the waits.
+        manager_outage_seconds: the same, but only for Resource Manager. A plan uses this, because
+            an HSM or storage account that doesn't respond may be the disaster itself.
+        sleep: the function that waits.
     """
 
     tries: int = 3
@@ -125,23 +125,29 @@ class Patience:
     manager_outage_seconds: float = 0.0
     sleep: Callable[[float], Awaitable[object]] = asyncio.sleep
 
-    def wait_seconds(self, done: int, error: AzureError) -> float:
-        """Return how long to wait after `done` tries, of which the last ended with `error`."""
-        asked = error.retry_after_seconds
-        own = min(self.first_wait_seconds * 2 ** min(done - 1, 10), self.longest_wait_seconds)
+    def wait_seconds(self, tries_done: int, error: AzureError) -> float:
+        """Return how long to wait before the next try, after the last one ended with `error`."""
+        requested = error.retry_after_seconds
+        doubled = self.first_wait_seconds * 2 ** min(tries_done - 1, 10)
+        backoff = min(doubled, self.longest_wait_seconds)
         jitter = 1 + random.random() / 4  # noqa: S311 (spreads load, keeps no secret)
-        if error.status == _TOO_MANY:  # all are asked to wait for the same second
-            asked = max(own, asked or 0.0)
-        return jitter * float(own if asked is None else asked)
+        if error.status == _TOO_MANY:
+            # All throttled reads are asked to wait for the same second, so back off as well.
+            seconds = max(backoff, requested or 0.0)
+        elif requested is None:
+            seconds = backoff
+        else:
+            seconds = requested
+        return jitter * float(seconds)
 
 
 class Pipeline:
-    """What adapters read and send through.
+    """Runs the requests of all Azure clients: retries reads, and reports the outcome of changes.
 
     Parameters:
-        transport, credential: of the session.
+        transport, credential: those of the session.
         endpoints: the session's cloud.
-        patience: with reads; sends are never repeated here.
+        patience: the retry policy for reads. A request that changes something is never retried.
     """
 
     def __init__(
@@ -168,10 +174,10 @@ class Pipeline:
         }
 
     def resource_manager_options(self) -> dict[str, Any]:
-        """Return the keyword arguments of a resource-manager client.
+        """Return the keyword arguments of a Resource Manager client.
 
-        The list of policies is closed: the default one would also register providers and
-        send the request again by itself.
+        The policies are listed explicitly, because the default ones would also register resource
+        providers and resend the request by themselves.
         """
         scope = self.endpoints.resource_manager_scope
         return {
@@ -194,50 +200,55 @@ class Pipeline:
         listing: bool = False,
         queues: bool = True,
     ) -> T:
-        """Call something that only reads, and again where the fault is transient.
+        """Run `call`, which must only read, and retry it after a transient error.
+
+        After a 403 for a missing role, it is retried once if a new token has other groups or roles.
 
         Parameters:
-            what: text for messages: "listing the keys of …".
-            by_post: whether it reads by POST (wrapkey, a name check).
-            again: whether a transient fault is worth another try; a single try for
-                services that report a lasting state with a 503.
-            listing: whether it reads a list, of which every page must then be one: an answer
-                without a list does not say that there is nothing.
-            queues: whether it waits for its turn where too many reads are made. A poll does
-                not: the engine repeats it, and shows that wait.
+            what: describes the request in error messages, such as "listing the keys of …".
+            by_post: whether its POST requests only read (wrapkey, a name check).
+            again: whether to retry a transient error. Pass False for services that report a
+                lasting state with a 503.
+            listing: whether it reads a list. Every response must then be a page of a list, because
+                a response without a list doesn't prove that the list is empty.
+            queues: whether to wait and retry when it is throttled. A poll passes False, because
+                the engine repeats it and shows the wait.
 
         Raises:
-            AzureError: the service refused, or could not be reached in all tries.
+            AzureError: the service refused, or could not be reached in any try.
         """
-        done, waited, renewed = 0, 0.0, False
+        tries_done = 0
+        waited = 0.0
+        renewed = False
         while True:
-            done += 1
+            tries_done += 1
             attempt = Attempt(what, may_change=False, by_post=by_post, listing=listing)
             began = time.monotonic()
             try:
-                found = await _read_once(attempt, call)
+                output = await _read_once(attempt, call)
             except AzureError as error:
                 if not renewed and await self._has_new_access(attempt, error, began):
                     renewed = True
                     continue
-                gives_way = not queues and error.status == _TOO_MANY
-                if gives_way or not (again and self._worth_repeating(attempt, error, done, waited)):
+                if error.status == _TOO_MANY and not queues:
                     raise
-                seconds = self._patience.wait_seconds(done, error)
+                if not again or not self._should_retry(attempt, error, tries_done, waited):
+                    raise
+                seconds = self._patience.wait_seconds(tries_done, error)
                 waited += seconds
                 await self._patience.sleep(seconds)
             else:
                 self._has_read = True
-                return found
+                return output
 
     async def find(
         self, what: str, call: Callable[[], Awaitable[T]], *, absent: Collection[str]
     ) -> T | None:
-        """Read something that may not be there; None if the service itself says so.
+        """Read a resource that may not exist; return None if the service says that it doesn't.
 
         Parameters:
-            absent: the codes of a 404 that mean it. Any other 404 (a page of something in
-                between, a subscription or a type that is not known) is an error.
+            absent: the error codes of a 404 that mean this. Any other 404 is an error: it may come
+                from a proxy, or be about an unknown subscription or resource type.
         """
         try:
             return await self.read(what, call)
@@ -249,15 +260,15 @@ class Pipeline:
     async def send(
         self, what: str, call: Callable[[], Awaitable[object]], *, secrets: Sequence[str] = ()
     ) -> Answer:
-        """Call something that sends one changing request, and return the answer to it.
+        """Run `call`, which sends one request that changes something, and return the response.
 
         Parameters:
-            what: text for messages: "starting the restore of …".
-            secrets: texts of the request that must not be quoted from an answer.
+            what: describes the request in error messages, such as "starting the restore of …".
+            secrets: texts in the request that are masked if an error quotes them.
 
         Raises:
-            AzureError: refused, or certainly not sent.
-            UnknownOutcome: it may have had its effect.
+            AzureError: the request was refused, or certainly not sent.
+            UnknownOutcome: the request may have taken effect.
         """
         attempt = Attempt(what, may_change=True)
         failure: Exception | None = None
@@ -268,15 +279,15 @@ class Pipeline:
         except Exception as error:  # noqa: BLE001 (only the recorded requests show what happened)
             failure = error
         try:
-            return _result_of(attempt, failure)
+            return _response_to_change(attempt, failure)
         except NotAuthorized as error:
             if error.status == _UNAUTHORIZED:
                 self.credential.forget()
             elif await self._has_new_access(attempt, error, began):
-                error.hint = _NEW_GROUPS
-            raise _without(secrets, error) from None
+                error.hint = _NEW_GROUPS_HINT
+            raise _mask_error(secrets, error) from None
         except DrError as error:
-            raise _without(secrets, error) from None
+            raise _mask_error(secrets, error) from None
 
     async def _has_new_access(self, attempt: Attempt, error: AzureError, began: float) -> bool:
         """Fetch a new token after a 403 for a missing role; return whether it may allow more."""
@@ -284,28 +295,29 @@ class Pipeline:
             return False
         return await self.credential.renew(self.endpoints.scope_of(attempt.host()), began)
 
-    def _worth_repeating(
-        self, attempt: Attempt, error: AzureError, done: int, waited: float
+    def _should_retry(
+        self, attempt: Attempt, error: AzureError, tries_done: int, waited: float
     ) -> bool:
+        """Whether to retry a failed read. If its first try got a 401, drop the cached tokens."""
         is_throttled = error.status == _TOO_MANY and waited < self._patience.throttled_seconds
         outage_seconds = self._patience.outage_seconds
         if attempt.host() == self.endpoints.resource_manager_host:
             outage_seconds = max(outage_seconds, self._patience.manager_outage_seconds)
         is_outage = not error.status and self._has_read and waited < outage_seconds
-        if done >= self._patience.tries and not (is_throttled or is_outage):
+        if tries_done >= self._patience.tries and not (is_throttled or is_outage):
             return False
-        if error.status == _UNAUTHORIZED and done == 1:
+        if error.status == _UNAUTHORIZED and tries_done == 1:
             self.credential.forget()
             return True
-        asked = error.retry_after_seconds or 0.0
-        return error.transient and asked <= self._patience.longest_asked_seconds
+        requested_wait = error.retry_after_seconds or 0.0
+        return error.transient and requested_wait <= self._patience.longest_asked_seconds
 
 
 @contextmanager
 def waiting_for_others(*codes: str) -> Iterator[None]:
-    """Mark a 409 with one of these codes as one that passes: another operation is under way there.
+    """Mark a 409 with one of these codes as transient: another operation is running.
 
-    Source: "Managed HSM scaling guidance": one backup or restore at a time; recorded answers.
+    Sources: "Managed HSM scaling guidance" (one backup or restore at a time); recorded responses.
     """
     try:
         yield
@@ -315,114 +327,133 @@ def waiting_for_others(*codes: str) -> Iterator[None]:
 
 
 async def _read_once(attempt: Attempt, call: Callable[[], Awaitable[T]]) -> T:
+    """Run one try of a read, and convert the SDK's failures to `AzureError`."""
     try:
         with attempting(attempt):
-            found = await call()
+            output = await call()
     except DrError:
         raise
     except Exception as error:
         last = attempt.flights[-1] if attempt.flights else None
         if last is not None and last.status >= _REDIRECTS:
-            raise _refusal(attempt.what, last) from None
+            raise _refusal_error(attempt.what, last) from None
         garbled = isinstance(error, ValueError) and last is not None and last.status > 0
         if isinstance(error, (ClientError, ValueError)) and not garbled:
-            raise _unreachable(attempt.what, error, last) from None
+            raise _unreachable_error(attempt.what, error, last) from None
         if last is None:
-            raise  # nothing was asked: a bug here, not a fault of the service
-        # the SDK's own models fail in many ways on an answer that is not what it should be
+            raise  # no request was sent, so this is a bug in drengine, not a fault of the service
+        # The SDK's models raise many kinds of errors on a malformed response.
         message = f"{attempt.what}: the answer of {host_of(last.url)} is not understood"
         raise AzureError(message, status=last.status, transient=True) from error
     if attempt.flights and attempt.flights[-1].status >= _REDIRECTS:
-        raise _refusal(attempt.what, attempt.flights[-1])
+        raise _refusal_error(attempt.what, attempt.flights[-1])
     if attempt.listing:
         _check_pages(attempt)
-    return found
+    return output
 
 
 def _check_pages(attempt: Attempt) -> None:
     for page in attempt.answered():
         if not is_list_page(page.body):
             raise AzureError(
-                f"{attempt.what}: {_described(page)} without a list; whether it holds anything is "
-                "not known",
+                f"{attempt.what}: {_describe_response(page)} without a list; whether it holds "
+                "anything is not known",
                 status=page.status,
                 service_code=service_error(page.body, page.headers)[0],
                 transient=True,
             )
 
 
-def _result_of(attempt: Attempt, failure: Exception | None) -> Answer:
+def _response_to_change(attempt: Attempt, failure: Exception | None) -> Answer:
+    """Return the response to a changing request, judged by the flights that were recorded.
+
+    Raises:
+        AzureError: the request was not sent, or the service refused it.
+        UnknownOutcome: the request may have taken effect.
+    """
     sent = [flight for flight in attempt.changing() if flight.left]
     if not sent:
         _raise_unsent(attempt, failure)
     flight = sent[-1]
-    answer = Answer(flight.status, flight.headers, flight.body, flight.url)
     if not flight.status:
-        raise _unknown(attempt.what, f"no complete answer came ({_named(failure)})")
-    if flight.status < _REDIRECTS and isinstance(failure, DrError):
-        raise _unknown(attempt.what, redacted(failure.message))
-    if flight.status < _REDIRECTS and answer.is_readable():
-        return answer
+        reason = reason_of(failure) if failure else "no reason given"
+        raise _unknown_outcome(attempt.what, f"no complete answer came ({reason})")
     if flight.status < _REDIRECTS:
-        raise _unknown(attempt.what, f"the answer {flight.status} is not one of the service")
+        if isinstance(failure, DrError):
+            raise _unknown_outcome(attempt.what, redacted(failure.message))
+        response = Answer(flight.status, flight.headers, flight.body, flight.url)
+        if not response.is_readable():
+            reason = f"the answer {flight.status} is not one of the service"
+            raise _unknown_outcome(attempt.what, reason)
+        return response
+    # A redirect, a server error or a timeout doesn't show that the request had no effect.
     if flight.status < _REFUSALS or flight.status >= _FAULTS or flight.status == _TIMED_OUT:
-        raise _unknown(attempt.what, _described(flight), flight.status)
+        raise _unknown_outcome(attempt.what, _describe_response(flight), flight.status)
     if not _is_refused_by_service(flight):
-        raise _unknown(attempt.what, f"{_described(flight)}, which is no answer of the service")
-    refusal = _refusal(attempt.what, flight)
+        reason = f"{_describe_response(flight)}, which is no answer of the service"
+        raise _unknown_outcome(attempt.what, reason)
+    refusal = _refusal_error(attempt.what, flight)
     if isinstance(failure, NotAuthorized):  # there was no token as strong as the service demands
         refusal.hint = failure.hint
     raise refusal
 
 
 def _is_refused_by_service(flight: Flight) -> bool:
-    """Tell whether a 4xx is the service's own: something in between may have sent it."""
+    """Whether a 4xx response comes from the service itself, and not from a proxy or gateway."""
     challenged = flight.status == _UNAUTHORIZED and "www-authenticate" in flight.headers
     return challenged or is_service_error(flight.body, flight.headers)
 
 
 def _raise_unsent(attempt: Attempt, failure: Exception | None) -> None:
-    """Raise the reason why the request was not sent; there was no effect."""
+    """Raise the error for a changing request that was never sent, and so had no effect."""
     if isinstance(failure, DrError):
         raise failure
     last = attempt.flights[-1] if attempt.flights else None
     if last is not None and last.status >= _REDIRECTS:
-        raise _refusal(attempt.what, last)
+        raise _refusal_error(attempt.what, last)
     if failure is None or isinstance(failure, (ClientError, ValueError, OSError)):
-        raise _unreachable(attempt.what, failure or ValueError("nothing was sent"), last)
+        raise _unreachable_error(attempt.what, failure or ValueError("nothing was sent"), last)
     raise failure
 
 
-def _refusal(what: str, flight: Flight) -> AzureError:
+def _refusal_error(what: str, flight: Flight) -> AzureError:
+    """Return the error for a response whose status is not a success."""
     code, _ = service_error(flight.body, flight.headers)
     status = flight.status
     if status == _NOT_FOUND and not flight.body and is_service_error(b"", flight.headers):
         code = code or str(status)  # the code that the provider of Managed HSMs itself gives
-    message = f"{what}: {_described(flight)}"
-    wait = retry_after_seconds(flight.headers)
+    message = f"{what}: {_describe_response(flight)}"
+    wait_seconds = retry_after_seconds(flight.headers)
     if status in (_UNAUTHORIZED, _FORBIDDEN):
-        return NotAuthorized(message, status=status, service_code=code, hint=_hint(status, message))
+        return NotAuthorized(
+            message, status=status, service_code=code, hint=_access_hint(status, message)
+        )
     if status == _TOO_MANY:
         return Throttled(
-            message, status=status, service_code=code, transient=True, retry_after_seconds=wait
+            message,
+            status=status,
+            service_code=code,
+            transient=True,
+            retry_after_seconds=wait_seconds,
         )
     return AzureError(
         message,
         status=status,
         service_code=code,
         transient=status == _TIMED_OUT or status >= _FAULTS or flight.wants_other_version,
-        retry_after_seconds=wait,
+        retry_after_seconds=wait_seconds,
         hint="" if flight.wants_other_version else version_hint(message),
     )
 
 
-def _described(flight: Flight) -> str:
+def _describe_response(flight: Flight) -> str:
     code, text = service_error(flight.body, flight.headers)
-    found = f"{host_of(flight.url)} answered {flight.status}"
-    return ": ".join(part for part in (f"{found} {code}".rstrip(), text.rstrip(".")) if part)
+    summary = f"{host_of(flight.url)} answered {flight.status}"
+    return ": ".join(part for part in (f"{summary} {code}".rstrip(), text.rstrip(".")) if part)
 
 
-def _hint(status: int, message: str) -> str:
+def _access_hint(status: int, message: str) -> str:
+    """Return the hint for a 401 or 403, based on the service's message."""
     if status == _UNAUTHORIZED:
         return "az login"
     if is_by_policy(message):
@@ -433,25 +464,25 @@ def _hint(status: int, message: str) -> str:
         )
     if _NOT_ACTIVATED in message:
         return "The HSM has no security domain yet: it is uploaded before anything else is asked"
-    if _NOT_LET_IN in message:
+    if _FIREWALL_REFUSAL in message:
         return (
             "Its firewall doesn't let in the address that the answer names. Where a practice or a"
             " rehearsal made this HSM: plan again with that address in operator_addresses"
         )
-    if read := _REFUSED_READ.search(message):
+    if refused_read := _REFUSED_READ.search(message):
         return (
-            f"The permission {read[1]} is missing on {read[2]}. The role Reader on the subscription"
-            f" has it; {_GRANT}"
+            f"The permission {refused_read[1]} is missing on {refused_read[2]}. The role Reader"
+            f" on the subscription has it; {_GRANT}"
         )
     if "AuthorizationPermissionMismatch" in message and message.startswith("listing"):
         return (
             "The permission Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read is"
             f" missing on the container. The role Storage Blob Data Reader has it; {_GRANT}"
         )
-    return _NO_PERMISSION
+    return _NO_PERMISSION_HINT
 
 
-def _unreachable(what: str, error: Exception, last: Flight | None) -> AzureError:
+def _unreachable_error(what: str, error: Exception, last: Flight | None) -> AzureError:
     if isinstance(error, ClientAuthenticationError):
         return NotAuthorized(f"{what}: {reason_of(error)}", hint="az login")
     where = f"{host_of(last.url)}: " if last is not None else ""
@@ -463,20 +494,16 @@ def _unreachable(what: str, error: Exception, last: Flight | None) -> AzureError
     )
 
 
-def _unknown(what: str, found: str, status: int = 0) -> UnknownOutcome:
+def _unknown_outcome(what: str, reason: str, status: int = 0) -> UnknownOutcome:
     error = UnknownOutcome(
-        f"{what}: {found}; the request was sent once, and whether it had its effect is not known",
+        f"{what}: {reason}; the request was sent once, and whether it had its effect is not known",
         hint="nothing is sent again before the service was asked what is there: drengine resume",
     )
     error.status = status
     return error
 
 
-def _named(failure: Exception | None) -> str:
-    return reason_of(failure) if failure else "no reason given"
-
-
-def _without(secrets: Sequence[str], error: DrError) -> DrError:
+def _mask_error(secrets: Sequence[str], error: DrError) -> DrError:
     """Mask `secrets` in all texts of the error, where a service may have quoted them."""
     error.message = without(secrets, error.message)
     error.hint = without(secrets, error.hint)

@@ -2,8 +2,8 @@
 
 Methods that start with `start_`, `put_`, `create_`, `change_`, `recover_` or `delete_` send one
 request that changes something; all others only read. `AzureError` means that the request had no
-effect, `UnknownOutcome` that it may have had one. An implementation remembers nothing that a
-restart would lose.
+effect, `UnknownOutcome` that it may have had one. An implementation keeps no state that would be
+needed after a restart.
 """
 
 from __future__ import annotations
@@ -49,17 +49,17 @@ from drengine.model.restrictions import Restriction
 from drengine.model.secret import Secret
 
 AuthKind: TypeAlias = Literal["azure-cli", "environment", "managed-identity"]
-"""The ways to sign in; there is no search through further ones."""
+"""The sign-in methods. There is no fallback from one to another."""
 
 
 class Identity(Protocol):
-    """Who is signed in, and where."""
+    """The principal that is signed in, and its cloud, tenant and subscription."""
 
     async def groups(self) -> Sequence[str] | None:
         """Return the object ids of the principal's groups; None if they don't fit into a token."""
 
     async def warnings(self) -> Findings:
-        """Return what Azure would hold against this sign-in when it changes something."""
+        """Return warnings if Azure would refuse changes from this sign-in, such as without MFA."""
 
     async def whoami(self) -> CloudIdentity:
         """Return cloud, tenant, subscription and principal of the session.
@@ -72,9 +72,9 @@ class Identity(Protocol):
 
 
 class ManagedHsms(Protocol):
-    """The resource-manager side of Managed HSM (Microsoft.KeyVault/managedHSMs).
+    """The management plane of Managed HSM (Microsoft.KeyVault/managedHSMs).
 
-    A resource group in another subscription is named by its id, in arguments and in answers.
+    A resource group in another subscription is named by its id, in arguments and in results.
     """
 
     async def get(self, resource_group: str, name: str) -> HsmResource | None:
@@ -84,13 +84,13 @@ class ManagedHsms(Protocol):
         """Return every HSM of the session's subscription, and of those that `locate` found."""
 
     async def deleted(self) -> Sequence[DeletedHsm]:
-        """Return every soft-deleted HSM of the same subscriptions."""
+        """Return every soft-deleted HSM of the subscriptions that `all` covers."""
 
     async def survey(self) -> HsmSurvey:
-        """Return the HSMs of all subscriptions, deleted ones included, and what is unknown."""
+        """Return the live and deleted HSMs of all subscriptions, and what could not be read."""
 
     async def trace(self, name: str, resource_id: str = "", region: str = "") -> HsmTrace:
-        """Find out whether an HSM exists, is soft-deleted or is gone, in whatever subscription.
+        """Find out whether an HSM exists, is soft-deleted or is gone, in any subscription.
 
         Azure filters lists by permission, so an HSM that `all` and `deleted` lack may still exist.
         It is gone only if its name is available, if direct reads return 404, or if the caller may
@@ -117,7 +117,7 @@ class ManagedHsms(Protocol):
         """Whether the subscription has that resource group."""
 
     async def check_name(self, name: str) -> NameCheck:
-        """Ask whether the name is free in the whole cloud."""
+        """Check whether an HSM name is available in the whole cloud."""
 
     async def create_hsm(self, new: NewHsm) -> Operation:
         """PUT the resource."""
@@ -132,7 +132,7 @@ class ManagedHsms(Protocol):
         """Soft-delete the resource."""
 
     async def start_recover(self, deleted: DeletedHsm, tenant: str, sku: str) -> Operation:
-        """Bring a soft-deleted resource back, with its keys and roles."""
+        """Recover a soft-deleted HSM with its keys and roles."""
 
     async def start_purge(self, location: str, name: str, subscription: str = "") -> Operation:
         """Purge the soft-deleted resource; refused under purge protection."""
@@ -141,7 +141,8 @@ class ManagedHsms(Protocol):
 class Subscription(Protocol):
     """What the subscription offers, and what it contains besides HSMs and instances.
 
-    Who may create an HSM need not be allowed to read these: `NotAuthorized` is no fault here.
+    A principal that may create an HSM may lack permission to read these, so callers must expect
+    `NotAuthorized`.
     """
 
     async def hsm_offer(self) -> HsmOffer:
@@ -151,10 +152,10 @@ class Subscription(Protocol):
         """Return the geography of each region that the subscription sees, by its short name."""
 
     async def principal_of(self, identity: str) -> str | None:
-        """Return the object id of a user-assigned identity, None where it does not exist.
+        """Return the object id of a user-assigned identity; None if it doesn't exist.
 
         Parameters:
-            identity: its full resource id, in whatever subscription.
+            identity: its full resource id, in any subscription.
         """
 
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:
@@ -173,10 +174,10 @@ class Subscription(Protocol):
         """Return the rules that delete or archive blobs of the storage account with this id."""
 
     async def permissions(self, scope: str) -> Sequence[Permission]:
-        """Return what the roles of the signed-in principal allow on a group or resource, by id."""
+        """Return the signed-in principal's permissions on a resource group or resource, by id."""
 
     async def permissions_of(self, principal: str, scope: str) -> Sequence[Permission]:
-        """Return what the active roles of another principal, and of its groups, allow there."""
+        """Return the permissions on a scope from the active roles of a principal and its groups."""
 
     async def locks(self, subscription: str) -> Sequence[Restriction]:
         """Return the locks of a subscription, its resource groups and its resources."""
@@ -185,7 +186,7 @@ class Subscription(Protocol):
         """Return the deny assignments at, above and below a subscription."""
 
     async def has_extension(self, resource: str, kind: str) -> bool:
-        """Whether a resource has something of a kind that extends it, such as a lock.
+        """Whether a resource has an extension resource of this type, such as a lock.
 
         Parameters:
             resource: its full resource id.
@@ -193,11 +194,11 @@ class Subscription(Protocol):
         """
 
     async def who_deleted(self, resource: str, since: str) -> str:
-        """Return who last deleted a resource; empty where the activity log does not tell.
+        """Return who last deleted a resource; empty if the activity log doesn't show it.
 
         Parameters:
             resource: its full resource id.
-            since: UTC text.
+            since: a UTC timestamp.
         """
 
     async def hsm_deletions(self, since: str, *, everywhere: bool = False) -> Listing[HsmDeletion]:
@@ -208,18 +209,18 @@ class Subscription(Protocol):
         """
 
     async def outages(self, resource: str, since: str, until: str) -> Sequence[str]:
-        """Return the minutes in which a resource failed a tenth of its requests or more.
+        """Return the minutes in which at least a tenth of a resource's requests failed.
 
         Parameters:
             resource: its full resource id.
-            since, until: UTC texts.
+            since, until: UTC timestamps.
         """
 
     async def identities(self) -> Listing[str]:
         """Return the resource ids of the user-assigned identities."""
 
     async def blob_addresses(self, *, everywhere: bool = False) -> Listing[str]:
-        """Return the address of the blobs of each storage account, without a slash at its end."""
+        """Return the blob endpoint of each storage account, without a trailing slash."""
 
 
 class HsmData(Protocol):
@@ -237,10 +238,10 @@ class HsmData(Protocol):
     async def start_download(
         self, certificates: Sequence[bytes], required: int
     ) -> tuple[bytes, Operation]:
-        """POST /securitydomain/download: the domain, wrapped for these certificates (DER).
+        """POST /securitydomain/download: return the domain, wrapped for these certificates (DER).
 
-        On an HSM that is not activated this activates it. The domain is in this answer only,
-        and can be downloaded again, wrapped again, while the HSM lives.
+        This also activates an HSM that is not activated yet. Only this response contains the
+        domain, but it can be downloaded again, newly wrapped, for as long as the HSM exists.
         """
 
     async def start_backup(self, target: StorageTarget) -> Operation:
@@ -253,7 +254,7 @@ class HsmData(Protocol):
         """Tell whether the API version in use can check a restore beforehand."""
 
     async def start_restore_check(self, target: StorageTarget, folder: str) -> Operation | None:
-        """PUT /prerestore: the service's own check; None where the HSM has none."""
+        """PUT /prerestore: start the service's own restore check; None if the HSM has none."""
 
     async def keys(self) -> Sequence[KeyVersion]:
         """Return every version of every key, with public parts."""
@@ -262,19 +263,19 @@ class HsmData(Protocol):
         """Return the versions of one key with their attributes; none if it does not exist."""
 
     async def newest(self, key: str) -> KeyVersion | None:
-        """Return the newest version of one key, with its public part; None where there is none."""
+        """Return the newest version of a key with its public part; None if it doesn't exist."""
 
     async def version(self, key: str, version: str) -> KeyVersion | None:
-        """Return one version of a key, with its public part; None where there is none."""
+        """Return one version of a key with its public part; None if it doesn't exist."""
 
     async def key_names(self) -> Sequence[str]:
-        """Return the names of all keys (25 a request)."""
+        """Return the names of all keys. Each request returns 25 of them."""
 
     async def ask(self) -> None:
-        """Ask for one key, to see whether the HSM answers and lets this principal list keys.
+        """List one key, to check that the HSM responds and lets this principal list keys.
 
         Raises:
-            AzureError: it refused, which is an answer, too, or could not be reached.
+            AzureError: the HSM could not be reached, or it refused, which shows that it responds.
         """
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
@@ -286,28 +287,28 @@ class HsmData(Protocol):
         """
 
     async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
-        """POST a new version of an RSA key, with the type, length, uses and tags of the newest."""
+        """POST a version of an RSA key with the type, size, operations and tags of the newest."""
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:
-        """PATCH one version of a key: enabled, or disabled. Its other attributes stay."""
+        """Enable or disable one version of a key. Its other attributes are unchanged."""
 
     async def put_key_tags(self, key: str, version: str, tags: Mapping[str, str]) -> None:
-        """PATCH one version of a key: these replace all its tags. Its attributes stay."""
+        """Replace all tags of one version of a key. Its attributes are unchanged."""
 
     async def delete_key(self, key: str) -> str:
         """Soft-delete a key with all its versions; return until when it can be recovered."""
 
     async def purge_date(self, key: str) -> str | None:
-        """Return when a deleted key is purged, None where no deleted key has that name."""
+        """Return when a deleted key will be purged; None if no deleted key has that name."""
 
     async def recover_key(self, key: str) -> None:
-        """Bring a deleted key back, with all its versions."""
+        """Recover a soft-deleted key with all its versions."""
 
     async def change_key(self, kid: str, attributes: JsonObject) -> None:
-        """Change attributes of one key version: `enabled`, `nbf` or `exp`; the others stay."""
+        """Change `enabled`, `nbf` or `exp` of one key version. Other attributes are unchanged."""
 
     async def role_assignments(self, *keys: str) -> Sequence[RoleAssignment]:
-        """Return the role assignments of the whole HSM, and those of the keys that are named."""
+        """Return the role assignments of the whole HSM and of the given keys."""
 
     async def key_operations(self) -> Mapping[str, frozenset[str]]:
         """Return what each role may do with a key, such as "wrap", after its exclusions."""
@@ -317,10 +318,10 @@ class HsmData(Protocol):
         """Return the data actions of each role definition by its GUID, ignoring exclusions."""
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
-        """Create it; the same again is accepted (409 RoleAssignmentExists counts as done)."""
+        """Create a role assignment. A 409 RoleAssignmentExists counts as success."""
 
     async def settings(self) -> Mapping[str, str]:
-        """Return the HSM's settings by name; only the role Managed HSM Administrator may."""
+        """Return the HSM's settings by name. This needs the role Managed HSM Administrator."""
 
     async def put_setting(self, name: str, value: str) -> None:
         """Change one setting."""
@@ -351,16 +352,16 @@ class Vaults(Protocol):
         """Whether a principal may read, wrap and unwrap with the keys of a vault."""
 
     async def put_access(self, vault: Vault, principal: str) -> None:
-        """Let a principal read, wrap and unwrap; what else it may do stays."""
+        """Let a principal read, wrap and unwrap with a vault's keys, keeping its other access."""
 
     async def versions(self, vault: Vault, key: str) -> Sequence[KeyVersion]:
-        """Return the versions of a key, the oldest first; none if it does not exist.
+        """Return the versions of a key, the oldest first; none if the key doesn't exist.
 
-        A disabled one is without its public part.
+        A disabled version has no public part.
         """
 
     async def has_deleted(self, vault: Vault, key: str) -> bool:
-        """Whether a soft-deleted key has this name, which nothing else can take then."""
+        """Whether a soft-deleted key has this name, so that no new key can take it."""
 
     async def create_key(
         self,
@@ -390,13 +391,13 @@ class SqlKeys(Protocol):
     """The keys of a SQL Managed Instance or a server of SQL Database; `owner` is its full id."""
 
     async def keys(self, owner: str, /) -> Sequence[InstanceKey]:
-        """Return the key rows."""
+        """Return the key rows: the keys that are linked to the instance or server."""
 
     async def protector(self, owner: str, /) -> Protector:
         """Return the current protector; its thumbprint may only be in its key row."""
 
     async def put_key(self, owner: str, /, key_name: str, kid: str) -> Operation:
-        """Add a key row."""
+        """Link the key `kid` to the instance or server, as a key row named `key_name`."""
 
     async def put_protector(self, owner: str, /, key_name: str) -> Operation:
         """Make that key row the protector."""
@@ -412,10 +413,10 @@ class SqlInstances(SqlKeys, Protocol):
         """Return every instance of a subscription, by default of the session's."""
 
     async def get(self, instance: str) -> Instance | None:
-        """Return one instance."""
+        """Return an instance; None if it doesn't exist."""
 
     async def failover_groups(self, instances: Sequence[Instance]) -> Sequence[FailoverGroup]:
-        """Return the groups seen from the group and region of each instance, each id once."""
+        """Return the failover groups in each instance's resource group and region, each id once."""
 
     async def databases(self, instance: str) -> Sequence[Database]:
         """Return all databases, inaccessible ones included, each once."""
@@ -427,17 +428,17 @@ class SqlInstances(SqlKeys, Protocol):
         """Return the names of operations in progress on the instance."""
 
     async def losses(self, resource_group: str, since: str) -> Sequence[KeyLoss]:
-        """Return when databases of a group's instances lost their key, the oldest loss first.
+        """Return when the databases in a resource group lost their key, the oldest loss first.
 
-        The activity log has it 15 to 30 minutes later, or later still.
+        A loss appears in the activity log after 15 to 30 minutes, or even later.
 
         Parameters:
             resource_group: its id, or its name in the session's subscription.
-            since: UTC text.
+            since: a UTC timestamp.
         """
 
     async def backups(self, instance: Instance) -> Sequence[KeptBackup]:
-        """Return the backups of an instance's databases, also of those that were dropped."""
+        """Return the backups of an instance's databases, including dropped databases."""
 
     async def long_term_backups(
         self, subscription: str, location: str
@@ -448,39 +449,38 @@ class SqlInstances(SqlKeys, Protocol):
         """Return how long a database's backups are kept, in the form of `model.retention`."""
 
     async def protector_set(self, instance: str, since: str) -> str:
-        """Return when the protector was last set; empty where the activity log has no entry.
+        """Return when the protector was last set; empty if the activity log has no entry.
 
         Parameters:
-            since: UTC text; Azure keeps the log for 90 days.
+            since: a UTC timestamp. Azure keeps the log for 90 days.
         """
 
     def tries_keys(self) -> bool:
-        """Whether instances can be asked to try a key, and to check their databases again.
+        """Whether the SQL API version in use supports `start_validate` and `start_reevaluate`.
 
-        Older API versions of SQL have neither request. Which one is used is known once something
-        was read.
+        Older versions have neither request. The version in use is known only after the first read.
         """
 
     async def start_validate(self, instance: str, kid: str) -> Operation | None:
-        """Ask the instance itself whether it can use the key; None if it answered at once."""
+        """Ask the instance whether it can use the key; None if it confirmed that at once."""
 
     async def delete_key(self, instance: str, key_name: str) -> Operation:
-        """Remove a key row; the key itself stays where it is."""
+        """Remove a key row. The key itself remains in its HSM or vault."""
 
     async def start_reevaluate(self, instance: str) -> Operation | None:
         """Ask the instance to check its inaccessible databases again."""
 
     async def start_failover(self, seen: FailoverGroup, *, data_loss: bool) -> Operation | None:
-        """Make the region that sees a group as its secondary the primary; None if it is done.
+        """Fail a group over to its secondary region; None if that finished at once.
 
         Parameters:
-            seen: the group as that region shows it.
-            data_loss: whether the old primary is not waited for, and what it had not sent is lost.
+            seen: the group as read from the secondary region.
+            data_loss: don't wait for the old primary, and lose what it has not replicated yet.
         """
 
 
 class Consumers(SqlKeys, Protocol):
-    """What uses keys of an HSM beside SQL Managed Instances, in every readable subscription.
+    """The consumers of HSM keys other than SQL Managed Instances, in all readable subscriptions.
 
     Disk encryption sets, storage accounts and servers of SQL Database can be read and changed.
     `server` is the full resource id of such a server.
@@ -497,22 +497,22 @@ class Consumers(SqlKeys, Protocol):
         listing: ResourceListing | None = None,
         /,
     ) -> KeyUsers:
-        """Return what names the host of an HSM as the place of its key; use `find_users`.
+        """Return every resource that has a key on the HSM `host`. Call it through `find_users`.
 
         Resource Graph is searched in the whole tenant, and `subscriptions` are listed directly. A
-        managed instance that Resource Graph shows is among the consumers, as a candidate. What
-        can't be read is returned, not raised.
+        managed instance that Resource Graph finds is included as a candidate. Failed reads are
+        returned in the result, not raised.
 
         Parameters:
-            scopes: whether encryption scopes are listed, which Storage throttles early.
-            listing: that of an earlier result for the same subscriptions, to list nothing again.
+            scopes: whether to list encryption scopes, which Storage throttles early.
+            listing: from an earlier result for the same subscriptions, to avoid listing them again.
         """
 
     async def read(self, consumer: Consumer) -> Consumer | None:
-        """Return a consumer as it is now, None where it does not exist."""
+        """Return a consumer's current state; None if it doesn't exist."""
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
-        """Have a disk encryption set or a storage account use another key."""
+        """Switch a disk encryption set or a storage account to another key."""
 
     async def start_auto_rotation(self, server: str, key_name: str) -> Operation:
         """Turn on automatic rotation of a server's protector, which is this key row."""
@@ -525,10 +525,13 @@ class Consumers(SqlKeys, Protocol):
 
 
 class Storage(Protocol):
-    """Reading backup containers, deleting single blobs, and making tokens for them."""
+    """Reads backup containers, deletes single blobs, and creates SAS tokens."""
 
     async def list_blobs(self, target: StorageTarget, prefix: str) -> Sequence[BlobItem]:
-        """Return the blobs under `prefix`, ordered by name; with the operator's own rights."""
+        """Return the blobs under `prefix`, sorted by name.
+
+        The target's SAS is used if it allows listing; otherwise the operator's own permissions.
+        """
 
     async def list_folders(self, target: StorageTarget, prefix: str) -> Sequence[str]:
         """Return the top-level folder names that start with `prefix`, ordered by name."""
@@ -537,34 +540,35 @@ class Storage(Protocol):
         """Return the URLs of the containers of a storage account.
 
         Parameters:
-            address: of its blobs, as in `https://ACCOUNT.blob.core.windows.net`.
+            address: its blob endpoint, such as `https://ACCOUNT.blob.core.windows.net`.
         """
 
     async def refusal_of_sas(self, target: StorageTarget, *, any_counts: bool = False) -> str:
-        """Return why the storage does not take the SAS itself; empty if it does.
+        """Return why Storage rejects the target's SAS; empty if it accepts the SAS.
 
         Parameters:
-            any_counts: whether it may list, so that every refusal is one of the SAS.
+            any_counts: the SAS should allow listing, so any refusal counts, not only one of its
+                signature.
         """
 
     async def holds(self, container_url: str) -> Sequence[str]:
-        """Return what keeps a container's blobs unchanged; nothing if that may not be read.
+        """Return a container's immutability settings; none if they may not be read.
 
         Returns:
-            `immutability-policy`, `legal-hold`, `immutable-versions`: versions of its blobs
-            can have a policy each, and need not have one.
+            Any of `immutability-policy`, `legal-hold` and `immutable-versions`. The last means that
+            each blob version can have a policy, but need not have one.
         """
 
     async def delegated_sas(self, container_url: str, rights: str, now_ms: int) -> Secret:
-        """Return a SAS of the container, made with the operator's own sign-in.
+        """Return a user delegation SAS for the container, created with the operator's sign-in.
 
         Parameters:
-            rights: letters, as in `crdwl`.
-            now_ms: the engine's time; the token is valid from then on for a day.
+            rights: SAS permission letters, such as `crdwl`.
+            now_ms: the engine's time. The SAS is valid for at least a day from then.
         """
 
     async def delete_blob(self, target: StorageTarget, name: str) -> None:
-        """Delete one blob; one that is gone counts as deleted."""
+        """Delete one blob. A blob that doesn't exist counts as deleted."""
 
 
 class Resources(Protocol):
@@ -574,7 +578,7 @@ class Resources(Protocol):
         """Return a resource, None if it does not exist."""
 
     async def children(self, path: str) -> Sequence[dict[str, Any]]:
-        """Return a list, such as `ENDPOINT_ID/privateDnsZoneGroups`."""
+        """Return the child resources at a path, such as `ENDPOINT_ID/privateDnsZoneGroups`."""
 
     async def named(self, kind: str, name: str) -> Sequence[str]:
         """Return the ids of the tenant's readable resources of a type that have this name."""
@@ -601,7 +605,7 @@ class Resources(Protocol):
 
 
 class DatabaseRows(Protocol):
-    """Reading a known row through the database engine itself."""
+    """Reads known rows through the database engine itself."""
 
     async def canary(self, fqdn: str, database: str) -> str | None:
         """Return a digest of the canary rows; None if this session has no way to read rows.
@@ -612,7 +616,7 @@ class DatabaseRows(Protocol):
 
 
 class Operations(Protocol):
-    """Polling, re-attachable from the journal alone."""
+    """Polls long operations. The journal has all that is needed to resume polling."""
 
     async def poll(self, operation: Operation) -> OperationStatus:
         """Ask once for the state of the operation.
@@ -623,7 +627,7 @@ class Operations(Protocol):
 
 
 class Cloud(Protocol):
-    """Everything an action or observation may reach."""
+    """All Azure services that an action or observation may use."""
 
     identity: Identity
     hsms: ManagedHsms
@@ -639,7 +643,7 @@ class Cloud(Protocol):
 
     @property
     def consumers(self) -> Consumers:
-        """What uses keys of an HSM beside SQL Managed Instances."""
+        """The consumers of HSM keys other than SQL Managed Instances."""
 
     @property
     def resources(self) -> Resources:

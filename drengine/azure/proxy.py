@@ -16,10 +16,10 @@ _ENDS_THE_HOST: Final = re.compile(r"[/?#]")
 
 
 def proxy_url(address: str) -> str:
-    """Return the URL of a proxy. Without a scheme it is `http://`, as for `az` and `curl`.
+    """Return the URL of a proxy. The default scheme is `http://`, as for `az` and `curl`.
 
     Raises:
-        InputError: it is no address. The message doesn't repeat it: it may contain a password.
+        InputError: the address is invalid. The message omits it, because it may contain a password.
     """
     url = address if _SCHEME.match(address) else f"http://{address}"
     try:
@@ -43,15 +43,17 @@ def without_proxy_password(text: str, environ: Mapping[str, str] = os.environ) -
     """Return `text` without the password of any proxy that the environment names."""
     for name in environ:
         if name.lower().endswith("_proxy"):
-            for pattern in _patterns(environ[name]):
+            for pattern in _password_patterns(environ[name]):
                 text = re.sub(pattern, "•••", text, flags=re.IGNORECASE)
     return text
 
 
-def _patterns(address: str) -> Iterator[str]:
-    """Yield the forms in which libraries and programs repeat the password of a proxy."""
+def _password_patterns(address: str) -> Iterator[str]:
+    """Yield a pattern for each form in which libraries and programs repeat a proxy's password."""
     scheme = _SCHEME.match(address)
-    user, _, password = address[scheme.end() if scheme else 0 :].rpartition("@")[0].partition(":")
+    after_scheme = address[scheme.end() :] if scheme else address
+    user_info = after_scheme.rpartition("@")[0]
+    user, _, password = user_info.partition(":")
     if not password:
         return
     plain = unquote(password)
@@ -60,6 +62,7 @@ def _patterns(address: str) -> Iterator[str]:
         yield f"{after_user}{re.escape(form)}|{re.escape(form)}(?=@)"
     basic = base64.b64encode(f"{unquote(user)}:{plain}".encode(errors="replace"))
     yield re.escape(basic.decode())
-    # A URL parser takes what precedes a special character for the port, and quotes that.
-    if (start := _ENDS_THE_HOST.split(password)[0]) not in ("", password):
+    # A URL parser mistakes the part before a special character for the port, and quotes it.
+    start = _ENDS_THE_HOST.split(password)[0]
+    if start not in ("", password):
         yield f"{after_user}{re.escape(start)}|(?<='){re.escape(start)}(?=')"

@@ -1,8 +1,8 @@
-"""Record which requests were really sent, and what came of them.
+"""Record which requests were really sent, and their results.
 
-Whether a request may have had an effect is decided from this record, since libraries sometimes
-report a lost answer as a request that was never sent. Only request ids, digests and harmless
-parts of a URL are kept.
+This record decides whether a request may have had an effect, because libraries sometimes report a
+lost response as a request that was never sent. The exchanges that are passed on contain only
+request ids, digests and harmless parts of the URL.
 """
 
 from __future__ import annotations
@@ -35,24 +35,24 @@ QUERY_KEYS: Final = frozenset(
         "restype",
     }
 )
-"""Query keys that may be written down; everything else, a SAS above all, is left out."""
+"""The query keys that may be recorded. All others are left out, above all those of a SAS."""
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
 @dataclass(slots=True)
 class Flight:
-    """One physical request.
+    """One HTTP request on the wire, and its response.
 
     Attributes:
         changes: whether it is an authorised request that changes something.
         authorised: whether it carries a token or a signature.
-        left: whether a first byte of it may have left; False is a certainty.
-        status: 0 until a complete answer was read.
-        headers: of the answer, names in lower case.
-        body: of the answer.
-        wants_other_version: whether the API version was refused, and the next request has another.
-        ahead_ms: how far this host's clock was ahead of the answer's date, None without one.
+        left: whether its first byte may have been sent. If False, it certainly was not sent.
+        status: 0 until a complete response has been read.
+        headers: the response's headers, with names in lower case.
+        body: the response's body.
+        wants_other_version: whether the API version was refused, and the next request uses another.
+        ahead_ms: how far this host's clock was ahead of the response's date; None without a date.
     """
 
     method: str
@@ -68,17 +68,18 @@ class Flight:
 
 
 AnswerListener: TypeAlias = Callable[[Flight, float], None]
-"""Gets each flight that has ended, and the seconds that it took."""
+"""Called with each flight that has ended, and its duration in seconds."""
 
 
 @dataclass(slots=True)
 class Attempt:
-    """One try of an adapter, and the flights it took.
+    """One try of a read or a change, with all the flights that it needed.
 
     Attributes:
-        may_change: whether a changing request may leave in it, once.
-        by_post: whether its POSTs only read (wrapkey, a name check).
-        listing: whether it reads the pages of a list, each of which is asked for once.
+        what: describes the try in error messages.
+        may_change: whether it may send one request that changes something.
+        by_post: whether its POST requests only read (wrapkey, a name check).
+        listing: whether it reads the pages of a list, each of which may be requested only once.
     """
 
     what: str
@@ -92,11 +93,11 @@ class Attempt:
         return [flight for flight in self.flights if flight.changes]
 
     def answered(self) -> list[Flight]:
-        """Return the flights that were answered with what was asked for."""
+        """Return the flights that got a 2xx response."""
         return [flight for flight in self.flights if _OK <= flight.status < _REDIRECTS]
 
     def host(self) -> str:
-        """Return the host of the first authorised flight; the others have no other."""
+        """Return the host of the first authorised flight, to which later ones must go; or ""."""
         first = next((flight for flight in self.flights if flight.authorised), None)
         return "" if first is None else host_of(first.url)
 
@@ -114,7 +115,7 @@ _COLLECTORS: ContextVar[tuple[_Collector, ...]] = ContextVar("collectors", defau
 
 @contextmanager
 def attempting(attempt: Attempt) -> Iterator[Attempt]:
-    """Make `attempt` the one that the transport adds flights to."""
+    """Make the transport add the flights of this block to `attempt`."""
     token = _ATTEMPT.set(attempt)
     try:
         yield attempt
@@ -123,7 +124,7 @@ def attempting(attempt: Attempt) -> Iterator[Attempt]:
 
 
 def current_attempt() -> Attempt | None:
-    """Return the attempt in whose name requests are sent now."""
+    """Return the attempt that the current requests belong to; None outside `attempting`."""
     return _ATTEMPT.get()
 
 
@@ -134,9 +135,9 @@ def collect_exchanges(
     """Collect every exchange of the block, in the order in which they ended.
 
     Parameters:
-        client_request_id: what the changing request of the block carries as
-            `x-ms-client-request-id`, so that an intent can name it before it is sent.
-        before_change: called directly before a changing request leaves; an error stops it.
+        client_request_id: the `x-ms-client-request-id` for the block's changing request, so that
+            the journal can record it before the request is sent.
+        before_change: called just before a changing request is sent. If it raises, nothing is sent.
     """
     collector = _Collector([], client_request_id, before_change)
     token = _COLLECTORS.set((*_COLLECTORS.get(), collector))
@@ -147,16 +148,16 @@ def collect_exchanges(
 
 
 def add_exchange(exchange: Exchange) -> None:
-    """Hand `exchange` to every collector around."""
+    """Add `exchange` to every enclosing `collect_exchanges` block."""
     for collector in _COLLECTORS.get():
         collector.exchanges.append(exchange)
 
 
 def check_before_change() -> None:
-    """Ask every collector around whether a changing request may leave now.
+    """Call the `before_change` check of every enclosing `collect_exchanges` block.
 
     Raises:
-        DrError: it may not.
+        DrError: a check forbids sending the changing request now.
     """
     for collector in _COLLECTORS.get():
         if collector.before_change is not None:
@@ -164,7 +165,7 @@ def check_before_change() -> None:
 
 
 def chosen_request_id() -> str:
-    """Return the client request id that the innermost collector asks for, or an empty text."""
+    """Return the client request id of the innermost block that sets one; otherwise ""."""
     for collector in reversed(_COLLECTORS.get()):
         if collector.client_request_id:
             return collector.client_request_id
@@ -172,7 +173,8 @@ def chosen_request_id() -> str:
 
 
 def redacted_path(url: str) -> str:
-    """Return path and allow-listed query of `url`."""
+    """Return the path of `url`, with only the query parameters in `QUERY_KEYS`."""
     parts = urlsplit(url)
-    kept = [(k, v) for k, v in parse_qsl(parts.query) if k.lower() in QUERY_KEYS]
-    return f"{parts.path or '/'}?{urlencode(kept, safe='/$,')}" if kept else parts.path or "/"
+    path = parts.path or "/"
+    query = [(key, value) for key, value in parse_qsl(parts.query) if key.lower() in QUERY_KEYS]
+    return f"{path}?{urlencode(query, safe='/$,')}" if query else path

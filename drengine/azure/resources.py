@@ -27,13 +27,13 @@ _VERSIONS: Final = {
     "microsoft.network/networkinterfaces": "2024-05-01",
     "microsoft.network/virtualnetworks": "2024-05-01",
 }
-"""The API version of each resource type, which also holds for its children."""
+"""The API version of each resource type and of its child resources."""
 
 _ABSENT: Final = frozenset({"ResourceNotFound", "ParentResourceNotFound", "NotFound"})
 
 
 class ArmResources:
-    """`ports.Resources`."""
+    """Implements `ports.Resources`."""
 
     def __init__(self, documents: ArmDocuments, tenant: Tenant, resolver: Resolver) -> None:
         self._documents = documents
@@ -42,12 +42,12 @@ class ArmResources:
 
     async def get(self, resource: str) -> dict[str, Any] | None:
         return await self._documents.find(
-            f"reading {_label(resource)}", quote(resource), _version(resource), absent=_ABSENT
+            f"reading {_label(resource)}", quote(resource), _api_version(resource), absent=_ABSENT
         )
 
     async def children(self, path: str) -> Sequence[dict[str, Any]]:
         return await self._documents.list_all(
-            f"listing {_label(path)}", quote(path), _version(path)
+            f"listing {_label(path)}", quote(path), _api_version(path)
         )
 
     async def named(self, kind: str, name: str) -> Sequence[str]:
@@ -77,8 +77,10 @@ class ArmResources:
     async def _send(
         self, what: str, method: str, resource: str, body: JsonObject | None = None
     ) -> Operation | None:
-        answer = await self._documents.send(what, method, quote(resource), _version(resource), body)
-        return arm_operation(answer, resource, "") if answer.status_url else None
+        response = await self._documents.send(
+            what, method, quote(resource), _api_version(resource), body
+        )
+        return arm_operation(response, resource, "") if response.status_url else None
 
 
 def _label(resource: str) -> str:
@@ -86,6 +88,6 @@ def _label(resource: str) -> str:
     return resource.rpartition("/providers/")[2].partition("/")[2]
 
 
-def _version(resource: str) -> str:
+def _api_version(resource: str) -> str:
     kind = "/".join(resource.lower().rpartition("/providers/")[2].split("/")[:2])
     return _VERSIONS[kind]

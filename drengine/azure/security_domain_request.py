@@ -22,13 +22,16 @@ from drengine.errors import InputFileError
 def download_body(certificates: Sequence[bytes], required: int) -> dict[str, Any]:
     """Return the body of POST /securitydomain/download.
 
+    It follows recorded requests, which have no `kid` and `use` although the published model
+    requires them.
+
     Raises:
-        InputFileError: a certificate is not of an RSA key.
+        InputFileError: a certificate can't be parsed, or its key is not RSA.
     """
-    return {"certificates": [_jwk(der) for der in certificates], "required": required}
+    return {"certificates": [_certificate_jwk(der) for der in certificates], "required": required}
 
 
-def _jwk(der: bytes) -> dict[str, Any]:
+def _certificate_jwk(der: bytes) -> dict[str, Any]:
     try:
         key = x509.load_der_x509_certificate(der).public_key()
     except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):
@@ -39,15 +42,15 @@ def _jwk(der: bytes) -> dict[str, Any]:
     return {
         "kty": "RSA",
         "key_ops": ["verify", "encrypt", "wrapKey"],
-        "n": to_base64url(_bytes_of(numbers.n)),
-        "e": to_base64url(_bytes_of(numbers.e)),
+        "n": to_base64url(_int_to_bytes(numbers.n)),
+        "e": to_base64url(_int_to_bytes(numbers.e)),
         "x5c": [base64.b64encode(der).decode("ascii")],
-        # The service's own field; SHA-1 names the certificate here and guards nothing.
+        # The service expects this field. SHA-1 only identifies the certificate; it secures nothing.
         "x5t": to_base64url(hashlib.sha1(der, usedforsecurity=False).digest()),
         "x5t#S256": to_base64url(hashlib.sha256(der).digest()),
         "alg": "RSA-OAEP-256",
     }
 
 
-def _bytes_of(number: int) -> bytes:
+def _int_to_bytes(number: int) -> bytes:
     return number.to_bytes((number.bit_length() + 7) // 8, "big")

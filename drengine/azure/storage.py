@@ -7,7 +7,7 @@ takes to start.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from email.utils import parsedate_to_datetime
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
@@ -35,14 +35,14 @@ from drengine.model.secret import Secret
 
 _SCOPE: Final = "https://storage.azure.com/.default"
 _VERSION: Final = "2021-12-02"
-_FOLDERS: Final = "/"
+_FOLDER_DELIMITER: Final = "/"
 _NOT_FOUND: Final = 404
 _HOLDS: Final = {
     "x-ms-has-immutability-policy": "immutability-policy",
     "x-ms-has-legal-hold": "legal-hold",
     "x-ms-immutable-storage-with-versioning-enabled": "immutable-versions",
 }
-"""Headers of Get Container Properties that name what keeps its blobs unchanged."""
+"""The headers of Get Container Properties that report an immutability setting."""
 
 _BAD_SIGNATURE: Final = (
     "AuthenticationFailed",
@@ -50,19 +50,19 @@ _BAD_SIGNATURE: Final = (
     "KeyBasedAuthenticationNotPermitted",
 )
 
-Listing = list[ET.Element]
+_Pages = list[ET.Element]
 
 
 class BlobStorage:
-    """`ports.Storage`: with the operator's own rights, or with the SAS of the target.
+    """Implements `ports.Storage`, with the target's SAS or the operator's own permissions.
 
-    A SAS that was made for the HSM need not allow listing: where it does not, the
-    operator's own rights decide.
+    A SAS that was created for the HSM may not allow listing. The operator's permissions are used
+    then.
     """
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
-        self._made: dict[bool, AsyncPipelineClient[HttpRequest, AsyncHttpResponse]] = {}
+        self._clients: dict[bool, AsyncPipelineClient[HttpRequest, AsyncHttpResponse]] = {}
         self._delegated: dict[tuple[str, str], Delegation] = {}
         self._keys: dict[str, tuple[ET.Element, int]] = {}
         self._delegating = asyncio.Lock()
@@ -70,38 +70,43 @@ class BlobStorage:
     async def list_blobs(self, target: StorageTarget, prefix: str) -> Sequence[BlobItem]:
         """Return the blobs under `prefix`, ordered by name."""
         what = f"listing {target.container_url}/{prefix}"
-        found = await self._read(target, what, prefix, delimiter="")
-        blobs = (item for page in found for item in page.iterfind("Blobs/Blob"))
-        return sorted((_blob(item) for item in blobs), key=lambda blob: blob.name)
+        pages = await self._list_container(target, what, prefix, delimiter="")
+        blobs = (blob for page in pages for blob in page.iterfind("Blobs/Blob"))
+        return sorted((_parse_blob(blob) for blob in blobs), key=lambda blob: blob.name)
 
     async def list_folders(self, target: StorageTarget, prefix: str) -> Sequence[str]:
-        """Return the folders under `prefix`, ordered; an HSM's name in it matches in any case."""
+        """Return the sorted folders that start with `prefix`. An HSM's name may have any case."""
         what = f"listing the folders of {target.container_url}"
-        # The service compares prefixes by case, and a folder may have the capitals of its HSM.
-        sent = FOLDER_START if prefix.startswith(FOLDER_START) else prefix
-        found = await self._read(target, what, sent, delimiter=_FOLDERS)
-        items = (item for page in found for item in page.iterfind("Blobs/BlobPrefix"))
-        names = ((item.findtext("Name") or "").rstrip("/") for item in items)
-        return sorted(
-            (one for one in names if one.lower().startswith(prefix.lower())), key=str.lower
-        )
+        # The service compares prefixes case-sensitively, and a folder may have its HSM's capitals.
+        sent_prefix = FOLDER_START if prefix.startswith(FOLDER_START) else prefix
+        pages = await self._list_container(target, what, sent_prefix, delimiter=_FOLDER_DELIMITER)
+        folders = (folder for page in pages for folder in page.iterfind("Blobs/BlobPrefix"))
+        names = ((folder.findtext("Name") or "").rstrip("/") for folder in folders)
+        matching = (name for name in names if name.lower().startswith(prefix.lower()))
+        return sorted(matching, key=str.lower)
 
     async def containers(self, address: str) -> Sequence[str]:
-        target, query = StorageTarget(f"{address}/"), {"comp": "list"}
+        target = StorageTarget(f"{address}/")
+        query = {"comp": "list"}
         pages = await self._pipeline.read(
             f"listing the containers of {address}",
-            lambda: self._pages(target, query, with_sas=False, of="Containers"),
+            lambda: self._read_pages(target, query, with_sas=False, list_tag="Containers"),
         )
-        names = (item.findtext("Name") for page in pages for item in page.iterfind("*/Container"))
+        names = (
+            container.findtext("Name")
+            for page in pages
+            for container in page.iterfind("*/Container")
+        )
         return [f"{address}/{name}" for name in names if name]
 
     async def refusal_of_sas(self, target: StorageTarget, *, any_counts: bool = False) -> str:
-        """Return why the storage does not take the SAS itself; empty if it does.
+        """Return why Storage rejects the target's SAS; empty if it accepts the SAS.
 
-        That a right is lacking, or that a firewall is in between, says nothing of its signature.
+        A missing permission or a firewall says nothing about the signature, so by default it
+        doesn't count.
 
         Parameters:
-            any_counts: whether it may list, so that every refusal is one of the SAS.
+            any_counts: the SAS should allow listing, so any refusal counts.
         """
         query = {"restype": "container", "comp": "list", "maxresults": "1"}
         what = f"trying the SAS of {target.container_url}"
@@ -116,7 +121,8 @@ class BlobStorage:
 
     async def holds(self, container_url: str) -> Sequence[str]:
         request = HttpRequest("GET", f"{container_url}?restype=container")
-        what, client = f"reading the properties of {container_url}", self._client(with_sas=False)
+        what = f"reading the properties of {container_url}"
+        client = self._client(with_sas=False)
         try:
             response = await self._pipeline.read(what, lambda: client.send_request(request))
         except AzureError as error:
@@ -131,12 +137,13 @@ class BlobStorage:
         ]
 
     async def delete_blob(self, target: StorageTarget, name: str) -> None:
-        """Delete one blob, with its snapshots; one that is gone counts as deleted."""
+        """Delete one blob with its snapshots. A blob that doesn't exist counts as deleted."""
         url = f"{target.container_url}/{quote(name)}"
         if target.sas is not None:
             url += f"?{sas_text(target)}"
         request = HttpRequest("DELETE", url, headers={"x-ms-delete-snapshots": "include"})
-        client, what = self._client(with_sas=target.sas is not None), f"deleting the blob {name}"
+        client = self._client(with_sas=target.sas is not None)
+        what = f"deleting the blob {name}"
         secrets = [sas_text(target)] if target.sas is not None else []
         try:
             await self._pipeline.send(what, lambda: client.send_request(request), secrets=secrets)
@@ -145,83 +152,100 @@ class BlobStorage:
                 raise
 
     async def delegated_sas(self, container_url: str, rights: str, now_ms: int) -> Secret:
-        """Return a SAS made with the operator's own sign-in, valid for half a day at least.
+        """Return a user delegation SAS that is valid for at least `RENEWED_MS`.
 
-        Source: Get User Delegation Key (POST ?restype=service&comp=userdelegationkey).
+        It needs no account key, and never allows more than the operator's role. The Blob service
+        issues a temporary key (Get User Delegation Key), and the SAS is signed here. Both are kept
+        only in memory. That a real Managed HSM accepts such a SAS is an assumption: no recording
+        shows it.
 
         Raises:
-            NotAuthorized: the operator may not; the hint names the role.
+            NotAuthorized: the operator lacks permission. The hint names the role.
         """
-        async with self._delegating:  # parallel checks of the storage share one
-            known = self._delegated.get((container_url, rights))
-            if known is None or not known.serves(now_ms):
-                known = await self._delegate(container_url, rights, now_ms)
-                self._delegated[container_url, rights] = known
-        return known.sas
+        async with self._delegating:  # parallel checks of the storage share one SAS
+            delegation = self._delegated.get((container_url, rights))
+            if delegation is None or not delegation.serves(now_ms):
+                delegation = await self._delegate(container_url, rights, now_ms)
+                self._delegated[container_url, rights] = delegation
+        return delegation.sas
 
     async def _delegate(self, container_url: str, rights: str, now_ms: int) -> Delegation:
         what = f"making a SAS of {container_url} with your sign-in"
         account = urlsplit(container_url).netloc
-        if account in self._keys:  # one key signs the tokens of every use
-            answer, made_ms = self._keys[account]
-            made = delegation_of(container_url, answer, rights, made_ms)
-            if made.serves(now_ms):
-                return made
+        if account in self._keys:  # one key signs every SAS of the account
+            key_document, issued_ms = self._keys[account]
+            delegation = delegation_of(container_url, key_document, rights, issued_ms)
+            if delegation.serves(now_ms):
+                return delegation
 
-        async def asked() -> Delegation:
-            answer = await self._delegation_key(container_url, now_ms)
-            made = delegation_of(container_url, answer, rights, now_ms)
-            self._keys[account] = answer, now_ms
-            return made
+        async def sign_with_new_key() -> Delegation:
+            key_document = await self._delegation_key(container_url, now_ms)
+            delegation = delegation_of(container_url, key_document, rights, now_ms)
+            self._keys[account] = key_document, now_ms
+            return delegation
 
         try:
-            return await self._pipeline.read(what, asked, by_post=True)
+            return await self._pipeline.read(what, sign_with_new_key, by_post=True)
         except NotAuthorized as error:
             error.hint = role_advice(container_url)
             raise
 
     async def _delegation_key(self, container_url: str, now_ms: int) -> ET.Element:
-        account = urlsplit(container_url)._replace(path="/", query=KEY_QUERY).geturl()
-        request = HttpRequest("POST", account, content=key_request(now_ms))
+        key_url = urlsplit(container_url)._replace(path="/", query=KEY_QUERY).geturl()
+        request = HttpRequest("POST", key_url, content=key_request(now_ms))
         request.headers["content-type"] = "application/xml"
         response = await self._client(with_sas=False).send_request(request)
-        return _parsed(response.content)
+        return _parse_xml(response.content)
 
-    async def _read(
+    async def _list_container(
         self, target: StorageTarget, what: str, prefix: str, *, delimiter: str
-    ) -> Listing:
+    ) -> _Pages:
+        """Return all pages of a blob listing; try the target's SAS first, if it has one."""
         query = {"restype": "container", "comp": "list"}
-        query |= {"prefix": prefix} if prefix else {}
-        query |= {"delimiter": delimiter} if delimiter else {}
+        if prefix:
+            query["prefix"] = prefix
+        if delimiter:
+            query["delimiter"] = delimiter
         if target.sas is not None:
             try:
                 return await self._pipeline.read(
-                    what, lambda: self._pages(target, query, with_sas=True)
+                    what, lambda: self._read_pages(target, query, with_sas=True)
                 )
             except NotAuthorized:
                 pass  # the operator may list where the HSM's SAS may not
-        return await self._pipeline.read(what, lambda: self._pages(target, query, with_sas=False))
+        return await self._pipeline.read(
+            what, lambda: self._read_pages(target, query, with_sas=False)
+        )
 
-    async def _pages(
-        self, target: StorageTarget, query: dict[str, str], *, with_sas: bool, of: str = "Blobs"
-    ) -> Listing:
-        pages: Listing = []
-        client, rest = self._client(with_sas=with_sas), f"&{sas_text(target)}" if with_sas else ""
-        marker, seen = "", {""}
+    async def _read_pages(
+        self,
+        target: StorageTarget,
+        query: dict[str, str],
+        *,
+        with_sas: bool,
+        list_tag: str = "Blobs",
+    ) -> _Pages:
+        """Return all pages of a listing, each of which must have the XML element `list_tag`."""
+        pages: _Pages = []
+        client = self._client(with_sas=with_sas)
+        sas_suffix = f"&{sas_text(target)}" if with_sas else ""
+        marker = ""
+        seen_markers = {""}
         while marker or not pages:
-            text = urlencode(query | ({"marker": marker} if marker else {})) + rest
+            page_query = query | {"marker": marker} if marker else query
+            query_text = urlencode(page_query) + sas_suffix
             response = await client.send_request(
-                HttpRequest("GET", f"{target.container_url}?{text}")
+                HttpRequest("GET", f"{target.container_url}?{query_text}")
             )
-            pages.append(_listing(response.content, of))
+            pages.append(_parse_page(response.content, list_tag))
             marker = pages[-1].findtext("NextMarker") or ""
-            _check_marker(target.container_url, marker, seen)
+            _check_marker(target.container_url, marker, seen_markers)
         return pages
 
     def _client(self, *, with_sas: bool) -> AsyncPipelineClient[HttpRequest, AsyncHttpResponse]:
-        if with_sas not in self._made:
+        if with_sas not in self._clients:
             bearer = AsyncBearerTokenCredentialPolicy(self._pipeline.credential, _SCOPE)
-            self._made[with_sas] = AsyncPipelineClient(
+            self._clients[with_sas] = AsyncPipelineClient(
                 "",
                 transport=self._pipeline.transport,
                 policies=[
@@ -231,33 +255,33 @@ class BlobStorage:
                     *([] if with_sas else [bearer]),
                 ],
             )
-        return self._made[with_sas]
+        return self._clients[with_sas]
 
 
-def _check_marker(container_url: str, marker: str, seen: set[str]) -> None:
-    """Refuse a page that was read already, and too many pages."""
+def _check_marker(container_url: str, marker: str, seen_markers: set[str]) -> None:
+    """Add the next page's marker to `seen_markers`; raise if it repeats or there are too many."""
     if not marker:
         return
-    if marker in seen:
+    if marker in seen_markers:
         raise AzureError(
             f"listing {container_url}: its pages lead back to one that was read; "
             "what it holds is not known",
             transient=True,
         )
-    if len(seen) >= MAX_PAGES:
+    if len(seen_markers) >= MAX_PAGES:
         raise AzureError(
             f"listing {container_url}: it has more than {MAX_PAGES} pages; what it holds is not"
             " known",
             hint="name a container of its own for the backups, or the folder itself",
         )
-    seen.add(marker)
+    seen_markers.add(marker)
 
 
-def _parsed(body: bytes) -> ET.Element:
-    """Return the document that a body holds.
+def _parse_xml(body: bytes) -> ET.Element:
+    """Parse an XML body.
 
     Raises:
-        TypeError: it is not one.
+        TypeError: the body is not UTF-8 XML, or declares a document type.
     """
     try:
         text = body.decode("utf-8-sig")
@@ -271,34 +295,29 @@ def _parsed(body: bytes) -> ET.Element:
         raise TypeError("the body is not XML") from error
 
 
-def _listing(body: bytes, of: str) -> ET.Element:
-    """Return the listing that a body holds; raises TypeError where it is not one."""
-    found = _parsed(body)
-    if found.find(of) is None:
+def _parse_page(body: bytes, list_tag: str) -> ET.Element:
+    """Parse a page of a listing; raise `TypeError` if it lacks the element `list_tag`."""
+    page = _parse_xml(body)
+    if page.find(list_tag) is None:
         raise TypeError("the body is not a listing")
-    return found
+    return page
 
 
-def _blob(item: ET.Element) -> BlobItem:
-    text = dict(_texts(item))
-    size = text.get("Content-Length", "")
+def _parse_blob(blob: ET.Element) -> BlobItem:
+    properties = {child.tag: child.text or "" for child in blob.iterfind("Properties/*")}
+    size = properties.get("Content-Length", "")
     return BlobItem(
-        name=item.findtext("Name") or "",
+        name=blob.findtext("Name") or "",
         size=int(size) if size.isdecimal() else 0,
-        etag=text.get("Etag", "").strip('"'),
-        modified_ms=_http_ms(text.get("Last-Modified", "")),
-        archived=text.get("AccessTier", "").lower() == "archive",
+        etag=properties.get("Etag", "").strip('"'),
+        modified_ms=_http_ms(properties.get("Last-Modified", "")),
+        archived=properties.get("AccessTier", "").lower() == "archive",
     )
 
 
 def _http_ms(text: str) -> int:
-    """Return the milliseconds of a date as HTTP writes it, 0 for another text."""
+    """Convert an HTTP date to epoch milliseconds; 0 if the text is not a date."""
     try:
         return int(parsedate_to_datetime(text).timestamp() * 1000)
     except (TypeError, ValueError):
         return 0
-
-
-def _texts(item: ET.Element) -> Iterator[tuple[str, str]]:
-    for found in item.iterfind("Properties/*"):
-        yield found.tag, found.text or ""

@@ -32,7 +32,7 @@ _EXTENSIONS: Final = {
     _LOCKS: "2020-05-01",
     "Microsoft.Insights/diagnosticSettings": "2021-05-01-preview",
 }
-"""Kind of extension -> the version of its API."""
+"""The API version of each type of extension resource."""
 
 _METRICS_API: Final = "2018-01-01"
 _FAILED_PERCENT: Final = 90
@@ -43,22 +43,22 @@ _WRITE_BLOBS: Final = (
     "b7e6dc6d-f1e8-4753-8033-0f276bb0955b",  # Storage Blob Data Owner
 )
 _PERIOD: Final = re.compile(r"(?:(\d+)\.)?(\d+):(\d+):(\d+)")  # days.hours:minutes:seconds
-_ACCOUNT: Final = """resources
+_ACCOUNT_QUERY: Final = """resources
 | where type == 'microsoft.storage/storageaccounts'
 | where name == '{}'
 | project id, name, subscriptionId
 | order by id asc"""
-_REGION: Final = (
+_REGION_QUERY: Final = (
     "resources | where type =~ '{}' | where name =~ '{}' | project id, location | order by id asc"
 )
 _PROVIDER: Final = "Microsoft.KeyVault"
 _HSMS: Final = "managedhsms"
 _ABSENT: Final = frozenset({"ResourceNotFound", "ResourceGroupNotFound"})
-"""Codes of a 404 that say that an identity is not there."""
+"""Codes of a 404 that mean that an identity doesn't exist."""
 
 
 class ArmSubscription:
-    """`ports.Subscription`; lists cover the subscriptions of `Tenant.listed`."""
+    """Implements `ports.Subscription`. Lists cover the subscriptions of `Tenant.listed`."""
 
     def __init__(self, documents: ArmDocuments, tenant: Tenant) -> None:
         self._documents = documents
@@ -69,32 +69,38 @@ class ArmSubscription:
     async def hsm_offer(self) -> HsmOffer:
         what = f"reading the registration of {_PROVIDER}"
         path = f"{self._path}/providers/{_PROVIDER}"
-        return offer_of(await self._documents.get(what, path, _PROVIDERS_API))
+        return parse_hsm_offer(await self._documents.get(what, path, _PROVIDERS_API))
 
     async def geographies(self) -> Mapping[str, str]:
-        what, path = "listing the regions of the subscription", f"{self._path}/locations"
+        what = "listing the regions of the subscription"
+        path = f"{self._path}/locations"
         return geographies_of(await self._documents.list_all(what, path, _RESOURCES_API))
 
     async def principal_of(self, identity: str) -> str | None:
-        what, path = f"reading the identity {identity}", quote(identity)
-        found = await self._documents.find(what, path, _IDENTITY_API, absent=_ABSENT)
-        return None if found is None else _principal_in(found)
+        what = f"reading the identity {identity}"
+        doc = await self._documents.find(what, quote(identity), _IDENTITY_API, absent=_ABSENT)
+        if doc is None:
+            return None
+        return str((doc.get("properties") or {}).get("principalId") or "")
 
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:
         """Whether a role in the account's subscription lets a principal write to a container.
 
-        An assignment at a resource group counts: which one the account is in is not checked.
+        An assignment on any resource group counts: the account's own group is not checked.
         """
         what = f"listing the roles of the identity {principal}"
-        path = f"{await self._scope_of(container_url)}/providers/Microsoft.Authorization"
-        path += "/roleAssignments"
+        scope = await self._subscription_of_container(container_url)
+        path = f"{scope}/providers/Microsoft.Authorization/roleAssignments"
         odata_filter = f"assignedTo('{principal}')"
-        found = await self._documents.list_all(
+        assignments = await self._documents.list_all(
             what, path, _ASSIGNMENTS_API, odata_filter=odata_filter
         )
-        return any(allows_writing(one.get("properties") or {}, container_url) for one in found)
+        return any(
+            allows_writing(assignment.get("properties") or {}, container_url)
+            for assignment in assignments
+        )
 
-    async def _scope_of(self, container_url: str) -> str:
+    async def _subscription_of_container(self, container_url: str) -> str:
         """Return the subscription of a container's account; the session's if that is not known."""
         with suppress(AzureError):
             if account := await self.storage_account(urlsplit(container_url).netloc.split(".")[0]):
@@ -102,26 +108,28 @@ class ArmSubscription:
         return self._path
 
     async def region_of(self, kind: str, name: str) -> str:
-        rows = await self._tenant.query(f"searching for {name}", _REGION.format(kind, name))
+        rows = await self._tenant.query(f"searching for {name}", _REGION_QUERY.format(kind, name))
         return region_key(str(rows[0]["location"])) if rows else ""
 
     async def storage_account(self, name: str) -> StorageAccount | None:
         listing = await self._storage_accounts(dict, everywhere=False)
         for doc in listing.entries:
             if str(doc.get("name", "")).lower() == name.lower():
-                return storage_account_of(doc)
+                return parse_storage_account(doc)
         if re.fullmatch(r"[\w-]+", name):  # it becomes part of a query
-            what, query = f"searching for the storage account {name}", _ACCOUNT.format(name.lower())
+            what = f"searching for the storage account {name}"
+            query = _ACCOUNT_QUERY.format(name.lower())
             for row in await self._tenant.query(what, query):
                 what = f"reading the storage account {name}"
                 doc = await self._documents.get(what, quote(row["id"]), _STORAGE_API)
-                return storage_account_of(doc)
+                return parse_storage_account(doc)
         listing.require_all()  # it may be in a subscription that could not be read
         return None
 
     async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
         what = f"reading the lifecycle rules of {account.rpartition('/')[2]}"
-        path, absent = f"{quote(account)}/managementPolicies/default", ("ManagementPolicyNotFound",)
+        path = f"{quote(account)}/managementPolicies/default"
+        absent = ("ManagementPolicyNotFound",)
         policy = await self._documents.find(what, path, _STORAGE_API, absent=absent)
         return expiring_rules(policy or {})
 
@@ -138,15 +146,16 @@ class ArmSubscription:
     async def _storage_accounts(
         self, parse: Callable[[dict[str, Any]], T], *, everywhere: bool
     ) -> Listing[T]:
-        what, kind = "listing the storage accounts", "Microsoft.Storage/storageAccounts"
+        what = "listing the storage accounts"
+        kind = "Microsoft.Storage/storageAccounts"
         return await self._tenant.search(what, kind, _STORAGE_API, parse, everywhere=everywhere)
 
     async def outages(self, resource: str, since: str, until: str) -> Sequence[str]:
-        """Return the minutes in which a resource failed a tenth of its requests or more.
+        """Return the minutes in which at least a tenth of a resource's requests failed.
 
         Source: the metric Availability; a minute without requests has no value.
         """
-        found = await self._documents.get(
+        metrics = await self._documents.get(
             f"reading the availability of {resource.rsplit('/', 1)[-1]}",
             f"{resource}/providers/Microsoft.Insights/metrics",
             _METRICS_API,
@@ -155,7 +164,7 @@ class ArmSubscription:
             interval="PT1M",
             timespan=f"{since}/{until}",
         )
-        return failed_minutes(found)
+        return failed_minutes(metrics)
 
     async def identities(self) -> Listing[str]:
         what = "listing the user-assigned identities"
@@ -172,7 +181,7 @@ class ArmSubscription:
         what = f"asking whether a policy forbids the Managed HSM {new.name}"
         group = quote(group_id(self._subscription, new.resource_group))
         path = f"{group}/providers/Microsoft.PolicyInsights/checkPolicyRestrictions"
-        return denying(await self._documents.ask(what, path, _POLICIES_API, question))
+        return denying_assignments(await self._documents.ask(what, path, _POLICIES_API, question))
 
     async def permissions(self, scope: str) -> Sequence[Permission]:
         return await self._tenant.permissions(scope)
@@ -181,46 +190,50 @@ class ArmSubscription:
         what = f"reading the roles of {principal} on {scope}"
         path = f"{quote(scope)}/providers/Microsoft.Authorization/roleAssignments"
         read = partial(self._documents.list_all, what, path, _ASSIGNMENTS_API)
-        listed = [*await read(odata_filter=f"principalId eq '{principal}'")]
+        assignments = [*await read(odata_filter=f"principalId eq '{principal}'")]
         try:  # this adds the roles of a user's groups, but doesn't take a group's id
-            listed += await read(odata_filter=f"assignedTo('{principal}')")
+            assignments += await read(odata_filter=f"assignedTo('{principal}')")
         except AzureError as error:
-            if error.transient or not listed:
+            if error.transient or not assignments:
                 raise
-        found: list[Permission] = []
-        below, assigned = f"{scope.lower()}/", [one["properties"] for one in listed]
+        below_scope = f"{scope.lower()}/"
+        assignment_properties = [assignment["properties"] for assignment in assignments]
         roles = {
-            x["roleDefinitionId"] for x in assigned if not x["scope"].lower().startswith(below)
+            properties["roleDefinitionId"]
+            for properties in assignment_properties
+            if not properties["scope"].lower().startswith(below_scope)
         }
+        permissions: list[Permission] = []
         for role in sorted(roles):
             definition = await self._documents.find(
                 what, quote(role), _ASSIGNMENTS_API, absent=frozenset()
             )
-            found += map(
-                permission_of, definition["properties"]["permissions"] if definition else ()
-            )
-        return found
+            if definition:
+                permissions += map(permission_of, definition["properties"]["permissions"])
+        return permissions
 
     async def locks(self, subscription: str) -> Sequence[Restriction]:
-        what, path = "listing the locks", f"/subscriptions/{subscription}/providers/{_LOCKS}"
-        found = await self._documents.list_all(what, path, _EXTENSIONS[_LOCKS])
-        return [lock for lock in map(lock_of, found) if lock]
+        what = "listing the locks"
+        path = f"/subscriptions/{subscription}/providers/{_LOCKS}"
+        docs = await self._documents.list_all(what, path, _EXTENSIONS[_LOCKS])
+        return [lock for lock in map(parse_lock, docs) if lock]
 
     async def deny_assignments(self, subscription: str) -> Sequence[Restriction]:
         path = f"/subscriptions/{subscription}/providers/Microsoft.Authorization/denyAssignments"
         what = "listing the deny assignments"
-        return await self._documents.collect(what, path, _ASSIGNMENTS_API, deny_assignment_of)
+        return await self._documents.collect(what, path, _ASSIGNMENTS_API, parse_deny_assignment)
 
     async def has_extension(self, resource: str, kind: str) -> bool:
-        what, path = f"listing {kind} of {resource}", f"{quote(resource)}/providers/{kind}"
+        what = f"listing {kind} of {resource}"
+        path = f"{quote(resource)}/providers/{kind}"
         return bool(await self._documents.list_all(what, path, _EXTENSIONS[kind]))
 
     async def who_deleted(self, resource: str, since: str) -> str:
         what = f"reading in the activity log who deleted {resource}"
         odata_filter = f"eventTimestamp ge '{since}' and resourceUri eq '{resource}'"
         path = f"/subscriptions/{part_of_id(resource, 'subscriptions')}/{ACTIVITY}"
-        found = await self._documents.list_all(what, path, ACTIVITY_API, odata_filter=odata_filter)
-        return deleter_in(found)
+        events = await self._documents.list_all(what, path, ACTIVITY_API, odata_filter=odata_filter)
+        return last_deleter(events)
 
     async def hsm_deletions(self, since: str, *, everywhere: bool = False) -> Listing[HsmDeletion]:
         events = await self._tenant.search(
@@ -243,12 +256,12 @@ def _blob_address(account: Mapping[str, Any]) -> str:
     return str(endpoints.get("blob") or "").rstrip("/")
 
 
-def deleter_in(entries: Iterable[Mapping[str, Any]]) -> str:
-    """Return who made the last delete in the activity log, empty where there is none."""
+def last_deleter(entries: Iterable[Mapping[str, Any]]) -> str:
+    """Return who made the last delete in these activity log entries; empty if no one did."""
     deletes = [
-        (str(one.get("eventTimestamp") or ""), str(one.get("caller") or ""))
-        for one in entries
-        if str((one.get("operationName") or {}).get("value") or "").lower().endswith("/delete")
+        (str(event.get("eventTimestamp") or ""), str(event.get("caller") or ""))
+        for event in entries
+        if str((event.get("operationName") or {}).get("value") or "").lower().endswith("/delete")
     ]
     return max(deletes, default=("", ""))[1]
 
@@ -256,62 +269,65 @@ def deleter_in(entries: Iterable[Mapping[str, Any]]) -> str:
 def deletions_in(entries: Iterable[Mapping[str, Any]]) -> list[HsmDeletion]:
     """Return the last deletion of each HSM in the activity log, the newest first.
 
-    A deletion has an entry when it begins, and another when it ends: the first one counts.
+    A deletion has one entry when it starts and another when it ends. The start is preferred.
     """
-    last: dict[str, tuple[bool, str, HsmDeletion]] = {}
-    for one in entries:
-        operation = str((one.get("operationName") or {}).get("value") or "").lower()
-        status = str((one.get("status") or {}).get("value") or "").lower()
+    best: dict[str, tuple[tuple[bool, str], HsmDeletion]] = {}
+    for event in entries:
+        operation = str((event.get("operationName") or {}).get("value") or "").lower()
+        status = str((event.get("status") or {}).get("value") or "").lower()
         if not operation.endswith(f"/{_HSMS}/delete") or status == "failed":
             continue
-        at, resource = str(one.get("eventTimestamp") or ""), str(one.get("resourceId") or "")
-        found = HsmDeletion(resource, at, str(one.get("caller") or ""))
-        key, rank = resource.lower(), (status == "started", at)
-        if key not in last or rank > last[key][:2]:
-            last[key] = (*rank, found)
-    return sorted((found for *_, found in last.values()), key=lambda one: one.at, reverse=True)
+        at = str(event.get("eventTimestamp") or "")
+        resource = str(event.get("resourceId") or "")
+        deletion = HsmDeletion(resource, at, str(event.get("caller") or ""))
+        hsm_id = resource.lower()
+        rank = (status == "started", at)
+        if hsm_id not in best or rank > best[hsm_id][0]:
+            best[hsm_id] = (rank, deletion)
+    deletions = [deletion for _, deletion in best.values()]
+    return sorted(deletions, key=lambda deletion: deletion.at, reverse=True)
 
 
 def allows_writing(assignment: Mapping[str, Any], container_url: str) -> bool:
     """Tell whether a role assignment may let its principal write to a container."""
     role = str(assignment.get("roleDefinitionId") or "").lower().rpartition("/")[2]
     parts = urlsplit(container_url.lower())
-    account, container = parts.netloc.partition(".")[0], parts.path.strip("/")
+    account = parts.netloc.partition(".")[0]
+    container = parts.path.strip("/")
     scope = str(assignment.get("scope") or "").lower()
-    of_account = part_of_id(scope, "storageAccounts")
-    of_container = part_of_id(scope, "containers")
-    here = of_account in ("", account) and of_container in ("", container)
-    return role in _WRITE_BLOBS and here
+    covers_account = part_of_id(scope, "storageAccounts") in ("", account)
+    covers_container = part_of_id(scope, "containers") in ("", container)
+    return role in _WRITE_BLOBS and covers_account and covers_container
 
 
-def storage_account_of(doc: Mapping[str, Any]) -> StorageAccount:
-    """Return what a storage account's document says of its firewall, its blobs and its SAS.
+def parse_storage_account(doc: Mapping[str, Any]) -> StorageAccount:
+    """Parse a storage account's document: its firewall, immutability, encryption and SAS policy.
 
-    Source: "Managed HSM backup and restore": where public access is off, the exception for trusted
+    Source: "Managed HSM backup and restore": if public access is off, the exception for trusted
     services must be on. A network security perimeter has no such exception.
     """
-    own = doc.get("properties") or {}
-    rules = own.get("networkAcls") or {}
-    access = str(own.get("publicNetworkAccess", "")).lower()
-    closed = str(rules.get("defaultAction", "")).lower() == "deny" or access == "disabled"
-    trusts = "azureservices" in str(rules.get("bypass") or "AzureServices").lower()
-    encryption = own.get("encryption") or {}
+    properties = doc.get("properties") or {}
+    rules = properties.get("networkAcls") or {}
+    access = str(properties.get("publicNetworkAccess", "")).lower()
+    denies_public = str(rules.get("defaultAction", "")).lower() == "deny" or access == "disabled"
+    allows_trusted_services = "azureservices" in str(rules.get("bypass") or "AzureServices").lower()
+    encryption = properties.get("encryption") or {}
     has_own_key = str(encryption.get("keySource", "")).lower() == "microsoft.keyvault"
     key = (encryption.get("keyvaultproperties") or {}) if has_own_key else {}
     return StorageAccount(
         str(doc.get("id", "")),
-        shuts_out=closed and not trusts,
+        shuts_out=denies_public and not allows_trusted_services,
         in_perimeter=access == "securedbyperimeter",
-        immutable=_is_immutable(own.get("immutableStorageWithVersioning") or {}),
-        sas_lasts_ms=_longest_sas_ms(own.get("sasPolicy") or {}),
+        immutable=_is_immutable(properties.get("immutableStorageWithVersioning") or {}),
+        sas_lasts_ms=_longest_sas_ms(properties.get("sasPolicy") or {}),
         # After an account failover, `location` still names the original region.
-        location=str(own.get("primaryLocation") or doc.get("location") or ""),
+        location=str(properties.get("primaryLocation") or doc.get("location") or ""),
         sku=str((doc.get("sku") or {}).get("name") or ""),
         key_vault=str(key.get("keyvaulturi") or ""),
         key_name=str(key.get("keyname") or ""),
-        shared_keys=own.get("allowSharedKeyAccess") is not False,
-        is_private=closed or access == "securedbyperimeter",
-        primary_is_lost=str(own.get("statusOfPrimary", "")).lower() == "unavailable",
+        shared_keys=properties.get("allowSharedKeyAccess") is not False,
+        is_private=denies_public or access == "securedbyperimeter",
+        primary_is_lost=str(properties.get("statusOfPrimary", "")).lower() == "unavailable",
     )
 
 
@@ -322,93 +338,102 @@ def _is_immutable(versioning: Mapping[str, Any]) -> bool:
 
 
 def _longest_sas_ms(policy: Mapping[str, Any]) -> int | None:
-    """Return the validity above which an account refuses a SAS, None if it only logs it."""
-    found = _PERIOD.fullmatch(str(policy.get("sasExpirationPeriod", "")))
-    if found is None or str(policy.get("expirationAction", "")).lower() != "block":
+    """Return the longest SAS lifetime that an account accepts; None if it enforces no limit."""
+    period = _PERIOD.fullmatch(str(policy.get("sasExpirationPeriod", "")))
+    if period is None or str(policy.get("expirationAction", "")).lower() != "block":
         return None
-    days, hours, minutes, seconds = (int(part or 0) for part in found.groups())
+    days, hours, minutes, seconds = (int(part or 0) for part in period.groups())
     return 1000 * (((days * 24 + hours) * 60 + minutes) * 60 + seconds)
 
 
-def denying(doc: Mapping[str, Any]) -> list[str]:
-    """Return the ids of the assignments that deny, of an answer about policy restrictions."""
-    found = (doc.get("contentEvaluationResult") or {}).get("policyEvaluations") or ()
-    return sorted(
-        str((one.get("policyInfo") or {}).get("policyAssignmentId") or "one without a name")
-        for one in found
-        if str((one.get("effectDetails") or {}).get("policyEffect") or "deny").lower() == "deny"
-        and str(one.get("evaluationResult", "")).lower() == "noncompliant"
-    )
+def denying_assignments(doc: Mapping[str, Any]) -> list[str]:
+    """Return the ids of the denying assignments in a response about policy restrictions."""
+    assignment_ids = []
+    for evaluation in (doc.get("contentEvaluationResult") or {}).get("policyEvaluations") or ():
+        effect = str((evaluation.get("effectDetails") or {}).get("policyEffect") or "deny").lower()
+        if (
+            effect == "deny"
+            and str(evaluation.get("evaluationResult", "")).lower() == "noncompliant"
+        ):
+            policy = evaluation.get("policyInfo") or {}
+            assignment_ids.append(str(policy.get("policyAssignmentId") or "one without a name"))
+    return sorted(assignment_ids)
 
 
 def failed_minutes(metrics: Mapping[str, Any]) -> list[str]:
-    """Return the minutes of an answer with availabilities in which a tenth of them failed."""
-    return [
-        str(point["timeStamp"])
-        for metric in metrics.get("value") or ()
-        for series in metric.get("timeseries") or ()
-        for point in series.get("data") or ()
-        if point.get("average") is not None and point["average"] <= _FAILED_PERCENT
-    ]
+    """Return the minutes of an Availability metric in which at least a tenth of requests failed."""
+    minutes = []
+    for metric in metrics.get("value") or ():
+        for series in metric.get("timeseries") or ():
+            for point in series.get("data") or ():
+                availability = point.get("average")
+                if availability is not None and availability <= _FAILED_PERCENT:
+                    minutes.append(str(point["timeStamp"]))
+    return minutes
 
 
-def _principal_in(identity: Mapping[str, Any]) -> str:
-    return str((identity.get("properties") or {}).get("principalId") or "")
-
-
-def offer_of(doc: Mapping[str, Any]) -> HsmOffer:
-    """Return what the document of the provider Microsoft.KeyVault says of Managed HSMs."""
-    types = [
+def parse_hsm_offer(doc: Mapping[str, Any]) -> HsmOffer:
+    """Parse the Microsoft.KeyVault provider: its registration, and its regions for Managed HSM."""
+    hsm_types = [
         kind
         for kind in doc.get("resourceTypes") or ()
         if str(kind.get("resourceType", "")).lower() == _HSMS
     ]
-    shown = [str(place) for kind in types for place in kind.get("locations") or ()]
+    locations = [str(location) for kind in hsm_types for location in kind.get("locations") or ()]
     return HsmOffer(
         registration=str(doc.get("registrationState") or ""),
-        regions=tuple(sorted({region_key(place) for place in shown})),
+        regions=tuple(sorted({region_key(location) for location in locations})),
     )
 
 
 def geographies_of(regions: Iterable[Mapping[str, Any]]) -> dict[str, str]:
-    """Return the geography of each region of a listing that has one."""
-    found = ((one.get("name"), (one.get("metadata") or {}).get("geography")) for one in regions)
-    return {region_key(str(name)): str(geography) for name, geography in found if geography}
+    """Return the geography of each region that has one, by the region's short name."""
+    geographies = {}
+    for region in regions:
+        geography = (region.get("metadata") or {}).get("geography")
+        if geography:
+            geographies[region_key(str(region.get("name")))] = str(geography)
+    return geographies
 
 
-def lock_of(doc: Mapping[str, Any]) -> Restriction | None:
-    """Return a lock; None for the level `NotSpecified`, which refuses nothing."""
-    given = str((doc.get("properties") or {}).get("level", "")).lower()
-    level = next((one for one in LOCK_LEVELS if one.lower() == given), None)
+def parse_lock(doc: Mapping[str, Any]) -> Restriction | None:
+    """Parse a lock; return None for the level `NotSpecified`, which blocks nothing."""
+    reported_level = str((doc.get("properties") or {}).get("level", "")).lower()
+    level = next(
+        (known_level for known_level in LOCK_LEVELS if known_level.lower() == reported_level), None
+    )
     if level is None:
         return None
-    name, refuses = str(doc.get("name", "")), (LOCK_LEVELS[level],)
+    name = str(doc.get("name", ""))
+    refuses = (LOCK_LEVELS[level],)
     notes = str((doc.get("properties") or {}).get("notes") or "")
     return Restriction(
-        str(doc.get("id", "")), name, f"{level} lock", _extended(doc), refuses, notes=notes
+        str(doc.get("id", "")), name, f"{level} lock", _parent_scope(doc), refuses, notes=notes
     )
 
 
-def deny_assignment_of(doc: Mapping[str, Any]) -> Restriction:
-    """Return a deny assignment. Source: DenyAssignments_List."""
-    own = doc.get("properties") or {}
+def parse_deny_assignment(doc: Mapping[str, Any]) -> Restriction:
+    """Parse a deny assignment. Source: DenyAssignments_List."""
+    properties = doc.get("properties") or {}
 
     def ids(key: str) -> tuple[str, ...]:
-        return tuple(str(one.get("id", "")).lower() for one in own.get(key) or ())
+        return tuple(
+            str(principal.get("id", "")).lower() for principal in properties.get(key) or ()
+        )
 
     return Restriction(
         str(doc.get("id", "")),
-        str(own.get("denyAssignmentName") or doc.get("name", "")),
+        str(properties.get("denyAssignmentName") or doc.get("name", "")),
         DENY_ASSIGNMENT,
-        str(own.get("scope") or _extended(doc)),
-        tuple(map(permission_of, own.get("permissions") or ())),
+        str(properties.get("scope") or _parent_scope(doc)),
+        tuple(map(permission_of, properties.get("permissions") or ())),
         principals=ids("principals"),
         excluded=ids("excludePrincipals"),
-        is_inherited=not own.get("doNotApplyToChildScopes"),
+        is_inherited=not properties.get("doNotApplyToChildScopes"),
     )
 
 
-def _extended(doc: Mapping[str, Any]) -> str:
-    """Return the id of what a lock or a deny assignment is set on."""
-    own = str(doc.get("id", "")).replace("//", "/")  # az writes two slashes before the type
-    return re.split(r"(?i)/providers/Microsoft\.Authorization/", own)[0]
+def _parent_scope(doc: Mapping[str, Any]) -> str:
+    """Return the id of the scope that a lock or a deny assignment is set on."""
+    resource_id = str(doc.get("id", "")).replace("//", "/")  # az writes two slashes before the type
+    return re.split(r"(?i)/providers/Microsoft\.Authorization/", resource_id)[0]

@@ -22,7 +22,7 @@ _PERMISSIONS_API: Final = "2022-04-01"
 _FORBIDDEN: Final = 403
 
 ALL_SUBSCRIPTIONS: Final = "/subscriptions"
-"""The key of the gap that is left if the list of subscriptions can't be read."""
+"""The key under which a failure to list the subscriptions is reported in `gaps`."""
 
 
 class Tenant:
@@ -30,7 +30,7 @@ class Tenant:
 
     Attributes:
         own: the session's subscription.
-        listed: that one first, then the others that hold an HSM which the session works with.
+        listed: the session's subscription, then the others that contain one of its HSMs.
     """
 
     def __init__(self, documents: ArmDocuments, own: str, others: Sequence[str] = ()) -> None:
@@ -40,19 +40,24 @@ class Tenant:
         self.widen(others)
 
     def widen(self, subscriptions: Iterable[str]) -> None:
-        """From now on, list in these subscriptions, too."""
-        new = {one.lower() for one in subscriptions} - {one.lower() for one in self.listed}
-        self.listed = (*self.listed, *sorted(new - {""}))
+        """Add subscriptions to `listed`."""
+        requested = {subscription.lower() for subscription in subscriptions}
+        listed = {subscription.lower() for subscription in self.listed}
+        self.listed = (*self.listed, *sorted(requested - listed - {""}))
 
     async def subscriptions(self) -> list[str]:
         """Return the ids of all readable subscriptions."""
         what = "listing the subscriptions"
-        found = await self._documents.list_all(what, "/subscriptions", _SUBSCRIPTIONS_API)
-        existing = (doc for doc in found if doc.get("state") != "Deleted")
+        docs = await self._documents.list_all(what, "/subscriptions", _SUBSCRIPTIONS_API)
+        existing = (doc for doc in docs if doc.get("state") != "Deleted")
         return sorted(str(doc["subscriptionId"]) for doc in existing if doc.get("subscriptionId"))
 
     async def everywhere(self) -> tuple[list[str], dict[str, AzureError]]:
-        """Return the listed and all other subscriptions, and a gap if the others are unknown."""
+        """Return all subscriptions, starting with `listed`, and the errors.
+
+        If the subscriptions can't be listed, return only `listed`, and the error under the key
+        `ALL_SUBSCRIPTIONS`.
+        """
         try:
             visible = await self.subscriptions()
         except AzureError as error:
@@ -102,8 +107,12 @@ class Tenant:
         odata_filter: str = "",
         everywhere: bool = False,
     ) -> Listing[T]:
-        """Do as `read` in the listed subscriptions, or in all that the caller can see."""
-        subscriptions, gaps = await self.everywhere() if everywhere else (list(self.listed), {})
+        """Like `read`, in the `listed` subscriptions or, with `everywhere`, in all visible ones."""
+        gaps: dict[str, AzureError] = {}
+        if everywhere:
+            subscriptions, gaps = await self.everywhere()
+        else:
+            subscriptions = list(self.listed)
         listing = await self.read(
             subscriptions, what, kind, version, parse, odata_filter=odata_filter
         )
@@ -112,7 +121,7 @@ class Tenant:
     async def find_filtered(
         self, subscriptions: Iterable[str], kinds: Sequence[str]
     ) -> dict[str, dict[str, AzureError]]:
-        """Return subscription -> resource type -> why a list of that type may be incomplete.
+        """Return why a list may be incomplete, by subscription and then by resource type.
 
         The permissions are read each time, because an activated role expires during a run.
         """
@@ -142,7 +151,8 @@ class Tenant:
             question = {"query": query, "options": options}
             page = await self._documents.ask(what, _GRAPH, _GRAPH_API, question)
             rows += page.get("data") or ()
-            if not (token := page.get("$skipToken")):
+            token = page.get("$skipToken")
+            if not token:
                 return rows
             options = {**options, "$skipToken": token}
 
@@ -157,7 +167,7 @@ def _filter_error(subscription: str, kinds: Sequence[str]) -> NotAuthorized:
 
 
 def permission_of(doc: Mapping[str, Any]) -> Permission:
-    """Return what one of the caller's role assignments allows."""
+    """Parse one permission block of a role or deny assignment."""
     return Permission(
         actions=tuple(str(action) for action in doc.get("actions") or ()),
         not_actions=tuple(str(action) for action in doc.get("notActions") or ()),

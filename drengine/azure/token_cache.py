@@ -17,7 +17,7 @@ from drengine.errors import AzureError
 FetchToken: TypeAlias = Callable[[tuple[str, ...], TokenRequestOptions], Awaitable[AccessTokenInfo]]
 
 RENEW_SECONDS: Final = 60
-"""A 403 causes at most one new token per service in this time: hundreds of reads may get one."""
+"""A 403 causes at most one new token per service in this time: hundreds of reads may get a 403."""
 
 _ACCESS_CLAIMS: Final = ("groups", "roles", "wids", "amr", "acrs")
 _LONG_AGO: Final = 1
@@ -28,12 +28,12 @@ EARLY_SECONDS: Final = 300
 
 # A token is dropped five minutes before it expires, or as soon as a service refuses it.
 class CachedCredential:
-    """A credential over any way to fetch a token, with a cache that can be dropped.
+    """A credential that caches the tokens of any sign-in method.
 
     Parameters:
         fetch: gets a token for scopes; raises `NotAuthorized` or `AzureError`.
-        now: epoch seconds, by the wall clock that issuers use.
-        uncached: the options with which `fetch` bypasses a cache of its own.
+        now: returns epoch seconds by the wall clock, which token issuers use.
+        uncached: the options that make `fetch` bypass its own cache.
     """
 
     def __init__(
@@ -73,14 +73,14 @@ class CachedCredential:
                 except AzureError:
                     new = old  # the 403 is the error to report
                 self._renewed_at[scope] = self._now()
-                if _access_of(new) != _access_of(old):
+                if _access_claims(new) != _access_claims(old):
                     self._changed_at[scope] = time.monotonic()
         return self._changed_at.get(scope, -math.inf) >= since
 
     async def get_token_info(
         self, *scopes: str, options: TokenRequestOptions | None = None
     ) -> AccessTokenInfo:
-        """Return a token for `scopes`, from the cache where one lives long enough."""
+        """Return a token for `scopes`: the cached one, unless it expires soon or was challenged."""
         requested: TokenRequestOptions = options or {}
         async with self._locks.setdefault(scopes, asyncio.Lock()):
             token = self._tokens.get(scopes)
@@ -93,14 +93,14 @@ class CachedCredential:
     async def get_token(
         self, *scopes: str, claims: str | None = None, tenant_id: str | None = None, **_: Any
     ) -> AccessToken:
-        """Return a token the way older clients ask for one."""
+        """Return a token through the interface that older SDK clients use."""
         options: TokenRequestOptions = {}
         if claims:
             options["claims"] = claims
         if tenant_id:
             options["tenant_id"] = tenant_id
-        found = await self.get_token_info(*scopes, options=options)
-        return AccessToken(found.token, found.expires_on)
+        token = await self.get_token_info(*scopes, options=options)
+        return AccessToken(token.token, token.expires_on)
 
     async def close(self) -> None:
         """Close nothing: the transport belongs to the session."""
@@ -116,14 +116,14 @@ def claims_unverified(token: str) -> dict[str, Any]:
     """Return the claims of a JWT without any check; empty if it is not one."""
     parts = token.split(".")
     try:
-        found = json.loads(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)))
+        claims = json.loads(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)))
     except (IndexError, ValueError, RecursionError):
         return {}
-    return found if isinstance(found, dict) else {}
+    return claims if isinstance(claims, dict) else {}
 
 
-def _access_of(token: AccessTokenInfo) -> list[set[str]]:
+def _access_claims(token: AccessTokenInfo) -> list[set[str]]:
     """Return the claims that decide what a token may do: groups, roles and sign-in methods."""
     claims = claims_unverified(token.token)
-    found = (claims.get(name) for name in _ACCESS_CLAIMS)
-    return [set(map(str, values)) if isinstance(values, list) else set() for values in found]
+    claim_values = (claims.get(name) for name in _ACCESS_CLAIMS)
+    return [set(map(str, values)) if isinstance(values, list) else set() for values in claim_values]

@@ -1,8 +1,8 @@
-"""Send every HTTP request of a session, and refuse those that must not leave.
+"""Send every HTTP request of a session, and refuse those that must not be sent.
 
-A request that changes something is sent at most once, whatever the libraries above try. Every
-host must belong to the session's cloud, and every answer must show whether it comes from the
-lab, so that lab and cloud cannot be mixed up.
+A request that changes something is sent at most once, whatever the SDKs try. Every host must
+belong to the session's cloud, and every response must show whether it comes from a lab, so that
+lab and cloud can't be mixed up.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from drengine.model.cloud import Exchange
 LAB_HEADER: Final = "x-drengine-lab"
 MAX_BODY_BYTES: Final = 16 * 1024 * 1024
 MAX_PAGES: Final = 2_000
-"""Ten times what the largest estate has: 5,000 keys in pages of 25."""
+"""Ten times as many as the largest estate needs: 5,000 keys in pages of 25."""
 
 CONNECT_SECONDS: Final = 15.0
 SILENCE_SECONDS: Final = 60.0
@@ -67,20 +67,20 @@ _REQUEST_ID: Final = "x-ms-client-request-id"
 
 _RECOVERY_MODE: Final = "/securitydomain/upload"
 _SIGNING_KEY: Final = "comp=userdelegationkey"
-"""Two reads that have an effect: an HSM waits for its domain, and a signing key is given out."""
+"""Two reads with a side effect: an HSM enters recovery mode, and a signing key is issued."""
 
 
 class BodyTooLarge(aiohttp.ClientError):
-    """The answer is larger than any answer of these services."""
+    """The response is larger than any valid response of these services."""
 
 
 class BoundedResponse(aiohttp.ClientResponse):
-    """An answer whose body is read once, completely, and up to `MAX_BODY_BYTES`."""
+    """A response whose body is read once, completely, and only up to `MAX_BODY_BYTES`."""
 
     _whole: bytes | None = None
 
     async def start(self, connection: Connection) -> aiohttp.ClientResponse:
-        """Read the head; an answer that is dropped does not keep its connection."""
+        """Read the status and headers; abort the connection if that fails or is cancelled."""
         try:
             return await super().start(connection)
         except BaseException:
@@ -96,14 +96,14 @@ class BoundedResponse(aiohttp.ClientResponse):
         if self._whole is None:
             connection = self.connection
             try:
-                self._whole = self._body = await self._bounded()
+                self._whole = self._body = await self._read_limited()
             except BaseException:
                 _abort(connection)
                 self.close()
                 raise
         return self._whole
 
-    async def _bounded(self) -> bytes:
+    async def _read_limited(self) -> bytes:
         chunks, size = [], 0
         async for chunk in self.content.iter_any():
             size += len(chunk)
@@ -114,15 +114,15 @@ class BoundedResponse(aiohttp.ClientResponse):
 
 
 class ClosingConnector(aiohttp.TCPConnector):
-    """A pool that closes with every connection it opened, also those it dropped.
+    """A connection pool that, on closing, also closes the connections that it has dropped.
 
-    aiohttp forgets a connection that is not used again. Its orderly end of TLS continues
-    alone and waits for the other side; it would outlive the session, and even the loop.
+    aiohttp forgets a connection that is not reused. Its TLS shutdown continues in the background
+    and waits for the server, so it would outlive the session and even the event loop.
     """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        # while its socket is open, the loop holds a transport
+        # Weak references are enough: the loop holds a transport while its socket is open.
         self._opened: weakref.WeakSet[asyncio.Transport] = weakref.WeakSet()
 
     async def connect(
@@ -131,7 +131,7 @@ class ClosingConnector(aiohttp.TCPConnector):
         traces: list[aiohttp.tracing.Trace],
         timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 (aiohttp's own signature)
     ) -> Connection:
-        """Return a connection, and remember what it goes through."""
+        """Return a connection, and remember its transport."""
         connection = await super().connect(req, traces, timeout)
         if connection.transport is not None:
             self._opened.add(connection.transport)
@@ -152,9 +152,9 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
 
     Parameters:
         endpoints: the cloud whose hosts may be reached.
-        lab: whether answers must come from a lab.
-        environ: where the proxy, the certificate authority and API versions are named.
-        total_seconds: the longest that one exchange may take.
+        lab: whether responses must come from a lab.
+        environ: the environment that sets the lab's proxy, the CAs and the API versions.
+        total_seconds: the time limit of one request and its response.
     """
 
     def __init__(
@@ -177,13 +177,12 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         self._kept_alive: AioHttpTransport | None = None
         self._single_use: AioHttpTransport | None = None
 
-    # For tabletop exercises, which change nothing.
     def allow_only_reads(self) -> None:
-        """Refuse every request that has an effect, from now on."""
+        """Refuse every request that has an effect from now on, as a tabletop exercise needs."""
         self._only_reads = True
 
     def report_answers(self, listener: AnswerListener) -> None:
-        """Have `listener` called after every exchange, from now on; it must not raise."""
+        """Call `listener` after every exchange from now on. It must not raise."""
         self._listener = listener
 
     def sent_url(self, url: str) -> str:
@@ -191,16 +190,17 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         return self._versions.applied(url)
 
     async def open(self) -> None:
-        """Make the two connection pools: kept alive for reading, single use for changing.
+        """Create two connection pools: keep-alive for reads, and single-use for changes.
 
-        On a kept connection that the service has closed, a change would look like a lost answer.
+        On a keep-alive connection that the service has closed, a change would look like a lost
+        response.
         """
         if self._kept_alive is None or self._single_use is None:
-            self._kept_alive = self._pool(force_close=False)
-            self._single_use = self._pool(force_close=True)
+            self._kept_alive = self._create_pool(force_close=False)
+            self._single_use = self._create_pool(force_close=True)
 
     async def close(self) -> None:
-        """Do nothing: a client that is closed does not end the transport of the others."""
+        """Do nothing: closing one client must not close the transport of the others."""
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -218,16 +218,16 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
                 await pool.session.close()
 
     async def send(self, request: Any, **config: Any) -> Any:
-        """Send one request and read the whole answer, also where the client asked for a stream.
+        """Send one request and read the whole response, even if the client asked for a stream.
 
         Raises:
-            GuardError: the host is not of this cloud, or lab and cloud are mixed up.
+            GuardError: the host is not in this cloud, or lab and cloud are mixed up.
             InputError: the address of the proxy is not valid.
-            InternalError: a changing request where none may leave, or a second one.
-            ServiceRequestError: certainly nothing of the request left.
-            ServiceResponseError: it left, and no complete answer came.
+            InternalError: a changing request where none is allowed, or a second one.
+            ServiceRequestError: the request was certainly not sent.
+            ServiceResponseError: the request was sent, and no complete response came.
         """
-        host = self._admitted_host(request.url)
+        host = self._require_allowed_host(request.url)
         self.proxy_for(request.url)  # a wrong address is refused before the request counts as sent
         request.url = self._versions.applied(request.url)
         attempt = current_attempt()
@@ -245,22 +245,22 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         if flight.changes:
             _refuse_unexpected_change(flight, attempt)
             await self._check_host(host)
-            # once more: another one may have come while the host was asked; from here on
-            # nothing is awaited until this one is counted
+            # Check again: another change may have started while the host was checked. From here
+            # on, nothing is awaited until this flight is added to the attempt.
             _refuse_unexpected_change(flight, attempt)
             check_before_change()
         if attempt is not None:
             attempt.flights.append(flight)
-        _stamp(request, flight)
-        response = await self._in_turn(host, request, flight, config)
+        _set_request_id(request, flight)
+        response = await self._send_paced(host, request, flight, config)
         self._check_origin(host, flight)
         if flight.status in _VERSION_REFUSALS:
             flight.wants_other_version = self._versions.learn(flight.url, flight.body)
         return response
 
-    # A change never waits here: the state that was approved was checked just before it. There are
-    # only as many of them as steps run side by side.
-    async def _in_turn(
+    # A change never waits for its turn, because the approved state was checked just before it.
+    # There are only as many changes at once as there are parallel steps.
+    async def _send_paced(
         self, host: str, request: Any, flight: Flight, config: dict[str, Any]
     ) -> Any:
         if flight.changes:
@@ -273,28 +273,32 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         return response
 
     def _budget_of(self, host: str, url: str) -> str:
-        """Name the budget that a read is taken from: each subscription has one."""
+        """Return the name of a read's budget: one per subscription; "" outside Resource Manager."""
         if host != host_of(self._endpoints.resource_manager):
             return ""
         return "/".join([host, *urlsplit(url).path.lower().split("/")[1:3]])
 
     async def _exchange(self, request: Any, flight: Flight, config: dict[str, Any]) -> Any:
+        """Send a request within the time limit, and record the exchange whatever its result."""
         started = time.monotonic()
         try:
             async with ACTIVITY.get().request(), asyncio.timeout(self._total_seconds):
-                return await self._fly(request, flight, config)
+                return await self._transmit(request, flight, config)
         except TimeoutError as error:
-            raise _failed(flight, f"no complete answer within {self._total_seconds:g} s") from error
+            raise _transport_error(
+                flight, f"no complete answer within {self._total_seconds:g} s"
+            ) from error
         except (ClientError, aiohttp.ClientError, OSError) as error:
-            # azure-core calls some lost answers a request error; whether it left is known here
-            raise _failed(flight, _reason(error)) from error
+            # azure-core reports some lost responses as request errors; `flight.left` knows better.
+            raise _transport_error(flight, _describe_error(error)) from error
         finally:
             seconds = time.monotonic() - started
-            add_exchange(_recorded(request, flight, seconds))
+            add_exchange(_exchange_record(request, flight, seconds))
             if self._listener is not None:
                 self._listener(flight, seconds)
 
-    async def _fly(self, request: Any, flight: Flight, config: dict[str, Any]) -> Any:
+    async def _transmit(self, request: Any, flight: Flight, config: dict[str, Any]) -> Any:
+        """Send a request through the right pool, and store the response in `flight`."""
         await self.open()
         failpoints.reach("http.before_send")
         pool = self._single_use if flight.changes else self._kept_alive
@@ -309,7 +313,9 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         )
         arrived = time.time()
         flight.body = await response.internal_response.read()
-        flight.headers = {k.lower(): v for k, v in response.internal_response.headers.items()}
+        flight.headers = {
+            name.lower(): value for name, value in response.internal_response.headers.items()
+        }
         flight.ahead_ms = ahead_ms(flight.headers, arrived)
         flight.status = response.status_code
         await response.read()
@@ -318,7 +324,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
 
     # A request that changes something gets its own connection. A server may just have closed one
     # that was kept alive, and then no one would know whether the request arrived.
-    def _pool(self, *, force_close: bool) -> AioHttpTransport:
+    def _create_pool(self, *, force_close: bool) -> AioHttpTransport:
         trace = aiohttp.TraceConfig()
         trace.on_request_headers_sent.append(_note_departure)
         session = aiohttp.ClientSession(
@@ -332,7 +338,8 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         _forbid_silent_repeats(session)
         return AioHttpTransport(session=session, session_owner=False)
 
-    def _admitted_host(self, url: str) -> str:
+    def _require_allowed_host(self, url: str) -> str:
+        """Return the host of `url`; raise `GuardError` unless it is an https URL of this cloud."""
         try:
             host = host_of(url)
         except ValueError:
@@ -346,29 +353,32 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         return host
 
     async def _check_host(self, host: str) -> None:
-        """Check with a harmless request where `host` is, before its first changing request."""
+        """Before the first change on `host`, check with a harmless GET whether it is a lab."""
         if host in self._checked_hosts:
             return
         request = HttpRequest("GET", f"https://{host}/")
         flight = Flight("GET", request.url, changes=False)
-        _stamp(request, flight)
+        _set_request_id(request, flight)
         await self._exchange(request, flight, {})
         self._check_origin(host, flight)
         if host not in self._checked_hosts:
             raise ServiceRequestError(f"{host} cannot be reached: {flight.status} from a proxy")
 
     def _check_origin(self, host: str, flight: Flight) -> None:
-        marked = LAB_HEADER in flight.headers
-        if marked != self._lab and not (self._lab and _is_proxy_refusal(flight)):
-            expected = "a lab" if self._lab else self._endpoints.name
-            found = "a drengine lab" if marked else "something that is not a drengine lab"
-            raise LabMismatch(
-                f"expected {expected} at {host}, but the answer came from {found}",
-                hint="compare HTTPS_PROXY and DRENGINE_LAB with where this run is meant to happen:"
-                " drengine explain DR-G010",
-            )
-        if marked == self._lab:
+        """Raise `LabMismatch` if a lab responded to a real session, or the other way round."""
+        is_from_lab = LAB_HEADER in flight.headers
+        if is_from_lab == self._lab:
             self._checked_hosts.add(host)
+            return
+        if self._lab and _is_proxy_refusal(flight):
+            return  # a proxy's refusal doesn't show what the host is, so it remains unchecked
+        expected = "a lab" if self._lab else self._endpoints.name
+        actual = "a drengine lab" if is_from_lab else "something that is not a drengine lab"
+        raise LabMismatch(
+            f"expected {expected} at {host}, but the answer came from {actual}",
+            hint="compare HTTPS_PROXY and DRENGINE_LAB with where this run is meant to happen:"
+            " drengine explain DR-G010",
+        )
 
     # The proxy comes from the environment as it does for `az`, and in a lab it must be on this
     # machine. aiohttp's own `trust_env` is not used, because it would add passwords from
@@ -386,7 +396,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
 
 
 def _abort(connection: Connection | None) -> None:
-    """Drop a connection at once: an orderly end of TLS would wait for the other side."""
+    """Drop a connection at once. An orderly TLS shutdown would wait for the server."""
     if connection is not None and connection.transport is not None:
         connection.transport.abort()
 
@@ -434,8 +444,10 @@ def _refuse_endless_list(flight: Flight, attempt: Attempt) -> None:
 
 def _refuse_any_change(flight: Flight) -> None:
     parts = urlsplit(flight.url)
-    leaves = parts.path.rstrip("/").lower() == _RECOVERY_MODE or _SIGNING_KEY in parts.query.lower()
-    if flight.changes or leaves:
+    has_side_effect = (
+        parts.path.rstrip("/").lower() == _RECOVERY_MODE or _SIGNING_KEY in parts.query.lower()
+    )
+    if flight.changes or has_side_effect:
         raise GuardError(
             f"refused to send {flight.method} {host_of(flight.url)}{parts.path}: a tabletop"
             " changes nothing; nothing was sent",
@@ -450,20 +462,21 @@ def _refuse_unexpected_change(flight: Flight, attempt: Attempt | None) -> None:
             f"refused to send a {flight.method}: nothing here may change anything",
             hint="this is a bug in drengine; nothing was sent",
         )
-    if any(done.status != _UNAUTHORIZED for done in attempt.changing()):
+    if any(earlier.status != _UNAUTHORIZED for earlier in attempt.changing()):
         raise InternalError(
             f"refused to send the {flight.method} of {attempt.what} a second time",
             hint="a layer below tried to repeat it; only the first one was sent",
         )
 
 
-def _stamp(request: Any, flight: Flight) -> None:
-    chosen = chosen_request_id() if flight.changes else ""
-    if chosen or _REQUEST_ID not in request.headers:
-        request.headers[_REQUEST_ID] = chosen or str(uuid.uuid4())
+def _set_request_id(request: Any, flight: Flight) -> None:
+    """Set the client request id: the caller's for a change, else the SDK's or a new one."""
+    chosen_id = chosen_request_id() if flight.changes else ""
+    if chosen_id or _REQUEST_ID not in request.headers:
+        request.headers[_REQUEST_ID] = chosen_id or str(uuid.uuid4())
 
 
-def _recorded(request: Any, flight: Flight, seconds: float) -> Exchange:
+def _exchange_record(request: Any, flight: Flight, seconds: float) -> Exchange:
     return Exchange(
         method=flight.method,
         host=host_of(flight.url),
@@ -489,11 +502,12 @@ def _is_proxy_refusal(flight: Flight) -> bool:
     return "server" not in flight.headers and flight.status in _PROXY_REFUSALS
 
 
-def _failed(flight: Flight, reason: str) -> ClientError:
+def _transport_error(flight: Flight, reason: str) -> ClientError:
+    """Return a response error if the request may have been sent, and a request error if not."""
     return ServiceResponseError(reason) if flight.left else ServiceRequestError(reason)
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     inner = getattr(error, "inner_exception", None) or error
     return redacted(f"{type(inner).__name__}: {inner}")
 
@@ -518,11 +532,11 @@ def _forbid_silent_repeats(session: aiohttp.ClientSession) -> None:
 
 
 def lab_proxy(environ: Mapping[str, str]) -> str:
-    """Return the proxy of a lab: the only one that an environment names, on this machine.
+    """Return the lab's proxy, which must be the environment's only HTTPS proxy and be local.
 
     Raises:
-        LabMismatch: there is none, or another.
-        InputError: its address is not valid.
+        LabMismatch: no proxy is set, two differ, or it is on another machine.
+        InputError: the proxy's address is not valid.
     """
     proxies = {environ.get(name, "") for name in ("HTTPS_PROXY", "https_proxy")} - {""}
     if len(proxies) > 1:

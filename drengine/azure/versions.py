@@ -1,7 +1,7 @@
 """Choose the API version of each request: the newest one that is tested and available.
 
-Clouds get new versions at different times. If a service refuses a version, its answer lists the
-ones that it has. A version that was never tested is used only if a person chooses it.
+Clouds get new versions at different times. If a service refuses a version, its response lists the
+versions that it supports. An untested version is used only if the operator selects it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from drengine.azure.endpoints import Endpoints, host_of
 from drengine.errors import InputError
 
 UNKNOWN_TYPE: Final = "InvalidResourceType"
-"""A type of resource is not known in the version that was asked: nothing is said of a resource."""
+"""The code for a type that the API version doesn't have. It says nothing about the resource."""
 
 _REFUSALS: Final = ("NoRegisteredProviderFound", UNKNOWN_TYPE, "BadParameter")
 """Codes with which Resource Manager and Key Vault refuse a version."""
@@ -31,7 +31,11 @@ _LISTED: Final = re.compile(rf"(?<![\w.-]){_VERSION}(?![\w-]|\.\d)")
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """An API with its tested versions, newest first, and the variable that chooses one."""
+    """An API: the environment variable that selects its version, and its tested versions.
+
+    Attributes:
+        tested: the newest first.
+    """
 
     variable: str
     tested: tuple[str, ...]
@@ -45,7 +49,7 @@ HSM: Final = Api("DRENGINE_HSM_API_VERSION", ("2026-04-01", "2025-07-01", "7.6",
 
 
 def version_hint(refusal: str) -> str:
-    """Return what to do if every version that a service offers is untested, else nothing."""
+    """Return a hint if an error message says that the API version was refused; otherwise ""."""
     if not _UNKNOWN_VERSION.search(refusal):
         return ""
     variables = ", ".join(api.variable for api in (KEY_VAULT, SQL, HSM))
@@ -55,23 +59,23 @@ def version_hint(refusal: str) -> str:
 
 
 def is_since(url: str, version: str) -> bool:
-    """Tell whether a URL asks for this API version or a newer one."""
+    """Whether a URL requests this API version or a newer one."""
     sent = _SENT.search(url)
-    return sent is not None and _order(sent[0]) >= _order(version)
+    return sent is not None and _version_key(sent[0]) >= _version_key(version)
 
 
-def _order(version: str) -> tuple[int, ...]:
+def _version_key(version: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", version)))
 
 
 class ApiVersions:
-    """The version that each API is asked with in a session.
+    """The version of each API that a session uses.
 
     Parameters:
-        environ: may choose a version for each API.
+        environ: may select a version for each API.
 
     Raises:
-        InputError: what it chooses is not a version.
+        InputError: a selected version is not in the format of an API version.
     """
 
     def __init__(self, endpoints: Endpoints, environ: Mapping[str, str]) -> None:
@@ -89,35 +93,48 @@ class ApiVersions:
                 self._chosen.add(api)
 
     def applied(self, url: str) -> str:
-        """Return the URL with the version in use; one that a service has signed stays."""
-        api, query = self._api_of(url), parse_qs(urlsplit(url).query)
-        sent = _SENT.search(url)
-        if api is None or api not in self._used or sent is None or "s" in query:
+        """Return the URL with the API version in use. A URL signed by a service is unchanged."""
+        api = self._api_of(url)
+        if api is None or api not in self._used:
             return url
-        # Clients of HSMs choose their version by themselves, each release another. An older one is
-        # the service's own, in the address of a job.
+        sent = _SENT.search(url)
+        is_signed = "s" in parse_qs(urlsplit(url).query)
+        if sent is None or is_signed:
+            return url
+        # Each release of the HSM SDK picks its own version. A version older than all tested ones
+        # comes from the service itself, in the status URL of a job.
         is_ours = is_since(url, api.tested[-1]) if api is HSM else sent[0] == api.tested[0]
         return _SENT.sub(self._used[api], url) if is_ours else url
 
-    def learn(self, url: str, answer: bytes) -> bool:
-        """Choose another version if an answer refuses this one; return whether there is one."""
-        api, sent = self._api_of(url), _SENT.search(url)
-        text = answer.decode("utf-8", "replace")
-        refused = any(f'"{code}"'.lower() in text.lower() for code in _REFUSALS)
-        refused = refused and "version" in text
-        if api is None or sent is None or not refused or api in self._chosen:
+    def learn(self, url: str, body: bytes) -> bool:
+        """Fall back to another version if the response `body` refuses the version in `url`.
+
+        Returns:
+            Whether a retry of the request would use another version.
+        """
+        api = self._api_of(url)
+        sent = _SENT.search(url)
+        if api is None or sent is None:
+            return False
+        if api in self._chosen:
+            return False  # the operator has selected the version
+        text = body.decode("utf-8", "replace")
+        has_refusal_code = any(f'"{code}"'.lower() in text.lower() for code in _REFUSALS)
+        if not has_refusal_code or "version" not in text:
             return False
         if self._used.get(api, sent[0]) != sent[0]:
-            return True  # learned since this was sent
+            return True  # another request has caused a fallback since this one was sent
         offered = set(_LISTED.findall(text)) - {sent[0]}
-        found = next((version for version in api.tested if version in offered), None)
-        if found is None and (api is HSM or not offered):
-            found = _next_older(api, sent[0], offered)
-        if found is not None:
-            self._used[api] = found
-        elif not offered:
-            self._used.pop(api, None)  # a type that no version knows does not concern the others
-        return found is not None
+        fallback = next((version for version in api.tested if version in offered), None)
+        if fallback is None and (api is HSM or not offered):
+            fallback = _next_older(api, sent[0], offered)
+        if fallback is not None:
+            self._used[api] = fallback
+            return True
+        if not offered:
+            # No version has this resource type. Other types go back to the newest version.
+            self._used.pop(api, None)
+        return False
 
     def _api_of(self, url: str) -> Api | None:
         host = host_of(url)
@@ -125,15 +142,20 @@ class ApiVersions:
             return HSM
         if host != self._endpoints.resource_manager_host:
             return None
-        # of nested providers the last one answers
+        # If a path has nested providers, the last one handles the request.
         provider = urlsplit(url).path.lower().rpartition("/providers/")[2].partition("/")[0]
         return {"microsoft.keyvault": KEY_VAULT, "microsoft.sql": SQL}.get(provider)
 
 
 # An HSM names only its newest version, and Resource Manager not always one.
 def _next_older(api: Api, sent: str, offered: Collection[str]) -> str | None:
-    """Return the newest tested version before the one that was sent and up to those offered."""
-    newest = max(map(_order, offered), default=_order(sent))
+    """Return the newest tested version that is older than `sent` and not newer than `offered`."""
+    newest = max(map(_version_key, offered), default=_version_key(sent))
     return next(
-        (one for one in api.tested if _order(one) < _order(sent) and _order(one) <= newest), None
+        (
+            version
+            for version in api.tested
+            if _version_key(version) < _version_key(sent) and _version_key(version) <= newest
+        ),
+        None,
     )

@@ -18,7 +18,7 @@ from drengine.actions.inventory.take_inventory import _backups
 from drengine.actions.lookup.storage import folder_facts, is_shut_out, writable
 from drengine.actions.lookup.storage_facts import observe_storage_access
 from drengine.actions.registry import REGISTRY
-from drengine.azure.subscription import storage_account_of
+from drengine.azure.subscription import parse_storage_account
 from drengine.errors import AzureError, InputError, NotAuthorized
 from drengine.model.backup_folders import recorded_folders, secondary_url, with_reported
 from drengine.model.cloud import BlobItem
@@ -45,7 +45,7 @@ class World:
         self.cloud: Any = SimpleNamespace(**dict.fromkeys(ports, self))
 
     async def storage_account(self, _: str) -> Any:
-        return storage_account_of(self.account)
+        return parse_storage_account(self.account)
 
     async def list_folders(self, _: Any, prefix: str) -> list[str]:
         if self.refusal == NO_NAME:

@@ -18,7 +18,7 @@ from drengine.actions.people_work import PEOPLE_WORK
 from drengine.actions.registry import REGISTRY
 from drengine.app.plans.make_plan import load_runbook
 from drengine.app.plans.retention_input import with_recorded_retention
-from drengine.azure.subscription import storage_account_of
+from drengine.azure.subscription import parse_storage_account
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import AzureError
 from drengine.model.canonical import sha256_hex
@@ -119,7 +119,7 @@ def test_the_inventory_has_region_redundancy_and_key_of_the_backup_account():
         key = {"keyvaulturi": "https://v", "keyname": "k"}
         own = {"encryption": {"keySource": "Microsoft.Keyvault", "keyvaultproperties": key}}
         doc = {"id": name, "location": "westeurope", "sku": {"name": "Standard_GRS"}}
-        return storage_account_of({**doc, "properties": own})
+        return parse_storage_account({**doc, "properties": own})
 
     cloud: Any = SimpleNamespace(subscription=SimpleNamespace(storage_account=storage_account))
     found = asyncio.run(read_backup_account(cloud, CONTAINER, {}))["backup_account"]

@@ -12,7 +12,7 @@ from support.fake_reads import context
 
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
-from drengine.azure.consumers import row_of
+from drengine.azure.consumers import parse_graph_row
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, Database, Instance, KeyVersion, Protector, RoleAssignment
@@ -232,13 +232,13 @@ def test_a_flexible_server_is_judged_by_the_state_that_the_search_shows(state, c
         "identity": {"principalId": "own"},
         "properties": {"state": state, "dataEncryption": {"primaryKeyURI": f"{KEY}/1"}},
     }
-    assert Azure().cause(row_of(row, HOST)) is cause
+    assert Azure().cause(parse_graph_row(row, HOST)) is cause
 
 
 def found(kind: str, **properties: Any) -> Consumer:
     """Return a resource without an identity, as a search shows it."""
     place = {"id": "/it", "name": "it", "resourceGroup": "rg", "subscriptionId": "s"}
-    return row_of({**place, "type": kind, "properties": properties}, HOST)
+    return parse_graph_row({**place, "type": kind, "properties": properties}, HOST)
 
 
 @pytest.mark.parametrize(

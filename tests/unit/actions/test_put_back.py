@@ -16,7 +16,7 @@ from drengine.actions.hsm.create import new_hsm
 from drengine.actions.inventory.read_endpoints import read_endpoints
 from drengine.actions.permissions import restriction_findings
 from drengine.actions.registry import REGISTRY
-from drengine.azure.subscription import lock_of
+from drengine.azure.subscription import parse_lock
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import AzureError, InputError
 from drengine.model.cloud import Permission
@@ -396,7 +396,7 @@ class LockedHub(Azure):
 
     async def locks(self, _: str) -> Any:
         own = {"level": "CanNotDelete", "notes": "hub"}
-        return [lock_of({"id": self.LOCK, "name": "keep", "properties": own})]
+        return [parse_lock({"id": self.LOCK, "name": "keep", "properties": own})]
 
 
 def test_the_task_for_a_locked_endpoint_removes_the_lock_first_and_creates_it_again():
@@ -560,7 +560,9 @@ class LockedHsm(Azure):
     LOCK = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Authorization/locks/keep"
 
     async def locks(self, _: str) -> Any:
-        return [lock_of({"id": self.LOCK, "name": "keep", "properties": {"level": "CanNotDelete"}})]
+        return [
+            parse_lock({"id": self.LOCK, "name": "keep", "properties": {"level": "CanNotDelete"}})
+        ]
 
     async def delete_resource(self, resource: str) -> None:
         self.sent.append(("DELETE", resource))

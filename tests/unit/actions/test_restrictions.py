@@ -15,7 +15,7 @@ from drengine.actions.permissions import needed, operator_findings, refused_by, 
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.library import Library
 from drengine.azure.auth import Session
-from drengine.azure.subscription import deny_assignment_of, lock_of
+from drengine.azure.subscription import parse_deny_assignment, parse_lock
 from drengine.engine.rule_checks import check_rules
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import Permission
@@ -43,7 +43,7 @@ LIBRARY = Library(CATALOGUE)
 
 def lock(scope: str, level: str = "ReadOnly") -> Any:
     own = f"{scope}/providers/Microsoft.Authorization/locks/keep"
-    return lock_of({"id": own, "name": "keep", "properties": {"level": level}})
+    return parse_lock({"id": own, "name": "keep", "properties": {"level": level}})
 
 
 def deny(scope: str, **more: Any) -> Any:
@@ -53,7 +53,7 @@ def deny(scope: str, **more: Any) -> Any:
         "permissions": [{"actions": ["*"], "notActions": ["*/read"]}],
         "principals": [{"id": EVERYONE}],
     }
-    return deny_assignment_of({"id": f"{scope}/d", "properties": own | more})
+    return parse_deny_assignment({"id": f"{scope}/d", "properties": own | more})
 
 
 CASES = {

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from drengine.actions.cached_reads import CachedReads
-from drengine.azure.consumers import keys_in, row_of
+from drengine.azure.consumers import keys_in, parse_graph_row
 
 HOST = "lab--hsm.managedhsm.azure.net"
 GROUP = "/subscriptions/s/resourceGroups/rg/providers"
@@ -151,6 +151,6 @@ async def test_a_listing_with_a_transient_error_is_not_used_again(azure, cloud, 
 
 def test_a_row_of_resource_graph_with_only_an_id_uses_no_key():
     row = {"id": "/subscriptions/theirs/resourceGroups/web/providers/Microsoft.Web/sites/shop"}
-    site = row_of(row, "hsm.managedhsm.azure.net")
+    site = parse_graph_row(row, "hsm.managedhsm.azure.net")
     assert (site.name, site.resource_group, site.subscription) == ("shop", "web", "theirs")
     assert site.key_uri == ""

@@ -17,7 +17,7 @@ DECIDING = {
     *TRANSIENT_CODES,
     *_DENIED,
     *(*hsms._ABSENT, *arm_sql._ABSENT, *WITHOUT_RESOURCES, *subscription._ABSENT),
-    *(*hsm_data._NEVER, hsm_data._BUSY, *operations._NOT_GONE, *storage._BAD_SIGNATURE),
+    *(*hsm_data._NEVER_UPLOADED, hsm_data._BUSY, *operations._NOT_GONE, *storage._BAD_SIGNATURE),
     *(*backup._NO_ANSWER_TO_IT, *instances._NOT_TOLD, protectors._NOT_ALLOWED_WHILE_INACCESSIBLE),
     "RoleAssignmentExists",
 }

@@ -11,8 +11,8 @@ import pytest
 
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.hsm_keys import key_version
-from drengine.azure.hsms import hsm_resource
-from drengine.azure.sql import database_of, group_of
+from drengine.azure.hsms import parse_hsm
+from drengine.azure.sql import database_of, parse_failover_group
 from drengine.errors import AzureError, NotAuthorized, Throttled
 from drengine.model.cloud import StorageTarget
 from drengine.model.secret import Secret
@@ -354,7 +354,7 @@ def test_regions_and_approved_endpoints_are_read_of_an_hsm():
     regions = [{"name": "West Europe", "isPrimary": True}, {"name": "North Europe"}]
     connections = [connection("/a", "Approved"), connection("/b", "Pending")]
     own = {"regions": regions, "privateEndpointConnections": connections}
-    found = hsm_resource({"id": "/x", "name": "x", "properties": own})
+    found = parse_hsm({"id": "/x", "name": "x", "properties": own})
     assert (found.regions, found.private_endpoints) == (("northeurope",), ("/a",))
 
 
@@ -370,10 +370,10 @@ def test_a_key_that_stands_for_one_outside_azure_is_noted():
 def test_states_are_read_in_any_letter_case():
     own = {"provisioningState": "succeeded", "publicNetworkAccess": "DISABLED"}
     own["securityDomainProperties"] = {"activationStatus": "active"}
-    found = hsm_resource({"id": "/x", "name": "x", "properties": own})
+    found = parse_hsm({"id": "/x", "name": "x", "properties": own})
     assert (found.provisioning_state, found.activation_status) == ("Succeeded", "Active")
     assert found.public_access == "Disabled"
     assert database_of({"properties": {"status": "online"}}).status == "Online"
     group = {"replicationRole": "secondary", "managedInstancePairs": []}
-    assert group_of({"properties": group}).role == "Secondary"
+    assert parse_failover_group({"properties": group}).role == "Secondary"
     assert database_of({"properties": {"status": "Something new"}}).status == "Something new"

@@ -212,7 +212,7 @@ async def test_a_token_of_the_cli_that_hangs_is_left(silence, monkeypatch, autho
     found = (Endpoints(), provider, "s", "t")
     monkeypatch.setattr(auth, "_cli_account", lambda _: found)
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(authority.file))
-    monkeypatch.setattr(auth, "_ONE_AT_A_TIME", threading.Lock())
+    monkeypatch.setattr(auth, "_CLI_TOKEN_LOCK", threading.Lock())
     session = auth.open_session("azure-cli", lab=False)  # the short limit is for the token only
     for _ in range(2):
         with pytest.raises(AzureError, match="getting a token") as caught:
@@ -263,8 +263,8 @@ def test_the_library_of_the_cli_gets_a_timeout(monkeypatch):
 
     monkeypatch.setattr(Identity, "_msal_token_cache", object())
     monkeypatch.setattr(Identity, "_msal_http_cache", object())
-    auth._bound_msal()
-    auth._bound_msal()
+    auth._configure_msal()
+    auth._configure_msal()
     options = Identity("https://login.microsoftonline.com", "t")._msal_app_kwargs
     assert options["timeout"] == auth.MSAL_SECONDS
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from drengine.azure.sql import database_of, group_of
+from drengine.azure.sql import database_of, parse_failover_group
 from drengine.model.cloud import group_policy
 
 AUTOMATIC = {"failoverPolicy": "Automatic", "failoverWithDataLossGracePeriodMinutes": 120}
@@ -20,7 +20,7 @@ def test_a_failover_group_has_the_settings_that_creating_it_again_needs():
         "secondaryType": "Standby",
     }
     own = {**policy, "replicationRole": "Primary", "managedInstancePairs": []}
-    assert group_of({"properties": own}).to_json()["policy"] == policy
+    assert parse_failover_group({"properties": own}).to_json()["policy"] == policy
 
 
 def test_a_manual_policy_has_no_grace_period_and_unknown_fields_are_dropped():

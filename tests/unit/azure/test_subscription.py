@@ -6,13 +6,13 @@ import pytest
 
 from drengine.azure.subscription import (
     allows_writing,
-    deleter_in,
     deletions_in,
-    denying,
+    denying_assignments,
     failed_minutes,
     geographies_of,
-    offer_of,
-    storage_account_of,
+    last_deleter,
+    parse_hsm_offer,
+    parse_storage_account,
 )
 from drengine.errors import NotAuthorized
 from drengine.model.cloud import HsmOffer
@@ -45,7 +45,7 @@ async def test_the_provider_says_whether_and_where_hsms_may_be_created(azure, cl
     "doc", [{}, {"resourceTypes": None}, {"resourceTypes": [{"resourceType": "managedHSMs"}]}]
 )
 def test_a_provider_that_says_less_offers_nothing_that_is_known(doc):
-    assert offer_of(doc) == HsmOffer("", ())
+    assert parse_hsm_offer(doc) == HsmOffer("", ())
 
 
 def test_regions_without_a_geography_are_left_out():
@@ -117,11 +117,11 @@ def test_a_role_lets_an_identity_write_to_the_containers_in_its_scope(role, scop
     ],
 )
 def test_a_closed_storage_account_lets_hsms_in_as_trusted_services(properties, shuts_out):
-    assert storage_account_of({"id": "/a", "properties": properties}).shuts_out is shuts_out
+    assert parse_storage_account({"id": "/a", "properties": properties}).shuts_out is shuts_out
 
 
 def test_a_perimeter_around_a_storage_account_is_seen():
-    found = storage_account_of({"properties": {"publicNetworkAccess": "SecuredByPerimeter"}})
+    found = parse_storage_account({"properties": {"publicNetworkAccess": "SecuredByPerimeter"}})
     assert (found.in_perimeter, found.shuts_out) == (True, False)
 
 
@@ -136,7 +136,7 @@ def test_a_perimeter_around_a_storage_account_is_seen():
 )
 def test_a_policy_of_the_account_makes_every_new_blob_immutable(versioning, immutable):
     doc = {"properties": {"immutableStorageWithVersioning": versioning}}
-    assert storage_account_of(doc).immutable is immutable
+    assert parse_storage_account(doc).immutable is immutable
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_a_policy_of_the_account_makes_every_new_blob_immutable(versioning, immu
 )
 def test_only_a_policy_that_blocks_limits_how_long_a_sas_may_last(period, action, hours):
     policy = {"sasExpirationPeriod": period, "expirationAction": action}
-    found = storage_account_of({"properties": {"sasPolicy": policy}}).sas_lasts_ms
+    found = parse_storage_account({"properties": {"sasPolicy": policy}}).sas_lasts_ms
     assert found == (hours and hours * 3_600_000)
 
 
@@ -156,8 +156,8 @@ def test_only_a_policy_that_denies_stands_against_a_new_hsm():
         return {"policyInfo": info, "evaluationResult": result, "effectDetails": effects}
 
     found = [judged("/a", "Deny"), judged("/b", "Audit"), judged("/c", "Deny", "Error")]
-    assert denying({"contentEvaluationResult": {"policyEvaluations": found}}) == ["/a"]
-    assert denying({}) == []
+    assert denying_assignments({"contentEvaluationResult": {"policyEvaluations": found}}) == ["/a"]
+    assert denying_assignments({}) == []
 
 
 def test_minutes_in_which_a_tenth_failed_are_an_outage_and_idle_ones_are_none():
@@ -178,8 +178,8 @@ def test_who_deleted_something_last_is_told_by_the_activity_log():
         entry(delete, "2026-11-19T00:00:00Z", "eve@contoso.com"),
         entry("Microsoft.KeyVault/managedHSMs/write", "2026-11-20T00:00:00Z", "ben@contoso.com"),
     ]
-    assert deleter_in(found) == "eve@contoso.com"
-    assert deleter_in([]) == ""
+    assert last_deleter(found) == "eve@contoso.com"
+    assert last_deleter([]) == ""
 
 
 def test_the_last_deletion_of_each_hsm_is_told_by_its_first_entry():

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from drengine.actions.consumers.find import key_on
-from drengine.azure.consumers import row_of
+from drengine.azure.consumers import parse_graph_row
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import KINDS, Switch, as_consumer, change_command, recorded
 
@@ -82,7 +82,9 @@ def found(kind: str, properties: dict[str, Any]) -> Consumer:
         "subscriptionId": "s",
         "properties": properties,
     }
-    return as_consumer(json.loads(json.dumps(recorded(row_of(row, "old.managedhsm.azure.net")))))
+    return as_consumer(
+        json.loads(json.dumps(recorded(parse_graph_row(row, "old.managedhsm.azure.net"))))
+    )
 
 
 def command(consumer: Consumer) -> str:
