@@ -17,11 +17,9 @@ from drengine.azure.endpoints import host_of
 from drengine.azure.hsm_client import load_while_waiting
 from drengine.azure.hsm_data import AzureHsmData
 from drengine.azure.hsms import ArmHsms
-from drengine.azure.lab_database_rows import LabRows
 from drengine.azure.operations import HttpOperations, Sender
-from drengine.azure.resolver import Resolver
-from drengine.azure.resources import ArmResources
-from drengine.azure.sql import ArmSqlInstances
+from drengine.azure.resources import ArmResources, Resolver
+from drengine.azure.sql import ArmSqlInstances, LabRows
 from drengine.azure.storage import BlobStorage
 from drengine.azure.subscription import ArmSubscription
 from drengine.azure.tenant import Tenant

@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from drengine.azure.answers import service_word
 from drengine.azure.arm import ArmDocuments
-from drengine.azure.hsms import arm_operation, posted_operation
+from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.sql import API_VERSION as SQL_API
 from drengine.azure.sql import VAULT_KEY, database_of, key_of, principals_of, protector_of
 from drengine.azure.tenant import Tenant

@@ -7,6 +7,7 @@ polling fails.
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
@@ -17,14 +18,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from azure.core.rest import HttpRequest
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
-from drengine.azure import hsm_keys
-from drengine.azure.hsm_client import HsmClient
+from drengine.azure import hsm_client
+from drengine.azure.hsm_client import HsmClient, to_base64url
 from drengine.azure.operations import document_of, status_of
 from drengine.azure.pipeline import Pipeline, waiting_for_others
-from drengine.azure.security_domain_request import download_body
 from drengine.azure.versions import HSM, is_since
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.errors import AzureError, InputFileError, UnknownOutcome
 from drengine.model.cloud import (
     KeyVersion,
     Operation,
@@ -159,28 +162,28 @@ class AzureHsmData:
 
     async def keys(self) -> Sequence[KeyVersion]:
         with waiting_for_others(_BUSY):
-            return await hsm_keys.key_versions(self.client)
+            return await hsm_client.key_versions(self.client)
 
     async def versions(self, key: str) -> Sequence[KeyVersion]:
-        return await hsm_keys.versions_of(self.client, key)
+        return await hsm_client.versions_of(self.client, key)
 
     async def newest(self, key: str) -> KeyVersion | None:
-        return await hsm_keys.newest_version(self.client, key)
+        return await hsm_client.newest_version(self.client, key)
 
     async def version(self, key: str, version: str) -> KeyVersion | None:
         """Return one version of a key with its public part; None if it doesn't exist."""
-        return await hsm_keys.newest_version(self.client, f"{key}/{version}")
+        return await hsm_client.newest_version(self.client, f"{key}/{version}")
 
     async def key_names(self) -> Sequence[str]:
         with waiting_for_others(_BUSY):
-            return await hsm_keys.key_names(self.client)
+            return await hsm_client.key_names(self.client)
 
     async def ask(self) -> None:
         with waiting_for_others(_BUSY):
-            await hsm_keys.ask_for_one(self.client)
+            await hsm_client.ask_for_one(self.client)
 
     async def create_key(self, key: str, kind: str, expires: int | None) -> None:
-        body = {"kty": kind, **hsm_keys.expiry_body(expires)}
+        body = {"kty": kind, **hsm_client.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{key}/create", json=body)
         await self._pipeline.send(
             f"creating the key {key} of {self._uri}", lambda: self.client.send_request(request)
@@ -193,7 +196,7 @@ class AzureHsmData:
         autorotation in Azure Key Vault Managed HSM".
         """
         parameters = {"kty": newest.kty, "key_size": newest.bits, "key_ops": list(newest.key_ops)}
-        body = {**parameters, "tags": newest.tags, **hsm_keys.expiry_body(expires)}
+        body = {**parameters, "tags": newest.tags, **hsm_client.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{newest.name}/create", json=body)
         what = f"making a new version of the key {newest.name} of {self._uri}"
         await self._pipeline.send(what, lambda: self.client.send_request(request))
@@ -214,15 +217,15 @@ class AzureHsmData:
         return utc_seconds(purge_time * 1000) if isinstance(purge_time, int) else ""
 
     async def purge_date(self, key: str) -> str | None:
-        return await hsm_keys.purge_date(self.client, key)
+        return await hsm_client.purge_date(self.client, key)
 
     async def recover_key(self, key: str) -> None:
         """POST the recovery of a deleted key, with all its versions."""
-        await hsm_keys.recover_key(self.client, key)
+        await hsm_client.recover_key(self.client, key)
 
     async def change_key(self, kid: str, attributes: Mapping[str, Any]) -> None:
         """PATCH attributes of one key version; its other attributes are unchanged."""
-        await hsm_keys.change_key(self.client, kid, attributes)
+        await hsm_client.change_key(self.client, kid, attributes)
 
     async def role_assignments(self, *keys: str) -> Sequence[RoleAssignment]:
         """Return the role assignments of the whole HSM and of the given keys.
@@ -319,19 +322,19 @@ class AzureHsmData:
             await self._pipeline.send(f"setting {name} of {self._uri} to {value}", update)
 
     async def wrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        return await hsm_keys.use_key(self.client, "wrapkey", kid, algorithm, value)
+        return await hsm_client.use_key(self.client, "wrapkey", kid, algorithm, value)
 
     async def unwrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        return await hsm_keys.use_key(self.client, "unwrapkey", kid, algorithm, value)
+        return await hsm_client.use_key(self.client, "unwrapkey", kid, algorithm, value)
 
     async def encrypt(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        return await hsm_keys.use_key(self.client, "encrypt", kid, algorithm, value)
+        return await hsm_client.use_key(self.client, "encrypt", kid, algorithm, value)
 
     async def decrypt(self, kid: str, algorithm: str, value: bytes) -> bytes:
-        return await hsm_keys.use_key(self.client, "decrypt", kid, algorithm, value)
+        return await hsm_client.use_key(self.client, "decrypt", kid, algorithm, value)
 
     async def sign(self, kid: str, algorithm: str, digest: bytes) -> bytes:
-        return await hsm_keys.use_key(self.client, "sign", kid, algorithm, digest)
+        return await hsm_client.use_key(self.client, "sign", kid, algorithm, digest)
 
     async def _start_job(
         self, what: str, request: HttpRequest, route: str, target: StorageTarget
@@ -377,7 +380,7 @@ def parse_transfer_key(doc: Mapping[str, Any]) -> TransferKey:
         except RecursionError:
             raise ValueError("the transfer key is nested too deeply to be read") from None
     certificate = base64.b64decode(key["x5c"][0], validate=True)
-    return TransferKey(certificate, hsm_keys.to_base64url(sha256(certificate).digest()))
+    return TransferKey(certificate, hsm_client.to_base64url(sha256(certificate).digest()))
 
 
 def storage_body(target: StorageTarget) -> dict[str, Any]:
@@ -455,3 +458,40 @@ def _parse_role_assignment(assignment: KeyVaultRoleAssignment) -> RoleAssignment
     return RoleAssignment(
         name=assignment.name, scope=scope, role=role, principal=properties.principal_id
     )
+
+
+def download_body(certificates: Sequence[bytes], required: int) -> dict[str, Any]:
+    """Return the body of POST /securitydomain/download.
+
+    It follows recorded requests, which have no `kid` and `use` although the published model
+    requires them.
+
+    Raises:
+        InputFileError: a certificate can't be parsed, or its key is not RSA.
+    """
+    return {"certificates": [_certificate_jwk(der) for der in certificates], "required": required}
+
+
+def _certificate_jwk(der: bytes) -> dict[str, Any]:
+    try:
+        key = x509.load_der_x509_certificate(der).public_key()
+    except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):
+        key = None
+    if not isinstance(key, RSAPublicKey):
+        raise InputFileError("a custodian's certificate is not one of an RSA key")
+    numbers = key.public_numbers()
+    return {
+        "kty": "RSA",
+        "key_ops": ["verify", "encrypt", "wrapKey"],
+        "n": to_base64url(_int_to_bytes(numbers.n)),
+        "e": to_base64url(_int_to_bytes(numbers.e)),
+        "x5c": [base64.b64encode(der).decode("ascii")],
+        # The service expects this field. SHA-1 only identifies the certificate; it secures nothing.
+        "x5t": to_base64url(hashlib.sha1(der, usedforsecurity=False).digest()),
+        "x5t#S256": to_base64url(hashlib.sha256(der).digest()),
+        "alg": "RSA-OAEP-256",
+    }
+
+
+def _int_to_bytes(number: int) -> bytes:
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")

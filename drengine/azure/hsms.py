@@ -1,4 +1,4 @@
-"""Create, change and delete Managed HSMs through Azure Resource Manager.
+"""Find, create, change and delete Managed HSMs through Azure Resource Manager.
 
 The requests are written here because loading azure-mgmt-keyvault takes longer than sending them.
 """
@@ -6,7 +6,7 @@ The requests are written here because loading azure-mgmt-keyvault takes longer t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -14,12 +14,10 @@ from urllib.parse import quote, unquote
 
 from drengine.azure.answers import service_word
 from drengine.azure.arm import ArmDocuments
-from drengine.azure.hsm_places import HsmPlaces
-from drengine.azure.hsm_update import update_hsm
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import waiting_for_others
 from drengine.azure.tenant import Tenant
-from drengine.errors import AzureError
+from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     DeletedHsm,
@@ -34,11 +32,13 @@ from drengine.model.hsm_presence import HsmSurvey, HsmTrace
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.key_users import gap_text
 from drengine.model.listing import Listing
+from drengine.model.standby import OF_TAG
 
 T = TypeVar("T")
 
 API_VERSION: Final = "2026-05-15"
 _NOT_FOUND: Final = 404
+_INTERNAL_ERROR: Final = 500
 _NO_GROUP: Final = "ResourceGroupNotFound"
 _ABSENT: Final = frozenset({"ResourceNotFound", _NO_GROUP, "NotFound", "404"})
 """Codes of a 404 that mean that an HSM doesn't exist. The last two come from its provider."""
@@ -54,6 +54,28 @@ _READER_ROLE_HINT: Final = (
 )
 
 _OPEN_NETWORK: Final[JsonObject] = {"bypass": "AzureServices", "defaultAction": "Allow"}
+
+_ALL_HSMS_QUERY: Final = """resources
+| where type == 'microsoft.keyvault/managedhsms'
+| project id, name, subscriptionId
+| order by id asc"""
+_STANDBYS_QUERY: Final = f"""resources
+| where type == 'microsoft.keyvault/managedhsms'
+| where isnotempty(tags['{OF_TAG}'])
+| project id, subscriptionId, tags
+| order by id asc"""
+
+Document = Mapping[str, Any]
+
+
+_NOT_WRITTEN: Final = frozenset({"id", "name", "type", "systemData", "identity", "properties"})
+_NOT_WRITTEN_PROPERTIES: Final = frozenset(
+    {
+        *("hsmUri", "statusMessage", "provisioningState", "scheduledPurgeDate"),
+        *("privateEndpointConnections", "securityDomainProperties", "createMode"),
+    }
+)
+"""The properties that the specification marks as read-only, and `createMode`."""
 
 
 class ArmHsms:
@@ -229,7 +251,7 @@ class ArmHsms:
         path = self._path(resource_group, name)
         read = partial(self._documents.find, what, path, API_VERSION, absent=_ABSENT)
         with waiting_for_others("409", "Conflict"):
-            return await update_hsm(
+            return await _update_hsm(
                 name, patch, read, lambda method, body: self._start(what, method, path, body)
             )
 
@@ -288,6 +310,227 @@ def _why_lists_prove_nothing(survey: HsmSurvey, resource_id: str) -> str:
 
 def _provider_path(subscription: str) -> str:
     return f"/subscriptions/{subscription}/providers/Microsoft.KeyVault"
+
+
+class HsmPlaces:
+    """Finds the subscriptions that contain a session's HSMs, and adds them to `Tenant.listed`.
+
+    Listing every subscription for each read would take hundreds of requests, so they are found
+    once.
+
+    Parameters:
+        names_in: returns the lower-case names of the HSMs in the given subscriptions, including
+            deleted HSMs.
+    """
+
+    def __init__(
+        self, tenant: Tenant, names_in: Callable[[Sequence[str]], Awaitable[Listing[str]]]
+    ) -> None:
+        self._tenant = tenant
+        self._names_in = names_in
+        self._pending: Callable[[], Awaitable[object]] | None = None
+        self._searching = asyncio.Lock()
+
+    def look_for(
+        self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None
+    ) -> None:
+        """Locate these HSMs when HSMs are next listed. If that fails, the next listing tries again.
+
+        Parameters:
+            standbys_of: passed to `locate_standbys`; None to locate no standbys.
+        """
+
+        async def search() -> None:
+            await self.locate(names, ids)
+            if standbys_of is not None:
+                await self.locate_standbys(standbys_of)
+
+        self._pending = search
+
+    async def locate_standbys(self, source: str) -> None:
+        """Add the subscriptions in which Resource Graph finds a standby of the HSM `source`.
+
+        If `source` is empty, the standbys of all HSMs count. Otherwise they are left out, because
+        an outage in another team's subscription must not stop the recovery of this HSM.
+        """
+        rows = await self._search_graph("searching for standby HSMs", _STANDBYS_QUERY)
+        await self._add(
+            _subscription_of(row)
+            for row in rows
+            if source.lower() in ("", str((row.get("tags") or {}).get(OF_TAG)).lower())
+        )
+
+    async def listed(self) -> Sequence[str]:
+        """Finish a pending search, and return the subscriptions in which to list HSMs."""
+        async with self._searching:
+            if self._pending is not None:
+                await self._pending()
+                self._pending = None
+        return self._tenant.listed
+
+    async def locate(self, names: Sequence[str], ids: Sequence[str]) -> dict[str, str]:
+        """Add the subscriptions of the HSMs with these names or resource ids.
+
+        Returns:
+            The reason for each subscription that an id or Resource Graph names, but can't be read.
+
+        Raises:
+            AzureError: a read failed transiently. Continuing would make an existing HSM look lost.
+        """
+        unread = await self._add(part_of_id(hsm_id, "subscriptions") for hsm_id in ids)
+        unlocated = {name.lower() for name in names} - {
+            hsm_id.rpartition("/")[2].lower() for hsm_id in ids
+        }
+        if not unlocated:
+            return unread
+        subscriptions, gaps = await self._tenant.everywhere()
+        _raise_transient(gaps)
+        others = self._not_yet_listed(subscriptions)
+        if not others:
+            return unread
+        unlocated -= set((await self._names_in(self._tenant.listed)).entries)
+        if unlocated:
+            rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
+            indexed = {str(row.get("name")).lower(): _subscription_of(row) for row in rows}
+            unread |= await self._add(indexed[name] for name in unlocated & indexed.keys())
+            unlocated -= indexed.keys()
+        if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created
+            # Unreadable subscriptions are ignored: `ArmHsms.trace` reports them if it needs them.
+            names_by_subscription = (await self._names_in(others)).by_subscription
+            self._tenant.widen(
+                subscription
+                for subscription, hsm_names in names_by_subscription.items()
+                if not unlocated.isdisjoint(hsm_names)
+            )
+        return unread
+
+    async def _add(self, subscriptions: Iterable[str]) -> dict[str, str]:
+        """Add the subscriptions that can be read, and return the reason for each of the others.
+
+        Only a transient failure raises: a subscription that was deleted together with the HSM must
+        not stop a recovery.
+        """
+        listing = await self._names_in(self._not_yet_listed(subscriptions))
+        _raise_transient(listing.gaps)
+        self._tenant.widen(listing.by_subscription)
+        return {subscription: error.message for subscription, error in listing.gaps.items()}
+
+    def _not_yet_listed(self, subscriptions: Iterable[str]) -> list[str]:
+        listed = {"", *map(str.lower, self._tenant.listed)}
+        return sorted({subscription.lower() for subscription in subscriptions} - listed)
+
+    async def _search_graph(self, what: str, query: str) -> list[dict[str, Any]]:
+        try:
+            return await self._tenant.query(what, query)
+        except AzureError:
+            return []  # `locate` then lists the subscriptions to find an HSM by its name
+
+
+def _subscription_of(row: Mapping[str, Any]) -> str:
+    return str(row.get("subscriptionId") or "")
+
+
+def _raise_transient(gaps: Mapping[str, AzureError]) -> None:
+    for error in gaps.values():
+        if error.transient:
+            raise error
+
+
+async def _update_hsm(
+    name: str,
+    patch: JsonObject,
+    read: Callable[[], Awaitable[Document | None]],
+    send: Callable[[str, JsonObject], Awaitable[Operation]],
+) -> Operation:
+    """Start an update of an HSM with PATCH, and return the operation to poll.
+
+    PUT is used only if tags can't be patched. Azure has been reported to return 500 for every PATCH
+    of an HSM's tags, and the Azure CLI and Terraform change tags with a PUT of the whole resource.
+    A PUT is the more dangerous request: it creates an HSM that is missing, and may reset each
+    property that it leaves out. Source: github.com/Azure/azure-powershell/issues/28396
+
+    An update takes minutes, so the step that sent it compares the other settings when it reads the
+    result back (`actions/lookup/hsm_update`).
+
+    Parameters:
+        patch: the new `tags` (all of them), or the `properties` that change.
+        read: returns the HSM's document, or None if it doesn't exist.
+        send: sends one request with the given method and body.
+
+    Raises:
+        AzureError: the HSM doesn't exist, or the update was refused.
+        UnknownOutcome: the update may have taken effect.
+    """
+    before = await read()
+    if before is None:
+        raise AzureError(
+            f"updating the Managed HSM {name}: it does not exist; nothing was sent",
+            status=_NOT_FOUND,
+            hint="Check its name and resource group, and whether it was deleted.",
+        )
+    try:
+        return await send("PATCH", _with_firewall(patch, before))
+    except UnknownOutcome as error:
+        if error.status != _INTERNAL_ERROR or patch.keys() != {"tags"}:
+            raise
+        # The PATCH may still take effect. That is safe: both requests write the same tags.
+        current = await _read_again(read)
+        if current is None or not _may_put(before, current):
+            raise
+    return await send("PUT", {**_unchanged_put_body(current), **patch})
+
+
+def _with_firewall(patch: JsonObject, hsm: Document) -> JsonObject:
+    """Add the current network rules to a change of properties that doesn't set them.
+
+    A change without them was refused with "ByPass property is invalid".
+    Source: github.com/Azure/azure-cli/issues/18779
+    """
+    changed = patch.get("properties")
+    rules = (hsm.get("properties") or {}).get("networkAcls")
+    if not isinstance(changed, Mapping) or not rules:
+        return patch
+    return {**patch, "properties": {"networkAcls": rules, **changed}}
+
+
+async def _read_again(read: Callable[[], Awaitable[Document | None]]) -> Document | None:
+    """Return the HSM; None if the read fails, so that the caller reports the PATCH's error."""
+    try:
+        return await read()
+    except AzureError:
+        return None
+
+
+def _may_put(before: Document, current: Document) -> bool:
+    """Whether a PUT may replace a failed PATCH, given the HSM before the PATCH and now."""
+    properties = current.get("properties") or {}
+    if str(properties.get("provisioningState")).lower() != "succeeded":
+        return False  # the HSM is not idle
+    if not all(region.get("isPrimary") for region in properties.get("regions") or ()):
+        return False  # the body of the PUT lists no additional regions
+    # Other tags mean that the PATCH took effect after all, or that someone else has written them.
+    return (current.get("tags") or {}) == (before.get("tags") or {})
+
+
+def _unchanged_put_body(hsm: Document) -> dict[str, Any]:
+    """Return the body of a PUT that changes nothing.
+
+    It is built from the document as read, so that it keeps members that this code doesn't know.
+    """
+    body = {name: value for name, value in hsm.items() if name not in _NOT_WRITTEN}
+    body["properties"] = {
+        name: [] if name == "regions" else value  # a request lists only additional regions
+        for name, value in hsm["properties"].items()
+        if name not in _NOT_WRITTEN_PROPERTIES
+    }
+    identity = hsm.get("identity") or {}
+    if str(identity.get("type", "None")).lower() != "none":
+        body["identity"] = {"type": identity["type"]}
+        if assigned := identity.get("userAssignedIdentities"):
+            body["identity"]["userAssignedIdentities"] = {
+                identity_id: {} for identity_id in assigned
+            }
+    return body
 
 
 def hsm_body(new: NewHsm) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Use SQL Managed Instances: their keys, protectors, databases and failover groups.
+"""Use SQL Managed Instances: their keys, protectors, databases, backups and failover groups.
 
 The requests are written here because loading azure-mgmt-sql takes longer than sending them. A
 field that the service leaves out is read as empty.
@@ -6,21 +6,20 @@ field that the service leaves out is read as empty.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 from urllib.parse import quote
+
+from azure.core import AsyncPipelineClient
+from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine.azure.answers import Answer, service_word
 from drengine.azure.arm import ArmDocuments
-from drengine.azure.database_backups import (
-    kept_backups,
-    long_term_backups,
-    protector_set,
-    retention_of,
-)
-from drengine.azure.hsms import arm_operation, posted_operation
-from drengine.azure.key_losses import KeyLossLog
+from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, KeyLossLog
+from drengine.azure.operations import arm_operation, posted_operation
+from drengine.azure.pipeline import Pipeline
 from drengine.azure.versions import is_since
 from drengine.errors import AzureError, UnknownOutcome
 from drengine.model.canonical import JsonObject
@@ -39,6 +38,7 @@ from drengine.model.gather import gather
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.inventory import RetentionEntry
 from drengine.model.listing import WITHOUT_RESOURCES
+from drengine.model.retention import EVERY
 
 _GroupedResource = TypeVar("_GroupedResource", Instance, FailoverGroup)
 
@@ -57,6 +57,12 @@ _ABSENT: Final = frozenset(
 """Codes of a 404 that mean that an instance doesn't exist."""
 
 _UNFINISHED: Final = frozenset({"pending", "inprogress", "cancelinprogress"})
+
+_PROTECTOR_WRITE: Final = "encryptionprotector/write"
+"""The activity log's operation for setting a protector."""
+
+_NO_RETENTION: Final = re.compile(r"|PT0S|P0[DWMY]")
+"""The periods with which a retention policy says that it keeps no backups."""
 
 
 class ArmSqlInstances:
@@ -160,20 +166,79 @@ class ArmSqlInstances:
         return await self._key_losses.losses(resource_group, since)
 
     async def backups(self, instance: Instance) -> Sequence[KeptBackup]:
-        return await kept_backups(self._documents, self._path(instance.id), API_VERSION, instance)
+        """Return the backups of an instance's databases, including dropped databases.
+
+        A backup can only be restored with the key that was the protector when it was taken.
+        """
+        path = self._path(instance.id)
+        scope, _, name = path.rpartition("/managedInstances/")
+        long_term_path = (
+            f"{scope}/locations/{instance.location}/longTermRetentionManagedInstances/{name}"
+        )
+
+        async def list_backups(kind: str, list_path: str, *fields: str) -> list[KeptBackup]:
+            what = f"listing {kind} of the instance {instance.name}"
+            parse = _backup_parser(*fields)
+            return await self._documents.collect(what, list_path, API_VERSION, parse)
+
+        backup_lists = await gather(
+            list_backups("the databases", f"{path}/databases", "", "earliestRestorePoint"),
+            list_backups(
+                "the dropped databases",
+                f"{path}/restorableDroppedDatabases",
+                *("databaseName", "earliestRestoreDate"),
+            ),
+            list_backups(
+                "the long-term backups",
+                f"{long_term_path}/longTermRetentionManagedInstanceBackups",
+                *("databaseName", "backupTime", "backupExpirationTime"),
+            ),
+        )
+        # A database without a restore point has no backup yet. A long-term backup always counts.
+        return [
+            backup for backups in backup_lists for backup in backups if backup.since or backup.until
+        ]
 
     async def long_term_backups(
         self, subscription: str, location: str
     ) -> Mapping[str, Sequence[KeptBackup]]:
-        return await long_term_backups(self._documents, subscription, location, API_VERSION)
+        docs = await self._list(
+            f"listing the long-term backups in {location}",
+            f"/subscriptions/{subscription}/providers/Microsoft.Sql/locations/{location}"
+            "/longTermRetentionManagedInstanceBackups",
+        )
+        parse = _backup_parser("databaseName", "backupTime", "backupExpirationTime")
+        by_instance: dict[str, list[KeptBackup]] = {}
+        for doc in docs:
+            instance = str((doc.get("properties") or {}).get("managedInstanceName") or "")
+            by_instance.setdefault(instance.lower(), []).append(parse(doc))
+        return by_instance
 
     async def retention(self, instance: str, database: str) -> RetentionEntry:
         path = f"{self._path(instance)}/databases/{quote(database)}"
-        return await retention_of(self._documents, path, API_VERSION)
+
+        async def read_policy(term: str) -> Mapping[str, Any]:
+            name = path.rpartition("/")[2]
+            what = f"reading the {term.lower()}-term retention of the database {name}"
+            policy_path = f"{path}/backup{term}TermRetentionPolicies/default"
+            policy = await self._documents.get(what, policy_path, API_VERSION)
+            return policy.get("properties") or {}
+
+        short_term, long_term = await gather(read_policy("Short"), read_policy("Long"))
+        return _parse_retention(short_term, long_term)
 
     async def protector_set(self, instance: str, since: str) -> str:
         path = self._path(instance)
-        return await protector_set(self._documents, path, part_of_id(path, "subscriptions"), since)
+        subscription = part_of_id(path, "subscriptions")
+        resource = f"{path}/encryptionProtector/current"
+        times = await self._documents.collect(
+            f"reading in the activity log when {resource} was set",
+            f"/subscriptions/{subscription}/{ACTIVITY}",
+            ACTIVITY_API,
+            _protector_write_time,
+            odata_filter=f"eventTimestamp ge '{since}' and resourceUri eq '{resource}'",
+        )
+        return max(times, default="")
 
     def tries_keys(self) -> bool:
         """Whether the API version in use can ask an instance to validate a key."""
@@ -386,3 +451,82 @@ def parse_failover_group(doc: Mapping[str, Any]) -> FailoverGroup:
 
 def _instance_name(instance: str) -> str:
     return part_of_id(instance, "managedInstances")
+
+
+def _parse_retention(short_term: Mapping[str, Any], long_term: Mapping[str, Any]) -> RetentionEntry:
+    """Combine the properties of both retention policies into the form of `model.retention`."""
+    retention: dict[str, Any] = {}
+    for frequency in EVERY:
+        period = str(long_term.get(f"{frequency}Retention") or "")
+        if not _NO_RETENTION.fullmatch(period):
+            retention[frequency] = period
+    numbers = {"days": short_term.get("retentionDays")}
+    if "yearly" in retention:
+        numbers["week_of_year"] = long_term.get("weekOfYear")
+    retention |= {
+        name: number for name, number in numbers.items() if type(number) is int and number
+    }
+    if long_term.get("backupStorageAccessTier") == "Archive":
+        retention["tier"] = "Archive"
+    return cast("RetentionEntry", retention)
+
+
+def _backup_parser(
+    name: str, since: str, until: str = ""
+) -> Callable[[Mapping[str, Any]], KeptBackup]:
+    """Return a function that converts a document to a backup.
+
+    The arguments are the names of the properties to read. If `name` is empty, the document's own
+    name is the database's.
+    """
+
+    def parse_backup(doc: Mapping[str, Any]) -> KeptBackup:
+        properties = doc.get("properties") or {}
+        return KeptBackup(
+            database=str((properties.get(name) if name else doc.get("name")) or ""),
+            since=str(properties.get(since) or ""),
+            until=str(properties.get(until) or ""),
+            database_created=str(properties.get("creationDate") or ""),
+        )
+
+    return parse_backup
+
+
+def _protector_write_time(entry: Mapping[str, Any]) -> str:
+    """Return the time of an activity log entry if it sets a protector; otherwise ""."""
+    operation = str((entry.get("operationName") or {}).get("value") or "").lower()
+    return str(entry.get("eventTimestamp") or "") if operation.endswith(_PROTECTOR_WRITE) else ""
+
+
+class LabRows:
+    """Implements `ports.DatabaseRows`: reads known rows to prove that a database can be used.
+
+    This works only in a lab. drengine has no login for real databases, so there the runbook asks
+    the owner of the database.
+    """
+
+    def __init__(self, pipeline: Pipeline, *, lab: bool) -> None:
+        self._pipeline = pipeline
+        self._lab = lab
+
+    async def canary(self, fqdn: str, database: str) -> str | None:
+        """Return a digest of the canary rows; None outside a lab.
+
+        Raises:
+            AzureError: the database refused.
+        """
+        if not self._lab:
+            return None
+        what = f"reading the canary rows of {database} at {fqdn}"
+        url = f"https://{fqdn}/databases/{quote(database, safe='')}/canary"
+        # No token is sent: the lab's databases need none, and a real database must never get ours.
+        client: AsyncPipelineClient[HttpRequest, AsyncHttpResponse] = AsyncPipelineClient(
+            f"https://{fqdn}", policies=[], transport=self._pipeline.transport
+        )
+        response = await self._pipeline.read(
+            what, lambda: client.send_request(HttpRequest("GET", url)), again=False
+        )
+        body = response.json()
+        if not isinstance(body, dict) or not body.get("sha256"):
+            raise AzureError(f"{what}: the answer carries no digest")
+        return str(body["sha256"])

@@ -1,15 +1,16 @@
-"""List backups in a storage container, delete single blobs, and make SAS tokens for it.
+"""List backups in a storage container, delete single blobs, and create SAS tokens for it.
 
 The requests are written here because azure-storage-blob takes longer to load than drengine
-takes to start.
+takes to start. It is imported only to sign a SAS.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlencode, urlsplit
 from xml.etree import ElementTree as ET
 
@@ -24,14 +25,17 @@ from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine import __version__
 from drengine.azure.answers import without
-from drengine.azure.backup_sas import KEY_QUERY, Delegation, delegation_of, key_request, role_advice
 from drengine.azure.hsm_data import sas_text
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.transport import MAX_PAGES
 from drengine.errors import AzureError, NotAuthorized
-from drengine.model.backup_folders import FOLDER_START
+from drengine.model.backup_folders import FOLDER_START, account_of
 from drengine.model.cloud import BlobItem, StorageTarget
 from drengine.model.secret import Secret
+from drengine.model.times import utc_seconds
+
+if TYPE_CHECKING:
+    from azure.storage.blob import UserDelegationKey
 
 _SCOPE: Final = "https://storage.azure.com/.default"
 _VERSION: Final = "2021-12-02"
@@ -51,6 +55,30 @@ _BAD_SIGNATURE: Final = (
 )
 
 _Pages = list[ET.Element]
+
+LASTS_MS: Final = 48 * 3_600_000
+"""How long a SAS is valid. Azure allows a user delegation key to last up to seven days."""
+
+RENEWED_MS: Final = 25 * 3_600_000
+"""A SAS that expires sooner than this is not used for a new request.
+
+Source: backuprestore.json: a SAS must be valid for 24 hours from the request.
+"""
+
+_SKEW_MS: Final = 15 * 60_000
+"""How far the service's clock may be behind this machine's."""
+
+_KEY_QUERY: Final = "restype=service&comp=userdelegationkey"
+
+_KEY_FIELDS: Final = {
+    "SignedOid": "signed_oid",
+    "SignedTid": "signed_tid",
+    "SignedStart": "signed_start",
+    "SignedExpiry": "signed_expiry",
+    "SignedService": "signed_service",
+    "SignedVersion": "signed_version",
+    "Value": "value",
+}
 
 
 class BlobStorage:
@@ -174,25 +202,25 @@ class BlobStorage:
         account = urlsplit(container_url).netloc
         if account in self._keys:  # one key signs every SAS of the account
             key_document, issued_ms = self._keys[account]
-            delegation = delegation_of(container_url, key_document, rights, issued_ms)
+            delegation = _sign_sas(container_url, key_document, rights, issued_ms)
             if delegation.serves(now_ms):
                 return delegation
 
         async def sign_with_new_key() -> Delegation:
             key_document = await self._delegation_key(container_url, now_ms)
-            delegation = delegation_of(container_url, key_document, rights, now_ms)
+            delegation = _sign_sas(container_url, key_document, rights, now_ms)
             self._keys[account] = key_document, now_ms
             return delegation
 
         try:
             return await self._pipeline.read(what, sign_with_new_key, by_post=True)
         except NotAuthorized as error:
-            error.hint = role_advice(container_url)
+            error.hint = _missing_role_hint(container_url)
             raise
 
     async def _delegation_key(self, container_url: str, now_ms: int) -> ET.Element:
-        key_url = urlsplit(container_url)._replace(path="/", query=KEY_QUERY).geturl()
-        request = HttpRequest("POST", key_url, content=key_request(now_ms))
+        key_url = urlsplit(container_url)._replace(path="/", query=_KEY_QUERY).geturl()
+        request = HttpRequest("POST", key_url, content=_key_request_body(now_ms))
         request.headers["content-type"] = "application/xml"
         response = await self._client(with_sas=False).send_request(request)
         return _parse_xml(response.content)
@@ -321,3 +349,72 @@ def _http_ms(text: str) -> int:
         return int(parsedate_to_datetime(text).timestamp() * 1000)
     except (TypeError, ValueError):
         return 0
+
+
+@dataclass(frozen=True, slots=True)
+class Delegation:
+    """A user delegation SAS, and when it expires."""
+
+    sas: Secret
+    until_ms: int
+
+    def serves(self, now_ms: int) -> bool:
+        """Whether the SAS remains valid long enough for a new backup or restore."""
+        return self.until_ms - now_ms >= RENEWED_MS
+
+
+def _key_request_body(now_ms: int) -> bytes:
+    """Return the XML body of a Get User Delegation Key request."""
+    root = ET.Element("KeyInfo")
+    ET.SubElement(root, "Start").text = utc_seconds(now_ms - _SKEW_MS)
+    ET.SubElement(root, "Expiry").text = utc_seconds(now_ms + LASTS_MS)
+    body: bytes = ET.tostring(root, "utf-8", xml_declaration=True)
+    return body
+
+
+def _sign_sas(
+    container_url: str, key_document: ET.Element, permissions: str, now_ms: int
+) -> Delegation:
+    """Sign a SAS for a container with a user delegation key.
+
+    Parameters:
+        key_document: the response to Get User Delegation Key.
+        permissions: SAS permission letters in any order, such as `crdwl`.
+
+    Raises:
+        TypeError: the response contains no complete key.
+    """
+    from azure.storage.blob import ContainerSasPermissions, generate_container_sas  # noqa: PLC0415 (370 ms, when needed)
+
+    url_parts = urlsplit(container_url)
+    until_ms = now_ms + LASTS_MS
+    token = generate_container_sas(
+        account_name=account_of(container_url),
+        container_name=url_parts.path.strip("/"),
+        user_delegation_key=_parse_delegation_key(key_document),
+        permission=ContainerSasPermissions.from_string(permissions),
+        start=utc_seconds(now_ms - _SKEW_MS),
+        expiry=utc_seconds(until_ms),
+        protocol="https",
+    )
+    return Delegation(Secret(token), until_ms)
+
+
+def _missing_role_hint(container_url: str) -> str:
+    """Return the hint for an operator who is not allowed to create a user delegation SAS."""
+    return (
+        "Making a SAS with your own sign-in needs a role such as Storage Blob Data Contributor on"
+        f" {urlsplit(container_url).hostname}; or plan with storage_identity, or a SAS as env:NAME."
+    )
+
+
+def _parse_delegation_key(key_document: ET.Element) -> UserDelegationKey:
+    from azure.storage.blob import UserDelegationKey  # noqa: PLC0415 (as above)
+
+    key = UserDelegationKey()  # type: ignore[no-untyped-call] # of a library
+    for tag, name in _KEY_FIELDS.items():
+        text = key_document.findtext(tag)
+        if not text:
+            raise TypeError(f"the answer has no {tag}")
+        setattr(key, name, text)
+    return key

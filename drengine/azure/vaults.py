@@ -15,8 +15,7 @@ from azure.core.rest import HttpRequest
 
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
-from drengine.azure.hsm_client import HsmClient
-from drengine.azure.hsm_keys import expiry_body, key_version
+from drengine.azure.hsm_client import HsmClient, expiry_body, key_version
 from drengine.azure.versions import KEY_VAULT
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import KeyVersion, Vault

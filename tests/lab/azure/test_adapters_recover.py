@@ -14,7 +14,7 @@ from cryptography.x509 import load_der_x509_certificate
 
 from drengine.actions.inventory.canaries import make_canary, use_canary
 from drengine.azure.cloud import AzureCloud
-from drengine.azure.hsm_keys import from_base64url
+from drengine.azure.hsm_client import from_base64url
 from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.errors import AzureError

@@ -7,9 +7,9 @@ from urllib.parse import parse_qs
 import pytest
 
 from drengine.actions.lookup.storage import BACKUP_RIGHTS, LIST_RIGHT, RESTORE_RIGHTS, RIGHTS
-from drengine.azure.backup_sas import LASTS_MS, RENEWED_MS
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
+from drengine.azure.storage import LASTS_MS, RENEWED_MS
 from drengine.errors import NotAuthorized
 from drengine.lab import commands
 from drengine.lab.clock import LabClock

@@ -17,7 +17,7 @@ from drengine.actions.inventory.canaries import (
     use_canary,
     used_versions,
 )
-from drengine.azure.hsm_keys import key_version, to_base64url
+from drengine.azure.hsm_client import key_version, to_base64url
 from drengine.errors import AzureError
 from drengine.lab.hsm import keyops, keystore
 from drengine.lab.http_messages import LabFault

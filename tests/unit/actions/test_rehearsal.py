@@ -15,7 +15,7 @@ from support.fake_reads import context
 
 from drengine.actions.drills import rehearsal
 from drengine.actions.registry import REGISTRY
-from drengine.azure.hsm_keys import to_base64url
+from drengine.azure.hsm_client import to_base64url
 from drengine.errors import AzureError
 from drengine.model.cloud import KeyVersion
 from drengine.model.findings import Severity, all_hold

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.azure.cloud import AzureCloud
-from drengine.azure.hsm_keys import key_version
+from drengine.azure.hsm_client import key_version
 from drengine.azure.hsms import parse_hsm
 from drengine.azure.sql import database_of, parse_failover_group
 from drengine.errors import AzureError, NotAuthorized, Throttled

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from drengine.azure.resolver import Resolver
+from drengine.azure.resources import Resolver
 from drengine.errors import AzureError
 
 

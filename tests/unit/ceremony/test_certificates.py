@@ -10,7 +10,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicNumbers
 
-from drengine.azure.security_domain_request import download_body
+from drengine.azure.hsm_data import download_body
 from drengine.ceremony.crypto.certificates import load_certificate, subject_of, thumbprint_of
 from drengine.ceremony.crypto.jwe import seal_to_key
 from drengine.ceremony.crypto.recover import PlainPart, load_exchange_certificate, make_restore_blob
