@@ -1,6 +1,6 @@
-"""Offer everything that an action, a fact or a rule of another package needs.
+"""Export the public API for the actions, facts and rules of other packages.
 
-Any other module may change with each version; these names stay. The manual's page on
+These names are stable; any other module may change with each version. The manual's page on
 runbooks explains them, and `docs/example` is a package that uses them.
 """
 

@@ -15,13 +15,15 @@ from pathlib import Path
 from typing import Final, Protocol
 
 _LONGEST_NAP_SECONDS = 0.25
-"""A lab's clock may jump or change its speed while a process sleeps on it."""
+"""A lab's clock may jump or change its speed during a sleep, so it is read again this often."""
 
-_STEADY: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""A clock that no one sets; where there is such a one, it counts while the machine sleeps."""
+_STEADY_CLOCK: Final[int | None] = getattr(
+    time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)
+)
+"""The id of a clock that can't be set. CLOCK_BOOTTIME also counts while the machine sleeps."""
 
-_SET_MS: Final = 1_000
-"""A machine's clock that is so far from where it should be was set."""
+_CLOCK_CHANGE_MS: Final = 1_000
+"""If the machine's clock differs from the expected time by more than this, it was changed."""
 
 
 class Clock(Protocol):
@@ -45,10 +47,10 @@ class Clock(Protocol):
 
 
 class Activity:
-    """Is told what a process waits for. This one ignores it.
+    """Receives notice of what a process waits for. This base class ignores it.
 
-    A drill stops the lab's clock while the process works, and so has to know when it only waits:
-    see `drengine.drills.turns`.
+    A drill stops the lab's clock while the process works, so it must know when the process is only
+    waiting: see `drengine.drills.turns`.
     """
 
     @contextmanager
@@ -68,15 +70,15 @@ class Activity:
         await _sleep(seconds)
 
 
-_IGNORED: Final = Activity()
-ACTIVITY: Final[ContextVar[Activity]] = ContextVar("activity", default=_IGNORED)
+_DEFAULT_ACTIVITY: Final = Activity()
+ACTIVITY: Final[ContextVar[Activity]] = ContextVar("activity", default=_DEFAULT_ACTIVITY)
 
 
 class SystemClock:
-    """The machine's clock as it was when this process began, and the time that has passed since.
+    """The machine's clock at the start of this process, plus the time that has passed since.
 
-    A clock that is set in the middle of a run ends no quiet period early and keeps nothing
-    waiting; what it is set to stands in the records as their wall time.
+    Changing the machine's clock during a run neither ends a quiet period early nor prolongs a wait.
+    The changed time appears in the records as their wall time.
     """
 
     def __init__(self) -> None:
@@ -88,16 +90,17 @@ class SystemClock:
 
     @property
     def speed(self) -> float:
-        """How many seconds pass by this clock in one of the machine's."""
+        """How many seconds pass on this clock in one real second."""
         return 1.0
 
     def catch_up(self) -> None:
-        """Move forward to the machine's clock if that is ahead; nothing may be under way.
+        """Move forward to the machine's clock if that is ahead.
 
-        A machine that was halted for hours while the run waited for someone has missed them.
+        A machine that was halted while the run waited for a person has missed that time. Call this
+        only while no operation is in progress.
         """
         ahead_ms = time.time_ns() // 1_000_000 - self.now_ms()
-        if ahead_ms > _SET_MS:
+        if ahead_ms > _CLOCK_CHANGE_MS:
             self._began_ms += ahead_ms
 
     def mono_ms(self) -> int:
@@ -105,25 +108,29 @@ class SystemClock:
         return time.monotonic_ns() // 1_000_000
 
     def wall_ms(self) -> int | None:
-        """Return the machine's clock where it was set since, else None."""
+        """Return the machine's clock if it was changed since the process started, else None."""
         wall_ms = time.time_ns() // 1_000_000
-        return wall_ms if abs(wall_ms - self.now_ms()) > _SET_MS else None
+        return wall_ms if abs(wall_ms - self.now_ms()) > _CLOCK_CHANGE_MS else None
 
     async def sleep_until(self, at_ms: int) -> None:
-        """Sleep until then."""
-        if (left := at_ms - self.now_ms()) > 0:
-            await _sleep(left / 1000)
+        """Sleep until `now_ms` has reached `at_ms`."""
+        remaining_ms = at_ms - self.now_ms()
+        if remaining_ms > 0:
+            await _sleep(remaining_ms / 1000)
 
 
 def _passed_ms() -> int:
-    return (time.monotonic_ns() if _STEADY is None else time.clock_gettime_ns(_STEADY)) // 1_000_000
+    """Return the milliseconds since an arbitrary point, by a clock that can't be set."""
+    if _STEADY_CLOCK is None:
+        return time.monotonic_ns() // 1_000_000
+    return time.clock_gettime_ns(_STEADY_CLOCK) // 1_000_000
 
 
 class LabClock(SystemClock):
     """The virtual clock of a lab: `virtual = virtual_ms + (wall - wall_ms) * speed`.
 
-    It never goes back. A new, slower speed counts from just before it was written, and until a
-    reader sees it, time runs on at the old one.
+    It never goes backward. A new, slower speed applies from just before it was written, but a
+    reader keeps using the old speed until it sees the new file.
 
     Parameters:
         file: the lab's `clock.json`; it is read again whenever it changes.
@@ -141,7 +148,7 @@ class LabClock(SystemClock):
     def now_ms(self) -> int:
         """Return virtual epoch milliseconds."""
         status = self._file.stat()
-        # Each setting is a new file: two within one tick of the file system's clock differ.
+        # Each change creates a new file, so the inode differs even if the time stamp doesn't.
         stamp = (status.st_mtime_ns, status.st_ino)
         if stamp != self._stamp:
             doc = json.loads(self._file.read_text(encoding="utf-8"))
@@ -155,7 +162,7 @@ class LabClock(SystemClock):
 
     @property
     def speed(self) -> float:
-        """The speed that the last reading found."""
+        """The speed that the file had at the last call of `now_ms`."""
         return self._speed
 
     def wall_ms(self) -> int | None:
@@ -166,10 +173,13 @@ class LabClock(SystemClock):
         """Do nothing: this clock is read again each time."""
 
     async def sleep_until(self, at_ms: int) -> None:
-        """Sleep in naps, following changes of the lab's speed."""
-        while (left := at_ms - self.now_ms()) > 0:
-            nap = left / 1000 / max(self._speed, 0.001)
-            await ACTIVITY.get().nap(at_ms, min(max(nap, 0.001), _LONGEST_NAP_SECONDS))
+        """Sleep in short intervals, so that a change of the lab's time or speed is noticed."""
+        while True:
+            remaining_ms = at_ms - self.now_ms()
+            if remaining_ms <= 0:
+                return
+            real_seconds = remaining_ms / 1000 / max(self._speed, 0.001)
+            await ACTIVITY.get().nap(at_ms, min(max(real_seconds, 0.001), _LONGEST_NAP_SECONDS))
 
 
 async def _sleep(seconds: float) -> None:

@@ -41,25 +41,25 @@ class DrError(Exception):
 
 
 class UsageError(DrError):
-    """The command line does not fit."""
+    """The command line is invalid."""
 
     code = "DR-U001"
     exit_code = 2
 
 
 class InputError(DrError):
-    """A file or argument that the user gave is bad; nothing was changed."""
+    """A file or argument from the user is invalid; nothing was changed."""
 
     code = "DR-I001"
     exit_code = 3
 
 
 class RunbookError(InputError):
-    """A runbook does not say what a runbook must say.
+    """A runbook is invalid.
 
     Parameters:
-        message: the problem, without the place.
-        file, line, column: where it stands (1-based); line 0 means the whole file.
+        message: the problem, without its location.
+        file, line, column: the location (1-based); line 0 means the whole file.
     """
 
     code = "DR-I010"
@@ -67,8 +67,13 @@ class RunbookError(InputError):
     def __init__(
         self, message: str, *, file: str = "", line: int = 0, column: int = 0, hint: str = ""
     ) -> None:
-        place = f"{file}:{line}:{column}: " if line else (f"{file}: " if file else "")
-        super().__init__(f"{place}{message}", hint=hint)
+        if line:
+            location = f"{file}:{line}:{column}: "
+        elif file:
+            location = f"{file}: "
+        else:
+            location = ""
+        super().__init__(f"{location}{message}", hint=hint)
         self.file = file
         self.line = line
         self.column = column
@@ -78,10 +83,10 @@ class ExpressionError(InputError):
     """A `${…}` cannot be read or evaluated.
 
     Parameters:
-        message: the problem, without the place; names and types only, never values.
-        expression: the text it stands in, as the author wrote it.
-        column: where in that text (1-based); 0 means the whole of it.
-        missing: whether only a name was not there; it may be there later.
+        message: the problem, without its location; names and types only, never values.
+        expression: the text that contains the expression, as the author wrote it.
+        column: the position in that text (1-based); 0 means the whole text.
+        missing: whether the only problem is an undefined name, which may be defined later.
     """
 
     code = "DR-I011"
@@ -96,9 +101,9 @@ class ExpressionError(InputError):
         hint: str = "",
     ) -> None:
         limit = 80
-        shown = expression if len(expression) <= limit else f"{expression[: limit - 1]}…"
-        place = f", character {column}" if column else ""
-        super().__init__(f"{shown!r}{place}: {message}" if expression else message, hint=hint)
+        excerpt = expression if len(expression) <= limit else f"{expression[: limit - 1]}…"
+        position = f", character {column}" if column else ""
+        super().__init__(f"{excerpt!r}{position}: {message}" if expression else message, hint=hint)
         self.problem = message
         self.expression = expression
         self.column = column
@@ -106,13 +111,13 @@ class ExpressionError(InputError):
 
 
 class InputFileError(InputError):
-    """A file given as input cannot be read or is not what it must be."""
+    """An input file cannot be read, or its content is invalid."""
 
     code = "DR-I020"
 
 
 class LimitExceeded(InputError):
-    """An input is larger or deeper than drengine reads."""
+    """An input exceeds drengine's limit on size or nesting."""
 
     code = "DR-I030"
 
@@ -132,7 +137,7 @@ class Waiting(DrError):
 
 
 class PlanStale(DrError):
-    """Something the plan was made from is no longer what it was."""
+    """Something that the plan was made from has changed since."""
 
     code = "DR-P001"
     exit_code = 6
@@ -161,7 +166,7 @@ class GuardError(DrError):
 
 
 class LabMismatch(GuardError):
-    """An answer came from a lab where the cloud was meant, or the reverse."""
+    """A response came from a lab where Azure was expected, or the reverse."""
 
     code = "DR-G010"
 
@@ -174,7 +179,7 @@ class VerificationError(DrError):
 
 
 class KitRefused(DrError):
-    """The kit is older, forked or foreign, or no one has confirmed its words."""
+    """The kit is outdated, forked or not the expected one, or no one has confirmed its words."""
 
     code = "DR-K001"
     exit_code = 9
@@ -188,10 +193,10 @@ class KitUnavailable(DrError):
 
 
 class UnknownOutcome(DrError):
-    """A request may or may not have had its effect; nothing more is sent until a person looked.
+    """A request may or may not have taken effect; nothing more is sent until a person checks.
 
     Attributes:
-        status: HTTP status of the fault that answered it, 0 where there was none.
+        status: HTTP status of the error response, 0 if there was none.
     """
 
     code = "DR-O001"
@@ -200,14 +205,14 @@ class UnknownOutcome(DrError):
 
 
 class AzureError(DrError):
-    """The service answered with an error.
+    """The service responded with an error.
 
     Parameters:
-        status: HTTP status, 0 where there was no answer.
-        service_code: the `error.code` of the service's body, empty where there was none.
+        status: HTTP status, 0 if there was no response.
+        service_code: the `error.code` in the response's body, empty if there was none.
         transient: whether the same request may succeed later.
-        retry_after_seconds: what the service asked for, None where it did not.
-        patience_seconds: for how long it may be tried again, None for the usual number of times.
+        retry_after_seconds: the delay that the service asked for, None if it named none.
+        patience_seconds: for how long the request may be retried, None for the usual retry count.
     """
 
     code = "DR-A001"
@@ -232,7 +237,7 @@ class AzureError(DrError):
 
 
 class NotAuthorized(AzureError):
-    """Not signed in, or the principal lacks a right."""
+    """Not signed in, or the principal lacks a permission."""
 
     code = "DR-A010"
     exit_code = 13
@@ -252,13 +257,13 @@ class JournalError(DrError):
 
 
 class JournalDamaged(JournalError):
-    """A record does not follow from the one before it, or is not what was hashed."""
+    """A record does not follow from the previous record, or does not match its hash."""
 
     code = "DR-J002"
 
 
 class StoreFailed(JournalError):
-    """A write or sync failed; whether it is durable must be read back by a new process."""
+    """A write or sync failed; a new process must read the journal to learn what was stored."""
 
     code = "DR-J003"
 
@@ -271,20 +276,20 @@ class Fenced(JournalError):
 
 
 class HandedOver(JournalError):
-    """Another host has the run by now; this one sends nothing more for it."""
+    """The run has moved to another host; this host sends no more requests for it."""
 
     code = "DR-J005"
     exit_code = 7
 
 
 class Unwritable(JournalError):
-    """What a record should hold has no canonical form or is too long; nothing was written."""
+    """A record's content has no canonical form or is too long; nothing was written."""
 
     code = "DR-J006"
 
 
 class NotCopied(JournalError):
-    """The copy of a journal elsewhere cannot be kept; nothing that changes something was sent."""
+    """The journal copy cannot be updated; no request that changes something was sent."""
 
     code = "DR-J007"
 
@@ -297,13 +302,13 @@ class CeremonyError(DrError):
 
 
 class QuorumError(CeremonyError):
-    """Too few, repeated or unfitting keys for the quorum."""
+    """The keys for the quorum are too few, repeated, or don't match."""
 
     code = "DR-C002"
 
 
 class ShareError(CeremonyError):
-    """One custodian's key or share does not open or does not fit.
+    """One custodian's key or share cannot be decrypted or does not match.
 
     Attributes:
         locked_file: the key file that another passphrase might open; empty for any other cause.
@@ -314,7 +319,7 @@ class ShareError(CeremonyError):
 
 
 class DomainError(CeremonyError):
-    """The security-domain file is damaged, tampered with, or not one."""
+    """The file is damaged, was tampered with, or is not a security domain."""
 
     code = "DR-C004"
 

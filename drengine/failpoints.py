@@ -28,16 +28,16 @@ PLACES: Final = (
     "http.before_send",
     "http.after_response",
 )
-_EVERY: Final = "*"
+_EVERY_PLACE: Final = "*"
 
 
 @dataclass(slots=True)
-class _Armed:
+class _Failpoint:
     place: str
     number: int
     action: str
     argument: str
-    seen: int = 0
+    times_reached: int = 0
 
 
 # The form is PLACE:N:ACTION. It acts when the place is reached for the N-th time, or every
@@ -47,42 +47,44 @@ class _Armed:
 #   errno=NAME      raise that OSError (ENOSPC, EIO, …)
 #   sleep=SECONDS   block the complete process
 #   count=FILE      append the name of the place to a file
-def _read(text: str) -> _Armed | None:
+def _parse(text: str) -> _Failpoint | None:
     if not text:
         return None
     place, _, rest = text.partition(":")
-    number, _, what = rest.partition(":")
-    action, _, argument = what.partition("=")
-    known = place == _EVERY or place in PLACES
-    if not known or not number.isdecimal() or action not in _ACTIONS:
+    number, _, action_text = rest.partition(":")
+    action, _, argument = action_text.partition("=")
+    is_known_place = place == _EVERY_PLACE or place in PLACES
+    if not is_known_place or not number.isdecimal() or action not in _ACTIONS:
         raise InputError(
             f"{VARIABLE} is {text!r}, expected PLACE:N:ACTION with one of {', '.join(PLACES)}",
             hint=f"unset {VARIABLE}: it is for tests only",
         )
-    return _Armed(place, int(number), action, argument)
+    return _Failpoint(place, int(number), action, argument)
 
 
 def arm(text: str) -> None:
-    """Take `text` instead of the environment's; an empty text disarms. For test harnesses.
+    """Set the failpoint from `text` instead of the environment; an empty text removes it.
+
+    This is for test harnesses.
 
     Raises:
-        InputError: it is not `PLACE:N:ACTION`.
+        InputError: `text` is not `PLACE:N:ACTION`.
     """
-    global _armed  # noqa: PLW0603 (one switch a process, read at every place)
-    _armed = _read(text)
+    global _armed  # noqa: PLW0603 (one failpoint for each process, read at every place)
+    _armed = _parse(text)
 
 
 def reach(place: str) -> None:
-    """Pass a place; do what was asked for it."""
+    """Carry out the failpoint's action if it is set for this place and is due."""
     if _armed is not None:
-        _pass(_armed, place)
+        _trigger_if_due(_armed, place)
 
 
 def refuse_for_incident(run_class: str) -> None:
     """Refuse to drive a real run with a failpoint set.
 
     Raises:
-        GuardError: one is set and the class is `incident` or `routine`.
+        GuardError: a failpoint is set and the class is `incident` or `routine`.
     """
     if _armed is not None and run_class in ("incident", "routine"):
         kind = "an incident" if run_class == "incident" else "a routine run"
@@ -92,12 +94,12 @@ def refuse_for_incident(run_class: str) -> None:
         )
 
 
-def _pass(armed: _Armed, place: str) -> None:
-    if armed.place not in (_EVERY, place):
+def _trigger_if_due(failpoint: _Failpoint, place: str) -> None:
+    if failpoint.place not in (_EVERY_PLACE, place):
         return
-    armed.seen += 1
-    if armed.number in (0, armed.seen):
-        _ACTIONS[armed.action](place, armed.argument)
+    failpoint.times_reached += 1
+    if failpoint.number in (0, failpoint.times_reached):
+        _ACTIONS[failpoint.action](place, failpoint.argument)
 
 
 def _kill(place: str, argument: str) -> None:
@@ -132,4 +134,4 @@ _ACTIONS: Final = {
     "sleep": _sleep,
     "count": _count,
 }
-_armed = _read(os.environ.get(VARIABLE, ""))
+_armed = _parse(os.environ.get(VARIABLE, ""))

@@ -1,11 +1,11 @@
-"""Read files of bounded size, and write files that are whole or absent.
+"""Read files with a size limit, and write files atomically.
 
 Rules:
-- An input is a regular file; a device is refused, and a pipe is only read where it may be one.
-- A new file never replaces anything. Content is on the disk before it gets its name.
+- An input is a regular file. A device is refused, and a pipe is read only if the caller allows it.
+- A new file never replaces anything. Its content is on the disk before it gets its name.
 - Only `read_bounded`, `whole_file`, `write_whole` and `sync_folder` let `OSError` through.
 
-Not here: key files of custodians, which only short-lived processes open.
+Custodians' key files are not read here: only short-lived processes open them.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from drengine.system import FOLDER_MODE, IS_WINDOWS, O_BINARY, O_NONBLOCK, creat
 from drengine.text import decode_text, plain_blanks, unquoted
 
 UNFINISHED: Final = ".writing-"
-"""How the name of an unfinished file begins; one is left where its writer died."""
+"""The name prefix of a temporary file; such a file remains if its writer crashes."""
 
 _MEBIBYTE: Final = 1 << 20
-# What file managers, office programs, editors and sync tools write beside the files of others.
-# `templates/verify.py` stands alone and has both patterns again.
+# Files that file managers, office programs, editors and sync tools leave next to other files.
+# `templates/verify.py` must work on its own, so it has a copy of both patterns.
 LITTER: Final = re.compile(
     r"\.DS_Store|\._.+|\.localized|Icon\r|(eh)?Thumbs\.db|desktop\.ini|\.directory"
     r"|~\$.+|\.~lock\..+#|.+~|\..+\.sw[a-p]|\.?#.+|\.dropbox(\.attr)?|\.sync_.+\.db(-\w+)?"
@@ -54,28 +54,32 @@ def read_file(
     """Read a file that a person named.
 
     Parameters:
-        what: names it in messages, such as "the plan".
+        what: describes the file in messages, such as "the plan".
         allow_pipe: also read a pipe to its end, as in `--inputs <(command)`.
-        if_missing: what to do where there is no such file.
+        if_missing: the error's hint if the file doesn't exist.
 
     Raises:
-        InputFileError: it is not there, not readable, not a regular file, or too large.
+        InputFileError: the file is missing, not readable, not a regular file, or too large.
     """
-    # Without O_NONBLOCK, opening a pipe that no one writes to would wait for ever.
-    flags = os.O_RDONLY | O_BINARY | (0 if allow_pipe else O_NONBLOCK)
+    flags = os.O_RDONLY | O_BINARY
+    if not allow_pipe:
+        flags |= O_NONBLOCK  # otherwise, opening a pipe that has no writer would block forever
     try:
         descriptor = os.open(path, flags)
         try:
-            found = os.fstat(descriptor)
-            mode, fits = found.st_mode, found.st_size <= max_bytes
-            readable = stat.S_ISREG(mode) or (allow_pipe and stat.S_ISFIFO(mode))
+            status = os.fstat(descriptor)
+            fits = status.st_size <= max_bytes
+            is_allowed_pipe = allow_pipe and stat.S_ISFIFO(status.st_mode)
+            readable = stat.S_ISREG(status.st_mode) or is_allowed_pipe
             content = read_up_to(descriptor, max_bytes + 1) if readable and fits else b""
         finally:
             os.close(descriptor)
     except (OSError, ValueError) as error:  # a path with a NUL is a ValueError
         reason = error.strerror if isinstance(error, OSError) else error
-        is_missing = isinstance(error, FileNotFoundError)
-        hint = (is_missing and if_missing) or "Check the path and its permissions."
+        if isinstance(error, FileNotFoundError) and if_missing:
+            hint = if_missing
+        else:
+            hint = "Check the path and its permissions."
         raise InputFileError(f"reading {what} {path}: {reason}", hint=hint) from None
     if not readable:
         raise InputFileError(f"reading {what} {path}: it is not a regular file")
@@ -88,7 +92,7 @@ def read_file(
 
 
 def read_text(path: Path, what: str, *, max_bytes: int = _MEBIBYTE, if_missing: str = "") -> str:
-    """Read JSON that a person named, in whatever encoding its first bytes mark.
+    """Read a JSON or YAML file that a person named, in UTF-8, UTF-16 or UTF-32.
 
     Raises:
         InputFileError: as `read_file`, or it is in another encoding.
@@ -103,16 +107,21 @@ def read_text(path: Path, what: str, *, max_bytes: int = _MEBIBYTE, if_missing: 
 
 
 def read_bounded(path: Path, max_bytes: int) -> bytes:
-    """Read a file or pipe for a caller that explains `OSError`; too large a file raises one."""
+    """Read a file or pipe, for a caller that handles `OSError` itself.
+
+    Raises:
+        OSError: the file can't be read, or has more than `max_bytes`.
+    """
     with path.open("rb") as stream:
-        fits = os.fstat(stream.fileno()).st_size <= max_bytes
-        if fits and len(content := read_up_to(stream.fileno(), max_bytes + 1)) <= max_bytes:
-            return content
+        if os.fstat(stream.fileno()).st_size <= max_bytes:
+            content = read_up_to(stream.fileno(), max_bytes + 1)
+            if len(content) <= max_bytes:  # a pipe's size is only known after reading
+                return content
     raise OSError(errno.EFBIG, f"{path.name} has more than {max_bytes:,} bytes")
 
 
 def is_litter(path: Path) -> bool:
-    """Tell whether a program left a file or folder in a folder that people open or share."""
+    """Return whether a file or folder is one that programs leave behind, such as `.DS_Store`."""
     mode = path.lstat().st_mode
     if stat.S_ISDIR(mode):
         return LITTER_FOLDERS.fullmatch(path.name) is not None
@@ -121,20 +130,24 @@ def is_litter(path: Path) -> bool:
 
 def read_up_to(descriptor: int, most: int) -> bytes:
     """Read an open file to its end, but never more than `most` bytes."""
-    pieces, left = [], most
-    while left and (piece := os.read(descriptor, min(left, _MEBIBYTE))):
-        pieces.append(piece)
-        left -= len(piece)
-    return b"".join(pieces)
+    chunks = []
+    remaining = most
+    while remaining:
+        chunk = os.read(descriptor, min(remaining, _MEBIBYTE))
+        if not chunk:
+            break
+        chunks.append(chunk)
+        remaining -= len(chunk)
+    return b"".join(chunks)
 
 
 def typed_path(text: str) -> Path:
-    """Return a path that no shell has expanded."""
+    """Return a path that was typed outside a shell, with quotes removed and `~` expanded."""
     return Path(os.path.expanduser(unquoted(text)))  # noqa: PTH111 - never raises
 
 
 def require_file(path: Path, what: str) -> Path:
-    """Return a path that will be read later, so that a typo in it is noticed now.
+    """Check that a path exists and return it, so that a typo is noticed before it is read.
 
     Raises:
         InputFileError: there is nothing at this path.
@@ -149,13 +162,13 @@ def require_file(path: Path, what: str) -> Path:
 
 
 def require_new(path: Path, what: str, *, option: str = "--out") -> None:
-    """Refuse an output path that is taken, or whose folder does not exist.
+    """Refuse an output path that exists already, or whose folder does not exist.
 
     Parameters:
-        option: what the path was given with, for the advice.
+        option: the command-line option that named the path, for the hint.
 
     Raises:
-        InputFileError: says which of the two.
+        InputFileError: the path exists, or its folder doesn't.
     """
     if os.path.lexists(path):
         raise InputFileError(
@@ -172,23 +185,23 @@ def require_new(path: Path, what: str, *, option: str = "--out") -> None:
 def write_new(
     path: Path, content: bytes, what: str, *, mode: int = 0o600, make_folder: bool = False
 ) -> None:
-    """Write a file that must not exist yet: durable and whole, or not at all.
+    """Create a file atomically and durably; an existing file is never replaced.
 
     Raises:
-        InputFileError: the name is taken, or the disk refuses.
+        InputFileError: the path exists already, or writing fails.
     """
     try:
         if make_folder:
             path.parent.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
-        with _draft(path.parent, mode) as draft:
+        with _temporary_file(path.parent, mode) as draft:
             with draft.open("wb") as stream:
                 stream.write(content)
-                _settle(stream, mode=mode)
-            _give_name(draft, path)
+                _sync_content(stream, mode=mode)
+            _name_without_replacing(draft, path)
         try:
             sync_folder(path.parent)
         except OSError:
-            path.unlink(missing_ok=True)  # made a moment ago: what is refused is not there
+            path.unlink(missing_ok=True)  # the write is reported as failed, so leave no file
             raise
     except FileExistsError:
         require_new(path, what)
@@ -201,24 +214,24 @@ def write_new(
 
 
 def replace_file(path: Path, content: bytes, what: str = "", *, mode: int = 0o600) -> bool:
-    """Write a file in place of what has the name: whole, or not at all.
+    """Write a file atomically, replacing any file of that name.
 
-    Return whether it is on the disk for certain: where the folder cannot be synced, the new file
-    has its name, and after a power failure the old one may have it again.
+    Return whether the change is durable. If the folder cannot be synced, the new file is in place,
+    but the old file may return after a power failure.
 
     Raises:
-        InputFileError: the disk refuses; what was there is untouched.
+        InputFileError: writing fails; the existing file is unchanged.
     """
     try:
-        with _draft(path.parent, mode) as draft:
+        with _temporary_file(path.parent, mode) as draft:
             with draft.open("wb") as stream:
                 stream.write(content)
-                _settle(stream, mode=mode)
+                _sync_content(stream, mode=mode)
             draft.replace(path)
     except OSError as error:
-        named = f"{what} to {path}" if what else str(path)
+        destination = f"{what} to {path}" if what else str(path)
         raise InputFileError(
-            f"writing {named}: {error.strerror}",
+            f"writing {destination}: {error.strerror}",
             hint="Make room there, or choose another path.",
         ) from None
     try:
@@ -230,16 +243,16 @@ def replace_file(path: Path, content: bytes, what: str = "", *, mode: int = 0o60
 
 @contextmanager
 def whole_file(path: Path, *, durable: bool = True) -> Iterator[BinaryIO]:
-    """Give a stream whose content gets the name `path`, mode 0600, only if the block ends well.
+    """Yield a stream whose content replaces `path`, with mode 0600, unless the block raises.
 
     Parameters:
         durable: whether content and name must survive a power cut when the block has ended.
     """
-    with _draft(path.parent) as draft:
+    with _temporary_file(path.parent) as draft:
         with draft.open("wb") as stream:
             yield stream
             if durable:
-                _settle(stream)
+                _sync_content(stream)
         draft.replace(path)
     if durable:
         sync_folder(path.parent)
@@ -252,7 +265,7 @@ def write_whole(path: Path, data: bytes, *, durable: bool = True) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the names in `folder` durable."""
+    """Sync a folder, so that the names of its files survive a power failure."""
     if IS_WINDOWS:
         return  # it can't open a folder; no run depends on a name there
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
@@ -267,8 +280,8 @@ def sync_folder(folder: Path) -> None:
 
 
 @contextmanager
-def _draft(folder: Path, mode: int = 0o600) -> Iterator[Path]:
-    """Make an empty private file, and remove it unless the block gave it another name."""
+def _temporary_file(folder: Path, mode: int = 0o600) -> Iterator[Path]:
+    """Yield the path of a new, empty temporary file; remove it unless the block renamed it."""
     draft = folder / f"{UNFINISHED}{os.urandom(8).hex()}"
     os.close(create_file(draft, private=not mode & 0o077))
     try:
@@ -278,7 +291,8 @@ def _draft(folder: Path, mode: int = 0o600) -> Iterator[Path]:
             draft.unlink()
 
 
-def _settle(stream: BinaryIO, mode: int = 0o600) -> None:
+def _sync_content(stream: BinaryIO, mode: int = 0o600) -> None:
+    """Set the file's mode if it isn't private, and sync its content to the disk."""
     stream.flush()
     if mode & 0o077 and not IS_WINDOWS:
         with suppress(OSError):  # FAT sticks have no modes
@@ -286,12 +300,13 @@ def _settle(stream: BinaryIO, mode: int = 0o600) -> None:
     os.fsync(stream.fileno())
 
 
-def _give_name(draft: Path, path: Path) -> None:
+def _name_without_replacing(draft: Path, path: Path) -> None:
+    """Give a temporary file its final name; raise FileExistsError if that name is in use."""
     if IS_WINDOWS:
         draft.rename(path)  # never replaces a file there
         return
     try:
-        # A link, unlike a rename, never replaces what has the name already.
+        # A link, unlike a rename, never replaces an existing file.
         os.link(draft, path)
     except FileExistsError:
         raise

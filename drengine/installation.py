@@ -31,7 +31,7 @@ def template_folder() -> Path:
     Raises:
         InternalError: this installation has none.
     """
-    return _folder("templates")
+    return _shipped_folder("templates")
 
 
 def runbook_folder() -> Path:
@@ -40,7 +40,7 @@ def runbook_folder() -> Path:
     Raises:
         InternalError: this installation has none.
     """
-    return _folder("runbooks")
+    return _shipped_folder("runbooks")
 
 
 def manual_pages() -> dict[str, Path]:
@@ -49,54 +49,58 @@ def manual_pages() -> dict[str, Path]:
     Raises:
         InternalError: this installation has none.
     """
-    folders = _folder("docs"), runbook_folder()
+    folders = _shipped_folder("docs"), runbook_folder()
     return {page.stem: page for folder in folders for page in sorted(folder.glob("*.md"))}
 
 
 # The name `drengine` on a package index is not this project's, so the command never asks for it.
 def install_command(extra: str) -> str:
     """Return the command that installs the packages of an extra into drengine's environment."""
-    needed, prefix = _requirements(extra), Path(sys.prefix)
-    if not needed:
+    requirements = _requirements_of_extra(extra)
+    prefix = Path(sys.prefix)
+    if not requirements:
         return f"Install drengine again from its wheel, with the extra [{extra}]."
     if (prefix / "pipx_metadata.json").is_file():
-        return command("pipx inject {} {}", prefix.name, needed)
-    if (prefix / "uv-receipt.toml").is_file() or (_made_by_uv(prefix) and not find_spec("pip")):
-        return command("uv pip install --python {} {}", sys.executable, needed)
-    return invocation([sys.executable, "-m", "pip", "install", *needed])
+        return command("pipx inject {} {}", prefix.name, requirements)
+    if (prefix / "uv-receipt.toml").is_file() or (
+        _is_uv_environment(prefix) and not find_spec("pip")
+    ):
+        return command("uv pip install --python {} {}", sys.executable, requirements)
+    return invocation([sys.executable, "-m", "pip", "install", *requirements])
 
 
 def installed_from() -> str:
-    """Return the checkout, archive or commit that was installed, as pip takes it; else empty."""
+    """Return the checkout, archive or commit that was installed, as a pip URL; empty if unknown."""
     from importlib import metadata  # noqa: PLC0415 - slow to load
 
     try:
         origin = json.loads(metadata.distribution("drengine").read_text("direct_url.json") or "{}")
     except metadata.PackageNotFoundError:
         return ""
-    url, vcs = str(origin.get("url", "")), origin.get("vcs_info")
+    url = str(origin.get("url", ""))
+    vcs = origin.get("vcs_info")
     return f"{vcs['vcs']}+{url}@{vcs['commit_id']}" if vcs else url
 
 
-def _made_by_uv(prefix: Path) -> bool:
+def _is_uv_environment(prefix: Path) -> bool:
     settings = prefix / "pyvenv.cfg"
     return settings.is_file() and b"\nuv = " in settings.read_bytes()
 
 
-def _requirements(extra: str) -> list[str]:
-    """Return what an extra needs; nothing if drengine was copied without its metadata."""
+def _requirements_of_extra(extra: str) -> list[str]:
+    """Return the requirements of an extra; empty if drengine was copied without its metadata."""
     from importlib import metadata  # noqa: PLC0415 - slow to load, and only for an error
 
     try:
-        listed = metadata.requires("drengine") or ()
+        requirements = metadata.requires("drengine") or ()
     except metadata.PackageNotFoundError:
         return []
     marker = re.compile(rf"extra == ['\"]{re.escape(extra)}['\"]")
-    return [line.partition(";")[0].strip() for line in listed if marker.search(line)]
+    return [line.partition(";")[0].strip() for line in requirements if marker.search(line)]
 
 
-def _folder(name: str) -> Path:
-    # The wheel first: a folder of that name beside site-packages is not ours.
+def _shipped_folder(name: str) -> Path:
+    # The wheel's copy comes first: a folder of that name next to site-packages isn't drengine's.
     shipped = _PACKAGE / "_shipped" / name
     if shipped.is_dir():
         return shipped
@@ -114,23 +118,23 @@ def files_sha256(folder: Path | None = None) -> str:
     """Return the SHA-256 over name and digest of every file of the package, in order."""
     root = folder or _PACKAGE
     names = [
-        Path(where, name).relative_to(root).as_posix()
-        for where, _, found in os.walk(root)
-        for name in found
+        Path(parent, name).relative_to(root).as_posix()
+        for parent, _, file_names in os.walk(root)
+        for name in file_names
         if name[name.rfind(".") :] in _SUFFIXES
     ]
     listing = hashlib.sha256()
     for name in sorted(names):
-        content = hashlib.sha256((root / name).read_bytes()).hexdigest()
-        listing.update(f"{content}  {name}\n".encode())
+        digest = hashlib.sha256((root / name).read_bytes()).hexdigest()
+        listing.update(f"{digest}  {name}\n".encode())
     return listing.hexdigest()
 
 
 def build_name() -> str:
     """Return the version with the first digits of a digest of code and templates.
 
-    Two builds of one version may write different reports: a later one compares no sentences of
-    an earlier one's.
+    Two builds of one version may word their reports differently, so a build doesn't compare its
+    sentences with those that another build wrote.
     """
     return f"{drengine.__version__}+{_build()}"
 
@@ -142,7 +146,7 @@ def _build() -> str:
 
 
 def tool_facts() -> dict[str, str]:
-    """Return what record 0 says of the tool and of what it runs on."""
+    """Return the details of drengine and its platform that a run's first record stores."""
     import ssl  # noqa: PLC0415 - slow to load, and most commands start no run
 
     return {

@@ -15,7 +15,7 @@ from typing import Final
 IS_POWERSHELL = sys.platform == "win32"  # a pure module can't import `system`
 
 # PowerShell splats @name, makes a list at a comma, and splits -a.b in two.
-_PLAIN: Final = re.compile(r"[\w/\\.:=+][\w/\\.:=+@%-]*|-[\w-]*")
+_NEEDS_NO_QUOTES: Final = re.compile(r"[\w/\\.:=+][\w/\\.:=+@%-]*|-[\w-]*")
 _QUOTES: Final = re.compile("['\u2018-\u201b]")  # PowerShell reads typographic ones as quotes, too
 _WORD_WITH_VALUE: Final = re.compile(r"[\w./=:@-]*\0(?:[\w./=:@\0-]*[\w/\0])?")
 
@@ -32,11 +32,12 @@ def command(text: str, *values: object) -> str:
 
     A list stands for several words. An id is written as az takes it: see `name_subscriptions`.
     """
-    words = [value if isinstance(value, list | tuple) else [value] for value in values]
+    word_lists = [value if isinstance(value, list | tuple) else [value] for value in values]
     if IS_POWERSHELL:
-        line = _for_powershell(text.format(*"\0" * len(words)), ([*map(str, x)] for x in words))
+        with_placeholders = text.format(*"\0" * len(word_lists))
+        line = _fill_for_powershell(with_placeholders, ([*map(str, words)] for words in word_lists))
     else:
-        line = text.format(*(shlex.join(map(str, each)) for each in words))
+        line = text.format(*(shlex.join(map(str, words)) for words in word_lists))
     return name_subscriptions(line)
 
 
@@ -51,7 +52,7 @@ def name_subscriptions(line: str) -> str:
 
 
 def subscription_option(place: object) -> str:
-    """Return the option for an az command that has only a name; empty unless `place` is an id."""
+    """Return ` --subscription ID` if `place` is a resource id; otherwise an empty string."""
     match = re.match(r"/subscriptions/([^/]+)", str(place))
     return command(" --subscription {}", match[1]) if match else ""
 
@@ -97,19 +98,21 @@ def recorded_command(line: str, why: str = "") -> NextCommand:
     return NextCommand((), why or comment, recorded=text)
 
 
-def _for_powershell(text: str, values: Iterator[list[str]]) -> str:
+def _fill_for_powershell(text: str, values: Iterator[list[str]]) -> str:
     """Put a value at each NUL. Whole words are quoted, because `'a b'.json` isn't one word."""
 
-    def filled(found: re.Match[str]) -> str:
-        if found[0] == "\0":
-            return " ".join(map(_quoted, next(values)))
-        return _quoted(re.sub("\0", lambda _: " ".join(next(values)), found[0]))
+    def fill_word(word: re.Match[str]) -> str:
+        if word[0] == "\0":
+            return " ".join(map(_quote_for_powershell, next(values)))
+        return _quote_for_powershell(re.sub("\0", lambda _: " ".join(next(values)), word[0]))
 
-    return _WORD_WITH_VALUE.sub(filled, text)
+    return _WORD_WITH_VALUE.sub(fill_word, text)
 
 
-def _quoted(word: str) -> str:
-    return word if _PLAIN.fullmatch(word) else "'" + _QUOTES.sub(r"\g<0>\g<0>", word) + "'"
+def _quote_for_powershell(word: str) -> str:
+    if _NEEDS_NO_QUOTES.fullmatch(word):
+        return word
+    return "'" + _QUOTES.sub(r"\g<0>\g<0>", word) + "'"  # a quote is escaped by doubling it
 
 
 def invocation(words: list[str]) -> str:
@@ -124,10 +127,10 @@ def and_then(first: str, second: str) -> str:
 
 
 def ask_into(variable: str) -> str:
-    """Return how to put a secret into an environment variable, but not into the history."""
+    """Return how to put a secret into an environment variable, but not into the shell history."""
     if IS_POWERSHELL:
-        typed = "[pscredential]::new('u', (Read-Host -AsSecureString)).GetNetworkCredential()"
-        return f"$env:{variable} = {typed}.Password"
+        credential = "[pscredential]::new('u', (Read-Host -AsSecureString)).GetNetworkCredential()"
+        return f"$env:{variable} = {credential}.Password"
     return f"export {variable}=… (a leading space keeps it out of the shell history)"
 
 

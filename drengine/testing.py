@@ -1,6 +1,6 @@
-"""Play crashes against an action of another package, in its tests.
+"""Simulate crashes against an action of another package, in that package's tests.
 
-The engine, the journal and the action are real; only time jumps, so that nothing is waited for.
+The engine, the journal and the action are real. Only the clock is simulated, so nothing waits.
 
     def test_a_notice_is_published_once(tmp_path):
         pages = (str(tmp_path / f"{number}.txt") for number in itertools.count())
@@ -44,7 +44,7 @@ from drengine.rules.contract import Rule
 from drengine.runbook.loader import load_runbook
 
 RUN: Final = RunId("r-000000000001")
-_TEXT: Final = """
+_RUNBOOK_TEXT: Final = """
 apiVersion: drengine/v1
 kind: Runbook
 name: crashes
@@ -74,11 +74,11 @@ _LAB: Final = CloudIdentity(
 
 @dataclass(frozen=True, slots=True)
 class Played:
-    """How the crashes ended.
+    """The result of `play_crashes`.
 
     Attributes:
-        crashes: how many were played, each in a run of its own.
-        decided_by_people: after so many a person has to say whether the request took effect.
+        crashes: how many crashes were simulated, each in a run of its own.
+        decided_by_people: after how many of them a person must say whether the request took effect.
     """
 
     crashes: int
@@ -92,38 +92,39 @@ def play_crashes(action: Action, values: Callable[[], Mapping[str, Any]]) -> Pla
         values: returns the action's parameters; each call must give names that are not used yet.
 
     Raises:
-        AssertionError: after a crash the action was repeated though it may not be, did not end, or
-            its rollback failed. The message says which crash it was.
+        AssertionError: after a crash, the action was repeated although it must not be, did not
+            finish, or could not be rolled back. The message names the crash.
     """
     crashes = decided = 0
     for undo in (False, True):
         for place in _PLACES:
             for number in count(1):
-                step = _play(action, values(), f"{place}:{number}:errno=EIO", undo=undo)
+                step = _play_crash(action, values(), f"{place}:{number}:errno=EIO", undo=undo)
                 if step is None:
-                    break  # the run ended before it came so far
+                    break  # the run ended before it reached the failpoint
                 crashes += 1
-                decided += step.status is StepStatus.UNKNOWN
+                if step.status is StepStatus.UNKNOWN:
+                    decided += 1
     return Played(crashes, decided)
 
 
-def _play(action: Action, values: Mapping[str, Any], crash: str, *, undo: bool) -> StepState | None:
-    """Let one run crash, continue it, and return its step; None if no crash came.
+def _play_crash(
+    action: Action, values: Mapping[str, Any], crash: str, *, undo: bool
+) -> StepState | None:
+    """Crash one run, continue it, and return its step; None if the failpoint wasn't reached.
 
     Parameters:
-        undo: the crash comes in the rollback, not before.
+        crash: the failpoint, as `failpoints.arm` takes it.
+        undo: crash during the rollback, instead of during the action.
     """
     with tempfile.TemporaryDirectory(prefix="drengine-crash-") as folder:
-        run = _Run(action, values, Path(folder))
-        if not undo:
-            crashed = run.crash(crash)
-        else:
-            run.go_on()
-            run.say("rollback", reason="the test undoes it")
-            crashed = run.crash(crash)
-        if not crashed:
+        run = _CrashRun(action, values, Path(folder))
+        if undo:
+            run.drive()
+            run.send_signal("rollback", reason="the test undoes it")
+        if not run.crash(crash):
             return None
-        step = run.go_on().steps["act"]
+        step = run.drive().steps["act"]
         case = f"{'undoing' if undo else 'doing'} {action.spec.name}, crash at {crash}"
         if run.effects > 1 and action.spec.repeat not in _REPEATABLE:
             raise AssertionError(f"{case}: it took effect {run.effects} times")
@@ -134,20 +135,23 @@ def _play(action: Action, values: Mapping[str, Any], crash: str, *, undo: bool) 
         return step
 
 
-class _Run:
+class _CrashRun:
     """One run of a runbook with the action in it, and the processes that drive it."""
 
     def __init__(self, action: Action, values: Mapping[str, Any], home: Path) -> None:
         self.effects = 0
-        self._home, self._clock = home, _JumpingClock()
+        self._home = home
+        self._clock = _JumpingClock()
         spec = action.spec
-        used = {name: f"${{plan.given.{name}}}" for name in values}
-        text = _TEXT.format(action=spec.name, values=json.dumps(used))
+        parameters = {name: f"${{plan.given.{name}}}" for name in values}
+        text = _RUNBOOK_TEXT.format(action=spec.name, values=json.dumps(parameters))
         part = PlanPart("crashes", text, sha256_hex(text.encode()), {}, {"given": dict(values)})
         no_summary = cast("PlanSummary", {})  # nobody approves this plan
         self._plan = Plan(RunClass.DRILL, "", "0", _LAB, part, no_summary)
         rule = Rule("holds", "It is done", (), "", "", lambda *_: (ok("holds", "it is done"),))
-        self._registry = Registry({spec.name: self._counted(action)}, {"holds": rule}, {}, {}, {})
+        self._registry = Registry(
+            {spec.name: self._count_effects(action)}, {"holds": rule}, {}, {}, {}
+        )
         self._catalogue = Catalogue(
             actions={spec.name: spec},
             rules=frozenset({"holds"}),
@@ -155,21 +159,23 @@ class _Run:
             discoveries={"given": ()},
         )
 
-    def _counted(self, action: Action) -> Action:
+    def _count_effects(self, action: Action) -> Action:
+        """Return a copy of the action that counts each completed `start` in `effects`."""
+
         async def start(ctx: StepContext) -> Any:
-            answer = await action.start(ctx)
+            started = await action.start(ctx)
             self.effects += 1
-            return answer
+            return started
 
         counted = copy(action)
         object.__setattr__(counted, "start", start)  # actions are frozen
         return counted
 
-    def crash(self, at: str) -> bool:
-        """Drive the run until it dies there; return whether it came so far."""
-        failpoints.arm(at)
+    def crash(self, failpoint: str) -> bool:
+        """Drive the run with a failpoint set; return whether the run reached it."""
+        failpoints.arm(failpoint)
         try:
-            self.go_on()
+            self.drive()
         except (OSError, DrError) as error:
             if "(failpoint " in str(error):
                 return True
@@ -178,8 +184,8 @@ class _Run:
             failpoints.arm("")
         return False
 
-    def go_on(self) -> RunState:
-        """Drive the run in a new process, as far as the journal can tell, until it rests."""
+    def drive(self) -> RunState:
+        """Drive the run until it stops. To the journal, each call looks like a new process."""
         with SqliteStore(self._home) as store:
             env = Environment(
                 plan=self._plan,
@@ -198,8 +204,8 @@ class _Run:
             create_run(env, RUN, runbook, part=root, inputs={}, initiator="operator:test", tool={})
             return asyncio.run(drive(env, RUN, asyncio.Event())).state
 
-    def say(self, kind: str, **body: Any) -> None:
-        """Leave a person's message to the run."""
+    def send_signal(self, kind: str, **body: Any) -> None:
+        """Put an operator's signal into the run's inbox."""
         with SqliteStore(self._home) as store:
             now_ms = self._clock.now_ms()
             store.put_signal(Signal(kind, RUN, kind, "operator:test", body, now_ms))
@@ -209,7 +215,7 @@ class _Run:
 
 
 class _JumpingClock:
-    """A clock that stands still while programs work, and jumps where they would sleep."""
+    """A clock that is stopped during work, and jumps forward instead of sleeping."""
 
     def __init__(self) -> None:
         self._at_ms = 1_767_225_600_000

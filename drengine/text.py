@@ -1,8 +1,8 @@
 """Read text as people and their programs save it, and format short texts. Pure.
 
 Windows marks UTF-8 with an invisible first character, PowerShell 5 writes UTF-16, and lines
-copied from a wiki or a chat hold blanks that look like spaces and are not. Digests of files are
-taken over their bytes, never over what is returned here.
+copied from a wiki or a chat contain Unicode blanks that only look like spaces. Digests of files
+are computed from their bytes, never from the text that is returned here.
 """
 
 from __future__ import annotations
@@ -17,29 +17,30 @@ BACKSLASH_HINT: Final = (
     " backslash twice. Write an emoji as the character itself."
 )
 _BLANK: Final = "\u00a0\u1680\u2000-\u200a\u202f\u205f\u3000"
-_WIDE: Final = re.compile(f"[{_BLANK}]")
+_WIDE_BLANK: Final = re.compile(f"[{_BLANK}]")
 # Indentation, the dashes of a list, and a key with its colon.
-_HEAD: Final = re.compile(
+_LINE_HEAD: Final = re.compile(
     rf"""[ {_BLANK}]*(?:-[ {_BLANK}]+)*(?:(?:[\w.-]+|"[^"]*"):[ {_BLANK}]+)?"""
 )
-# In {…} and […]: a text in quotes stays; then what stands behind and before their signs.
+# In {…} and […]: quoted text (group 1, which is kept), or the blanks next to brackets and commas.
 # The lookbehinds keep a search from restarting inside a long run, which takes quadratic time.
-_INSIDE: Final = re.compile(
+_IN_BRACKETS: Final = re.compile(
     rf"""((?<!\\)"(?:[^"\\]|\\.)*"|'[^']*')|[{{\[,][ {_BLANK}]*(?:[\w.-]+:[ {_BLANK}]+)?"""
     rf"""|(?<![ {_BLANK}])[ {_BLANK}]+(?=[}}\],])"""
 )
-_END: Final = re.compile(rf"(?<![ {_BLANK}])[ {_BLANK}]+\r?$")
-_UNSEEN: Final = r"[\s\u200b-\u200f\u2060\ufeff]"
-_OUTSIDE: Final = re.compile(rf"^{_UNSEEN}+|(?<!{_UNSEEN}){_UNSEEN}+$")
+_TRAILING_BLANKS: Final = re.compile(rf"(?<![ {_BLANK}])[ {_BLANK}]+\r?$")
+_INVISIBLE: Final = r"[\s\u200b-\u200f\u2060\ufeff]"
+_SURROUNDING_BLANKS: Final = re.compile(rf"^{_INVISIBLE}+|(?<!{_INVISIBLE}){_INVISIBLE}+$")
 _SURROGATES: Final = re.compile(r"\\\\|((?i:\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}))")
 _QUOTES: Final = ('""', "''", "“”", "\u2018\u2019", "„“", "«»")
 
 
 class UnknownEncoding(ValueError):
-    """A text is in none of the encodings that are read.
+    """The data is not UTF-8, UTF-16 or UTF-32.
 
     Parameters:
-        byte: the first one that does not fit; line, column: where it is, 1-based.
+        byte: the first invalid byte.
+        line, column: the position of that byte, 1-based.
     """
 
     def __init__(self, byte: int, line: int, column: int) -> None:
@@ -52,9 +53,9 @@ def decode_text(data: bytes) -> str:
     """Return the text in `data`: UTF-8, or UTF-16 or UTF-32, without its byte-order mark.
 
     Raises:
-        UnknownEncoding: it is in another one.
+        UnknownEncoding: the data is in another encoding.
     """
-    # The way that JSON's own reader tells them apart holds for any text that begins in ASCII.
+    # JSON's detection of the encoding works for any text that begins with ASCII.
     encoding = json.detect_encoding(data)
     try:
         return data.decode(encoding).removeprefix(BYTE_ORDER_MARK)
@@ -65,7 +66,7 @@ def decode_text(data: bytes) -> str:
 
 
 def decode_output(data: bytes) -> str:
-    """Return what a Windows program has printed: text, or else in its code page."""
+    """Decode the output of a Windows program: as Unicode if possible, else as Windows-1252."""
     try:
         return decode_text(data)
     except UnknownEncoding:
@@ -73,7 +74,7 @@ def decode_output(data: bytes) -> str:
 
 
 def utf8_bytes(data: bytes) -> bytes:
-    """Return marked text as plain UTF-8; bytes in an unknown encoding stay as they are."""
+    """Convert text to UTF-8 without a byte-order mark; data in an unknown encoding is unchanged."""
     try:
         return decode_text(data).encode()
     except UnknownEncoding:
@@ -83,12 +84,12 @@ def utf8_bytes(data: bytes) -> bytes:
 def plain_blanks(text: str) -> str:
     """Return YAML or JSON with a space for every no-break or other wide blank in its syntax.
 
-    Blanks between the words of a text stay as they are, and so does the length of each line:
-    `Ticket #3` would lose its number with a common space before the sign.
+    Blanks between the words of a value are kept, and so is the length of each line. In YAML,
+    `Ticket #3` would lose its number to a comment if the blank before `#` became a space.
     """
-    if not _WIDE.search(text):
+    if not _WIDE_BLANK.search(text):
         return text
-    return "\n".join(map(_plain_line, text.split("\n")))
+    return "\n".join(map(_replace_blanks_in_line, text.split("\n")))
 
 
 def json_as_yaml(text: str) -> str:
@@ -98,34 +99,36 @@ def json_as_yaml(text: str) -> str:
     except (ValueError, RecursionError):
         return text
     return _SURROGATES.sub(
-        lambda found: json.loads(f'"{found[1]}"') if found[1] else found[0], text
+        lambda escape: json.loads(f'"{escape[1]}"') if escape[1] else escape[0], text
     )
 
 
-def _plain_line(line: str) -> str:
-    if not _WIDE.search(line):
+def _replace_blanks_in_line(line: str) -> str:
+    if not _WIDE_BLANK.search(line):
         return line
-    found = _HEAD.match(line)
-    head = found[0] if found else ""
-    rest = _END.sub(_spaces, line[len(head) :])
+    head_match = _LINE_HEAD.match(line)
+    head = head_match[0] if head_match else ""
+    rest = _TRAILING_BLANKS.sub(_to_spaces, line[len(head) :])
     if rest.startswith(("{", "[")):
-        rest = _INSIDE.sub(lambda part: part[1] or _spaces(part), rest)
-    return _WIDE.sub(" ", head) + rest
+        rest = _IN_BRACKETS.sub(lambda part: part[1] or _to_spaces(part), rest)
+    return _WIDE_BLANK.sub(" ", head) + rest
 
 
-def _spaces(found: re.Match[str]) -> str:
-    return _WIDE.sub(" ", found[0])
+def _to_spaces(match: re.Match[str]) -> str:
+    return _WIDE_BLANK.sub(" ", match[0])
 
 
 def truth_of(value: object) -> object:
-    """Return the truth value that a text such as `True`, `TRUE` or `yes` means, else `value`."""
-    known = {"true": True, "yes": True, "false": False, "no": False}
-    return known.get(unquoted(value).lower(), value) if isinstance(value, str) else value
+    """Return the boolean that a text such as `True`, `TRUE` or `yes` means, else `value` itself."""
+    if not isinstance(value, str):
+        return value
+    booleans = {"true": True, "yes": True, "false": False, "no": False}
+    return booleans.get(unquoted(value).lower(), value)
 
 
 def unquoted(text: str) -> str:
-    """Return a value without the blanks and quotes around it that were copied along."""
-    text = _OUTSIDE.sub("", text)
+    """Remove the surrounding blanks and quotes that were copied along with a value."""
+    text = _SURROUNDING_BLANKS.sub("", text)
     is_quoted = len(text) > 1 and text[0] + text[-1] in _QUOTES
     return text[1:-1].strip() if is_quoted else text
 
@@ -133,10 +136,13 @@ def unquoted(text: str) -> str:
 def spell_ms(ms: int) -> str:
     """Return a duration as a person reads it: 1h12m, 4m05s, 12s."""
     seconds = max(ms, 0) // 1000
-    hours, minutes, rest = seconds // 3600, seconds // 60 % 60, seconds % 60
+    hours = seconds // 3600
+    minutes = seconds // 60 % 60
     if hours:
         return f"{hours}h{minutes:02}m"
-    return f"{minutes}m{rest:02}s" if minutes else f"{rest}s"
+    if minutes:
+        return f"{minutes}m{seconds % 60:02}s"
+    return f"{seconds}s"
 
 
 def clock_ms(ms: int) -> str:
@@ -146,7 +152,7 @@ def clock_ms(ms: int) -> str:
 
 
 def one_line(text: str) -> str:
-    """Return all of `text` on one line: text from outside must not look like a line of ours."""
+    """Join `text` into one line, so that external text can't pass for a line of drengine's."""
     return " ".join(text.split())
 
 

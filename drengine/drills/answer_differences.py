@@ -1,7 +1,7 @@
-"""Find where a lab answers otherwise than recorded answers do.
+"""Find where a lab's responses differ from recorded responses of Azure.
 
-Answers to the same kind of request are taken together: a member is absent only if no
-answer has it. So two recordings can be compared although their estates, and the order of their
+Responses to the same kind of request are pooled: a JSON member counts as absent only if no
+response has it. So two recordings can be compared although their estates, and the order of their
 requests, differ.
 """
 
@@ -18,20 +18,20 @@ from urllib.parse import urlsplit
 from drengine.azure.clean_answer import NUMBER
 from drengine.azure.endpoints import CLOUDS, Endpoints
 
-Answer: TypeAlias = Mapping[str, Any]
-Recording: TypeAlias = Sequence[Answer]
-"""The answers to one command, in order."""
-_Found: TypeAlias = tuple[str, str, str, str]
-"""Kind, where, recorded, lab: as in `Difference`."""
+RecordedResponse: TypeAlias = Mapping[str, Any]
+Recording: TypeAlias = Sequence[RecordedResponse]
+"""The responses to one command, in order."""
+_Mismatch: TypeAlias = tuple[str, str, str, str]
+"""The fields `kind`, `where`, `recorded` and `lab` of a `Difference`."""
 
 _PSEUDONYM: Final = re.compile(
     r"(?:name|member)-[0-9a-f]{10}|[0-9a-f]{8}-0000-0000-0000-[0-9a-f]{12}", re.IGNORECASE
 )
-_NAME: Final = "{}"
+_NAME_PLACEHOLDER: Final = "{}"
 _PUBLIC: Final = Endpoints()
-_HEADER: Final = "header "
-_FAILURE: Final = "error"
-"""A member that operations have when they fail, which is no other way to answer."""
+_HEADER_PREFIX: Final = "header "
+_ERROR_MEMBER: Final = "error"
+"""Only failed operations have this member, so its absence from the lab is usually no difference."""
 _UNAUTHORIZED: Final = 401
 _ACCEPTED: Final = 202
 _MISSING_ROLE: Final = frozenset(
@@ -44,11 +44,11 @@ _MISSING_ROLE: Final = frozenset(
 )
 """The error codes of Resource Manager, Storage and Managed HSM; a firewall has other ones."""
 _BLOB_PATH_PARTS: Final = 3
-"""Of `/CONTAINER/BLOB`, split at its slashes."""
+"""The number of parts of `/CONTAINER/BLOB`, split at its slashes."""
 _RUNNING: Final = re.compile(r"inprogress|.*ing", re.IGNORECASE)
-_TOLERANCE: Final = 1.5
-_SECONDS: Final = 120.0
-"""A drill's simulated time is no more exact."""
+_TOLERANCE_FACTOR: Final = 1.5
+_TOLERANCE_SECONDS: Final = 120.0
+"""Durations that differ by less count as equal: a drill's simulated time is no more exact."""
 
 _WEIGHTS: Final = {
     "status": 6,
@@ -63,13 +63,13 @@ _WEIGHTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One way in which the lab answers otherwise.
+    """One difference between the lab's responses and the recorded responses.
 
     Attributes:
-        weight: how much it matters to clients; the largest first.
-        where: the member or header; empty where it is the answer itself.
-        recorded, lab: what either answered.
-        requests: the kinds of requests whose answers differ so.
+        weight: how much it matters to clients; the largest is listed first.
+        where: the JSON member or header; empty for the response as a whole.
+        recorded, lab: what each side responded.
+        requests: the kinds of requests whose responses have this difference.
     """
 
     weight: int
@@ -82,10 +82,11 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """What a comparison found.
+    """The result of comparing recordings with a lab.
 
     Attributes:
-        not_compared: requests that the lab was not sent.
+        compared: how many kinds of requests were compared.
+        not_compared: the recorded kinds of requests that the lab didn't receive.
         missing_roles: statuses that differ because only one of the two callers lacked a role.
     """
 
@@ -96,12 +97,13 @@ class Comparison:
 
 
 @dataclass(slots=True)
-class _Place:
-    """What answers have at one place.
+class _ObservedValues:
+    """The values that responses have at one JSON path or header.
 
     Attributes:
-        texts: without pseudonyms.
-        count: how often there was anything, and `objects` how often it was an object.
+        texts: the strings, with pseudonyms replaced by a placeholder.
+        count: how many values there were.
+        objects: how many of the values were JSON objects.
     """
 
     types: set[str] = field(default_factory=set)
@@ -111,16 +113,16 @@ class _Place:
 
 
 @dataclass(slots=True)
-class _Kind:
-    """All answers to one kind of request.
+class _PooledResponses:
+    """The pooled responses to one kind of request.
 
     Attributes:
-        places: by status, then by place: `properties.regions[].name`, or `header location`.
-        seconds: the shortest and the longest that its operations may have taken.
-        refusals: for each answer with status 403, whether a missing role was the cause.
+        places: by status, then by path: `properties.regions[].name`, or `header location`.
+        seconds: the shortest and the longest time that its operations may have taken.
+        refusals: for each response with status 403, whether a missing role was the cause.
     """
 
-    places: dict[int, dict[str, _Place]] = field(default_factory=dict)
+    places: dict[int, dict[str, _ObservedValues]] = field(default_factory=dict)
     seconds: tuple[float, float] | None = None
     refusals: list[bool] = field(default_factory=list)
 
@@ -130,119 +132,147 @@ class _Kind:
 
 
 def compare(recorded: Iterable[Recording], lab: Iterable[Recording]) -> Comparison:
-    """Compare recordings with those of a lab."""
-    theirs, ours = _kinds(recorded), _kinds(lab)
-    common = sorted(theirs.keys() & ours.keys())
-    requests: dict[_Found, list[str]] = defaultdict(list)
-    refused: dict[_Found, list[str]] = defaultdict(list)
+    """Compare recordings of Azure with recordings of a lab."""
+    recorded_kinds = _pool_responses(recorded)
+    lab_kinds = _pool_responses(lab)
+    common = sorted(recorded_kinds.keys() & lab_kinds.keys())
+    differences: dict[_Mismatch, list[str]] = defaultdict(list)
+    missing_roles: dict[_Mismatch, list[str]] = defaultdict(list)
     for request in common:
-        for each in dict.fromkeys(_differences(theirs[request], ours[request])):
-            is_refusal = _is_for_missing_role(each, theirs[request], ours[request])
-            (refused if is_refusal else requests)[each].append(request)
-    not_compared = tuple(sorted(theirs.keys() - ours.keys()))
-    return Comparison(_by_weight(requests), len(common), not_compared, _by_weight(refused))
+        in_recording, in_lab = recorded_kinds[request], lab_kinds[request]
+        for mismatch in dict.fromkeys(_find_mismatches(in_recording, in_lab)):
+            if _is_for_missing_role(mismatch, in_recording, in_lab):
+                missing_roles[mismatch].append(request)
+            else:
+                differences[mismatch].append(request)
+    not_compared = tuple(sorted(recorded_kinds.keys() - lab_kinds.keys()))
+    return Comparison(
+        _sort_by_weight(differences), len(common), not_compared, _sort_by_weight(missing_roles)
+    )
 
 
-def _by_weight(requests: Mapping[_Found, list[str]]) -> tuple[Difference, ...]:
-    found = [Difference(_WEIGHTS[each[0]], *each, tuple(names)) for each, names in requests.items()]
-    found.sort(key=lambda each: (-each.weight, each.kind, each.where, each.requests))
-    return tuple(found)
+def _sort_by_weight(requests_by_mismatch: Mapping[_Mismatch, list[str]]) -> tuple[Difference, ...]:
+    def order(difference: Difference) -> tuple[int, str, str, tuple[str, ...]]:
+        return -difference.weight, difference.kind, difference.where, difference.requests
+
+    differences = [
+        Difference(_WEIGHTS[kind], kind, where, recorded, lab, tuple(requests))
+        for (kind, where, recorded, lab), requests in requests_by_mismatch.items()
+    ]
+    return tuple(sorted(differences, key=order))
 
 
-def _is_for_missing_role(difference: _Found, theirs: _Kind, ours: _Kind) -> bool:
-    kind, _, recorded, lab = difference
+def _is_for_missing_role(
+    mismatch: _Mismatch, recorded: _PooledResponses, lab: _PooledResponses
+) -> bool:
+    """Return whether the statuses differ because one side's caller got 403 for lack of a role."""
+    kind, _, recorded_status, lab_status = mismatch
     if kind != "status":
         return False
     forbidden = str(HTTPStatus.FORBIDDEN.value)
-    return (recorded == forbidden and theirs.lacks_role) or (lab == forbidden and ours.lacks_role)
+    if recorded_status == forbidden and recorded.lacks_role:
+        return True
+    return lab_status == forbidden and lab.lacks_role
 
 
-def _differences(theirs: _Kind, ours: _Kind) -> Iterator[_Found]:
-    for status, places in theirs.places.items():
-        if status not in ours.places:
-            yield "status", "", str(status), _listed(map(str, ours.places))
+def _find_mismatches(recorded: _PooledResponses, lab: _PooledResponses) -> Iterator[_Mismatch]:
+    for status, recorded_places in recorded.places.items():
+        if status not in lab.places:
+            yield "status", "", str(status), _format_alternatives(map(str, lab.places))
             continue
-        mine = ours.places[status]
-        for where in sorted(places.keys() | mine.keys()):
-            if where in places and where in mine:
-                yield from _of_place(where, places[where], mine[where])
-            elif where.endswith("[]") or _parent(where) not in places.keys() & mine.keys():
-                continue  # lists of other lengths, or what is inside of a member that differs
-            elif where in places and (where != _FAILURE or _is_always_there(places, where)):
-                yield _presence(where, is_recorded=True)
-            elif where in mine and _is_always_there(mine, where):
-                yield _presence(where, is_recorded=False)
-    if theirs.seconds and ours.seconds and _are_far_apart(theirs.seconds, ours.seconds):
-        yield "duration", "", _span(theirs.seconds), _span(ours.seconds)
+        lab_places = lab.places[status]
+        in_both = recorded_places.keys() & lab_places.keys()
+        for where in sorted(recorded_places.keys() | lab_places.keys()):
+            if where in in_both:
+                yield from _compare_values(where, recorded_places[where], lab_places[where])
+            elif where.endswith("[]"):
+                continue  # the lists only differ in length
+            elif _parent_path(where) not in in_both:
+                continue  # this is inside a member that only one side has
+            elif where in recorded_places:
+                if where != _ERROR_MEMBER or _is_always_present(recorded_places, where):
+                    yield _presence_mismatch(where, is_recorded=True)
+            # What only some of the lab's responses have may belong to an unrecorded situation.
+            elif _is_always_present(lab_places, where):
+                yield _presence_mismatch(where, is_recorded=False)
+    if recorded.seconds and lab.seconds and _are_far_apart(recorded.seconds, lab.seconds):
+        yield "duration", "", _format_range(recorded.seconds), _format_range(lab.seconds)
 
 
-# What the lab answers only at times, it may have answered in a situation that wasn't recorded.
-def _is_always_there(places: Mapping[str, _Place], where: str) -> bool:
-    parent = places[_parent(where)]
-    most = parent.count if where.startswith(_HEADER) else parent.objects
-    return places[where].count == most
+def _is_always_present(places: Mapping[str, _ObservedValues], where: str) -> bool:
+    """Return whether every response has this header, or every parent object has this member."""
+    parent = places[_parent_path(where)]
+    possible = parent.count if where.startswith(_HEADER_PREFIX) else parent.objects
+    return places[where].count == possible
 
 
-def _presence(where: str, *, is_recorded: bool) -> _Found:
+def _presence_mismatch(where: str, *, is_recorded: bool) -> _Mismatch:
+    """Return the mismatch for a header or member that only one side has."""
+    in_recording, in_lab = ("present", "absent") if is_recorded else ("absent", "present")
+    if where.startswith(_HEADER_PREFIX):
+        return "header", where.removeprefix(_HEADER_PREFIX), in_recording, in_lab
     kind = "missing member" if is_recorded else "additional member"
-    have = ("present", "absent") if is_recorded else ("absent", "present")
-    if where.startswith(_HEADER):
-        return ("header", where.removeprefix(_HEADER), *have)
-    return (kind, where, *have)
+    return kind, where, in_recording, in_lab
 
 
-def _of_place(where: str, theirs: _Place, ours: _Place) -> Iterator[_Found]:
-    if theirs.types and ours.types and not theirs.types & ours.types:
-        yield "type", where, _listed(theirs.types), _listed(ours.types)
-    folded = {text.casefold(): text for text in ours.texts}
-    for text in sorted(theirs.texts - ours.texts):
-        if text.casefold() in folded:
-            yield "letter case", where, text, folded[text.casefold()]
+def _compare_values(
+    where: str, recorded: _ObservedValues, lab: _ObservedValues
+) -> Iterator[_Mismatch]:
+    """Yield the mismatches in type and letter case at a path that both sides have."""
+    if recorded.types and lab.types and not recorded.types & lab.types:
+        yield "type", where, _format_alternatives(recorded.types), _format_alternatives(lab.types)
+    lab_spellings = {text.casefold(): text for text in lab.texts}
+    for text in sorted(recorded.texts - lab.texts):
+        if text.casefold() in lab_spellings:
+            yield "letter case", where, text, lab_spellings[text.casefold()]
 
 
-def _listed(names: Iterable[str]) -> str:
+def _format_alternatives(names: Iterable[str]) -> str:
     return " or ".join(sorted(names))
 
 
-def _parent(where: str) -> str:
-    """Return the place that holds this one; the answer itself is the empty place."""
-    return "" if where.startswith(_HEADER) else where[: max(where.rfind("."), where.rfind("[]"), 0)]
+def _parent_path(where: str) -> str:
+    """Return the parent of a JSON path or header; the empty path is the response itself."""
+    if where.startswith(_HEADER_PREFIX):
+        return ""
+    return where[: max(where.rfind("."), where.rfind("[]"), 0)]
 
 
-def _kinds(recordings: Iterable[Recording]) -> dict[str, _Kind]:
-    kinds: dict[str, _Kind] = defaultdict(_Kind)
+def _pool_responses(recordings: Iterable[Recording]) -> dict[str, _PooledResponses]:
+    kinds: dict[str, _PooledResponses] = defaultdict(_PooledResponses)
     for recording in recordings:
-        for at, answer in enumerate(recording):
-            if not answer["status"] or _asks_to_sign_in(answer):
+        for index, response in enumerate(recording):
+            if not response["status"] or _asks_to_sign_in(response):
                 continue
-            kind = kinds[_request(answer)]
-            places = kind.places.setdefault(answer["status"], {"": _Place()})
-            if answer["status"] == HTTPStatus.FORBIDDEN:
-                kind.refusals.append(_error_code(answer) in _MISSING_ROLE)
-            for name in answer["headers"]:
-                places.setdefault(_HEADER + name, _Place()).count += 1
-            _collect(places, "", None if _is_blob_content(answer) else answer["body"])
-            if took := _operation_seconds(answer, recording[at + 1 :]):
-                low, high = kind.seconds or took
-                kind.seconds = min(low, took[0]), max(high, took[1])
+            kind = kinds[_request_kind(response)]
+            places = kind.places.setdefault(response["status"], {"": _ObservedValues()})
+            if response["status"] == HTTPStatus.FORBIDDEN:
+                kind.refusals.append(_error_code(response) in _MISSING_ROLE)
+            for name in response["headers"]:
+                places.setdefault(_HEADER_PREFIX + name, _ObservedValues()).count += 1
+            _collect_values(places, "", None if _is_blob_content(response) else response["body"])
+            if seconds := _operation_seconds(response, recording[index + 1 :]):
+                low, high = kind.seconds or seconds
+                kind.seconds = min(low, seconds[0]), max(high, seconds[1])
     return kinds
 
 
-# Which request is the first one without a token depends on chance.
-def _asks_to_sign_in(answer: Answer) -> bool:
-    return answer["status"] == _UNAUTHORIZED and "www-authenticate" in answer["headers"]
+# Such responses are ignored: which request is the first without a token depends on chance.
+def _asks_to_sign_in(response: RecordedResponse) -> bool:
+    return response["status"] == _UNAUTHORIZED and "www-authenticate" in response["headers"]
 
 
-def _error_code(answer: Answer) -> str:
-    match answer["body"]:
+def _error_code(response: RecordedResponse) -> str:
+    match response["body"]:
         case {"error": {"code": str(code)}} | {"Error": {"Code": str(code)}}:
             return code
         case _:
-            return str(answer["headers"].get("x-ms-error-code", ""))
+            return str(response["headers"].get("x-ms-error-code", ""))
 
 
-def _request(answer: Answer) -> str:
-    parts = urlsplit(str(answer["url"]))
+def _request_kind(response: RecordedResponse) -> str:
+    """Return the kind of a request: its method, host and path, without names or a blob's path."""
+    parts = urlsplit(str(response["url"]))
     host = parts.netloc
     for cloud in CLOUDS.values():
         for suffix in ("resource_manager_host", "hsm_suffix", "storage_suffix", "sql_suffix"):
@@ -250,34 +280,35 @@ def _request(answer: Answer) -> str:
     path = parts.path
     if ".blob." in host:  # a blob's name may have any number of slashes
         path = "/".join(path.split("/")[:_BLOB_PATH_PARTS])
-    return f"{answer['method']} {_PSEUDONYM.sub(_NAME, host + path)}"
+    return f"{response['method']} {_PSEUDONYM.sub(_NAME_PLACEHOLDER, host + path)}"
 
 
-def _is_blob_content(answer: Answer) -> bool:
+def _is_blob_content(response: RecordedResponse) -> bool:
     """Whether the body is a file that someone has stored, which says nothing about the service."""
-    parts = urlsplit(str(answer["url"]))
+    parts = urlsplit(str(response["url"]))
     is_blob = ".blob." in parts.netloc and len(parts.path.split("/")) >= _BLOB_PATH_PARTS
-    return is_blob and answer["status"] in (HTTPStatus.OK, HTTPStatus.PARTIAL_CONTENT)
+    return is_blob and response["status"] in (HTTPStatus.OK, HTTPStatus.PARTIAL_CONTENT)
 
 
-def _collect(places: dict[str, _Place], where: str, value: Any) -> None:
-    place = places.setdefault(where, _Place())
-    place.types.add(_type_of(value))
+def _collect_values(places: dict[str, _ObservedValues], where: str, value: Any) -> None:
+    """Add a JSON value and everything inside it to `places`, under the path `where`."""
+    place = places.setdefault(where, _ObservedValues())
+    place.types.add(_json_type(value))
     place.count += 1
     if isinstance(value, dict):
         place.objects += 1
-        for name, part in value.items():
-            named_by_people = "member-" not in name and _PSEUDONYM.search(name)
-            inner = "[]" if named_by_people else f".{_PSEUDONYM.sub('(unknown)', name)}"
-            _collect(places, f"{where}{inner}".lstrip("."), part)
+        for name, child in value.items():
+            is_chosen_name = "member-" not in name and _PSEUDONYM.search(name)
+            inner = "[]" if is_chosen_name else f".{_PSEUDONYM.sub('(unknown)', name)}"
+            _collect_values(places, f"{where}{inner}".lstrip("."), child)
     elif isinstance(value, list):
-        for part in value:
-            _collect(places, f"{where}[]", part)
+        for child in value:
+            _collect_values(places, f"{where}[]", child)
     elif isinstance(value, str):
-        place.texts.add(_PSEUDONYM.sub(_NAME, value))
+        place.texts.add(_PSEUDONYM.sub(_NAME_PLACEHOLDER, value))
 
 
-def _type_of(value: object) -> str:
+def _json_type(value: object) -> str:
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -289,36 +320,44 @@ def _type_of(value: object) -> str:
     return "list" if isinstance(value, list) else "text"
 
 
-def _operation_seconds(sent: Answer, later: Recording) -> tuple[float, float] | None:
-    """Return how long an operation took at least and at most, as far as the polls show."""
+def _operation_seconds(sent: RecordedResponse, later: Recording) -> tuple[float, float] | None:
+    """Return how long an operation took at least and at most, as far as the polls show.
+
+    Return None if `sent` is a GET, or if no later poll shows that its operation has ended.
+    """
     if sent["method"] == "GET":
         return None
     headers = sent["headers"]
-    urls = {_address(headers[n]) for n in ("azure-asyncoperation", "location") if n in headers}
-    last = sent["at_ms"]
-    for answer in later:
-        if answer["method"] != "GET" or _address(answer["url"]) not in urls:
+    urls = {
+        _normalize_url(headers[name])
+        for name in ("azure-asyncoperation", "location")
+        if name in headers
+    }
+    last_running_ms = sent["at_ms"]
+    for poll in later:
+        if poll["method"] != "GET" or _normalize_url(poll["url"]) not in urls:
             continue
-        if not _is_running(answer):
-            return (last - sent["at_ms"]) / 1000, (answer["at_ms"] - sent["at_ms"]) / 1000
-        last = answer["at_ms"]
+        if not _is_running(poll):
+            return (last_running_ms - sent["at_ms"]) / 1000, (poll["at_ms"] - sent["at_ms"]) / 1000
+        last_running_ms = poll["at_ms"]
     return None
 
 
-def _address(url: str) -> str:
+def _normalize_url(url: str) -> str:
     return url.partition("?")[0].lower()
 
 
-def _is_running(answer: Answer) -> bool:
-    body = answer["body"] if isinstance(answer["body"], dict) else {}
+def _is_running(response: RecordedResponse) -> bool:
+    body = response["body"] if isinstance(response["body"], dict) else {}
     state = str(body.get("status") or "")
-    return answer["status"] == _ACCEPTED or bool(_RUNNING.fullmatch(state))
+    return response["status"] == _ACCEPTED or bool(_RUNNING.fullmatch(state))
 
 
-def _are_far_apart(one: tuple[float, float], other: tuple[float, float]) -> bool:
-    (_, early), (late, _) = sorted((one, other))
-    return late > early * _TOLERANCE and late - early > _SECONDS
+def _are_far_apart(first: tuple[float, float], second: tuple[float, float]) -> bool:
+    """Return whether the gap between two ranges of seconds exceeds both tolerances."""
+    (_, early), (late, _) = sorted((first, second))
+    return late > early * _TOLERANCE_FACTOR and late - early > _TOLERANCE_SECONDS
 
 
-def _span(seconds: tuple[float, float]) -> str:
+def _format_range(seconds: tuple[float, float]) -> str:
     return f"{seconds[0]:.0f} to {seconds[1]:.0f} s"

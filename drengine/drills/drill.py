@@ -1,7 +1,7 @@
-"""Hold a drill: start a lab, destroy its HSM, recover it, and verify the evidence.
+"""Run a drill: start a lab, destroy its HSM, recover it, and verify the evidence.
 
-HTTPS, keys, quorum and journal are real, but time is simulated and programs take the part of
-people. A separate process makes the recovery, as a client of the lab.
+HTTPS, keys, quorum and journal are real, but time and people are simulated. The recovery runs in
+a separate process, as a client of the lab.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ from drengine.trust.signatures import key_signer
 from drengine.web.parts import Parts
 
 TRUST: Final = "trust"
-"""The folder next to the bundle: whose keys count. An auditor gets it by another way."""
+"""The folder next to the bundle with the trusted public keys. An auditor gets it separately."""
 FOLLOW_UP: Final = "protect-again"
 """The folder next to the bundle that has the bundle of `mhsm-protect-again`."""
 TARGET: Final = "contoso--hsm-new"
@@ -78,7 +78,7 @@ SLOW_CREATION_SECONDS: Final = 900
 _CHILD_SECONDS: Final = 240.0
 _LONGEST_SECONDS: Final = 300.0
 _LONGEST_VIRTUAL_SECONDS: Final = 6 * 3600.0
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 _MOMENT_MS: Final = 1000
 _LONGEST_UNNOTICED_MS: Final = 8 * 3_600_000
 _INACCESSIBLE: Final = "sql.database.inaccessible"
@@ -89,21 +89,21 @@ Listen = Callable[[RunState, Record], None]
 
 @dataclass(frozen=True, slots=True)
 class DrillRequest:
-    """What is to be drilled.
+    """The options of a drill.
 
     Attributes:
-        out: the folder of bundle and trust; it must be new.
-        keep: whether the lab stays, running, when the drill has ended.
-        speed: the most simulated seconds that may pass in a real one.
+        out: the folder for the bundle and the trust folder; it must not exist yet.
+        keep: whether the lab keeps running after the drill.
+        speed: the most simulated seconds that may pass in a real second.
         tsa: a time-stamp authority for checkpoints of the run.
-        settings: of the lab, by name; what they leave out is the default.
-        estate: what the lab holds; that of the runbook's situation where None.
+        settings: the lab's settings by name; the others have their defaults.
+        estate: the lab's resources; None for the estate of the runbook's situation.
         faults: injected into the new lab, as an estate file lists them.
-        record_answers: the folder in which to keep the lab's answers, cleaned.
-        serve: whether people follow it in a browser, and may decide there.
+        record_answers: the folder in which to record the lab's responses, cleaned.
+        serve: whether people follow the drill in a browser, and may decide there.
         protects: whether `mhsm-protect-again` follows, if the drill is a recovery that succeeds.
-        home: the caller's; if it has a database, the drill's runs are stored there.
-        own: used in place of the shipped runbooks.
+        home: the caller's state directory; if it has a database, the drill's runs are stored there.
+        own: the company's runbooks, used in place of the shipped runbooks.
     """
 
     out: Path
@@ -125,9 +125,9 @@ def in_estate(request: DrillRequest, file: Path) -> DrillRequest:
     """Return the request for the estate of a file; the request's settings override the file's."""
     from drengine.lab import estatefile  # noqa: PLC0415 - loads the lab's services
 
-    found = estatefile.read(file)
-    settings = {**found.settings, **(request.settings or {})}
-    return replace(request, estate=found.spec, settings=settings, faults=found.faults)
+    estate_file = estatefile.read(file)
+    settings = {**estate_file.settings, **(request.settings or {})}
+    return replace(request, estate=estate_file.spec, settings=settings, faults=estate_file.faults)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,27 +135,27 @@ class DrillResult:
     """How a drill ended.
 
     Attributes:
-        exit_code: the run's own.
-        verdict: what the evidence says.
-        reasons: why it says no better than that; empty if all is well.
-        problems: what does not verify; empty is good.
-        seconds: of the whole drill, with building the lab and sealing the evidence.
+        exit_code: the exit code of the run.
+        verdict: the verdict of the evidence.
+        reasons: why the verdict isn't better; empty if all is well.
+        problems: what failed when the bundle was verified; empty if it verifies.
+        seconds: the duration of the whole drill, with building the lab and sealing the evidence.
         run_seconds: from the run's first record to its last, None if it did not finish.
-        work_left: the run's manual tasks that the follow-up hasn't taken over.
+        work_left: the run's manual tasks that the follow-up run hasn't taken over.
         key_count: the sentence on how many consumers have their key; empty if none were counted.
-        outcome: who is still without a key, the counts, the losses and the gaps.
-        reservation: of a good verdict, that something is lost or open; else empty.
+        outcome: the consumers without a key, the counts, the losses and the unchecked scopes.
+        reservation: qualifies a good verdict if something is lost or open; else empty.
         follow_up: the result of `mhsm-protect-again`, if it has followed.
-        protection: of that result: `protected`, or what is missing.
+        protection: in the result of the follow-up run: `protected`, or what is missing.
         simulated_ms: the recovery time of the evidence, if it has one.
         measured: between which events that time was measured, in words.
         keys: how many key versions were found, in words; empty if none were compared.
-        keys_back: when the databases could reach their keys again, if the run gave them back.
+        keys_back: when the databases could reach their keys again, if the run restored access.
         has_losses: whether the evidence names something that was lost.
         has_lost_nothing: whether the run checked for losses, and found none.
         reseeded: the failover groups that the run has created again and seeded.
-        lasting: what is left of the outcome once the estate is protected.
-        report: the page of the incident; None if the drill's run is no recovery.
+        lasting: the lines of `outcome` that still apply once the estate is protected.
+        report: the incident's report; None if the drill's run is no recovery.
     """
 
     run: RunId
@@ -186,13 +186,13 @@ class DrillResult:
 
 @dataclass(frozen=True, slots=True)
 class Watching:
-    """How the parent shows a run.
+    """The callbacks with which the caller displays a drill.
 
     Attributes:
-        say: a line about the drill itself.
-        follow: opens what shows the run's records, by the lab's clock.
+        say: prints a line about the drill itself.
+        follow: opens the display of a run, and yields the function that receives its records.
         pause: lets people finish on the page before the evidence is sealed.
-        detail: a line that only some readers want.
+        detail: prints a line that only some readers want.
     """
 
     say: Say
@@ -205,8 +205,8 @@ def hold(request: DrillRequest, watching: Watching) -> DrillResult:
     """Run the drill.
 
     Raises:
-        UsageError: no such drill, or the folder is taken.
-        StepFailed: the lab or a child process failed; the message says what.
+        UsageError: there is no such drill, or the output folder exists already.
+        StepFailed: the lab or a child process failed.
         VerificationError: the evidence could not be written.
     """
     if request.runbook not in SITUATIONS:
@@ -217,65 +217,68 @@ def hold(request: DrillRequest, watching: Watching) -> DrillResult:
     if request.out.exists():
         raise UsageError(f"{request.out} exists already", hint="Choose another --out.")
     if line := why_not_sent(os.environ, lab=True):
-        watching.say(line)  # the engine says it only to its log
-    began, secrets = time.monotonic(), request.own.secret_variables()
+        watching.say(line)  # the engine writes this only to its log
+    began = time.monotonic()
+    secrets = request.own.secret_variables()
     with _lab_folder(request.home, keep=request.keep) as folder:
-        lab = _open_lab(folder / "lab", watching.say, request)
-        environment = secrets | _environment(folder, request)
+        lab = _start_lab(folder / "lab", watching.say, request)
+        environment = secrets | _engine_environment(folder, request)
         pages = served(folder / "lab", environment, watching.say) if request.serve else _no_page()
         with closing(Engine(environment, folder / "engine.log")) as engine, pages as show:
             stage = _Stage(request, watching, folder, lab, engine)
             if not request.serve:
                 watching.say(ASSUMPTION)
             stage.prepare()
-            runs = [stage.recover(show)]
-            if request.protects and SITUATIONS[request.runbook].is_recovery and not runs[0].code:
-                runs.append(stage.protect(runs[0].run, show))
+            main_run = stage.recover(show)
+            runs = [(main_run, request.out)]
+            if request.protects and SITUATIONS[request.runbook].is_recovery and not main_run.code:
+                runs.append((stage.protect(main_run.run, show), request.out / FOLLOW_UP))
             if request.serve:
                 commands.set_clock(folder / "lab", speed=1.0)
                 watching.pause()
-            folders = (request.out, request.out / FOLLOW_UP)
-            judged = [stage.seal(one.run, out) for one, out in zip(runs, folders, strict=False)]
-            report = stage.write_report(runs[0].run)
-    kept = folder if request.keep else None
+            bundles = [stage.seal(ended.run, out) for ended, out in runs]
+            report = stage.write_report(main_run.run)
+    kept_lab = folder if request.keep else None
     seconds = time.monotonic() - began
-    first, *rest = (
-        _result(ended, one, out, kept, seconds)
-        for ended, one, out in zip(runs, judged, folders, strict=False)
+    main_result, *follow_ups = (
+        _build_result(ended, bundle, out, kept_lab, seconds)
+        for (ended, out), bundle in zip(runs, bundles, strict=True)
     )
-    return replace(first, follow_up=next(iter(rest), None), report=report)
+    follow_up = follow_ups[0] if follow_ups else None
+    return replace(main_result, follow_up=follow_up, report=report)
 
 
-def _result(
-    ended: _Ended, judged: _Judged, out: Path, lab: Path | None, seconds: float
+def _build_result(
+    ended: _EndedRun, bundle: _VerifiedBundle, out: Path, lab: Path | None, seconds: float
 ) -> DrillResult:
-    facts = judged.facts
-    since = facts.rto.from_what.partition(",")[0]
-    found = sum(key.status == "present" for key in facts.keys)
+    facts = bundle.facts
+    measured = ""
+    if facts.rto.actual_ms:
+        since = facts.rto.from_what.partition(",")[0]
+        measured = f"The recovery is timed from {since} to {facts.rto.to_what}."
+    present_keys = sum(key.status == "present" for key in facts.keys)
     versions = counted(len(facts.keys) + len(facts.keys_gone), "key version")
     outcome = outcome_lines(facts)
-    failed = (line for line in failed_commands(facts) if line not in outcome)
+    failures = (line for line in failed_commands(facts) if line not in outcome)
     return DrillResult(
         run=ended.run,
         exit_code=ended.code,
         verdict=str(facts.verdict),
-        reasons=(*failed, *reasons_of(facts, ended.last_words)),
-        problems=judged.problems,
+        reasons=(*failures, *explain_verdict(facts, ended.last_words)),
+        problems=bundle.problems,
         evidence=out / ended.run,
         lab=lab,
         seconds=seconds,
-        run_seconds=_took(facts),
+        run_seconds=_run_seconds(facts),
         work_left=facts.work_left,
         outcome=outcome,
         lasting=tuple(lasting_lines(facts)),
         key_count="".join(count_lines(key_count_of(facts))),
         reservation=reservation(facts),
-        protection=_protection(facts),
+        protection=_protection_summary(facts),
         simulated_ms=facts.rto.actual_ms,
-        measured=f"The recovery is timed from {since} to {facts.rto.to_what}."
-        if facts.rto.actual_ms
-        else "",
-        keys=f"{found} of {versions} present" if facts.keys else "",
+        measured=measured,
+        keys=f"{present_keys} of {versions} present" if facts.keys else "",
         keys_back=ended.keys_back,
         has_losses=any(losses_of(facts)),
         has_lost_nothing=has_lost_nothing(facts),
@@ -310,17 +313,18 @@ def has_lost_nothing(facts: EvidenceFacts) -> bool:
     )
 
 
-def _naming_copy(task: str, out: Path) -> str:
-    """Return a task with the report's copy of its instructions, which outlasts the lab."""
+def _link_instructions(task: str, out: Path) -> str:
+    """Point a manual task to the report's copy of its instructions, which outlasts the lab."""
     return STORED_INSTRUCTIONS.sub(lambda _: shlex.quote(str(out / instructions_file(task))), task)
 
 
-def _protection(facts: EvidenceFacts) -> Json:
+def _protection_summary(facts: EvidenceFacts) -> Json:
+    """Return `protected`, or the list of what is missing; None if the run doesn't report it."""
     if facts.protection is None:
         return None
-    return (
-        "protected" if facts.protection.is_protected else [*map(asdict, facts.protection.missing)]
-    )
+    if facts.protection.is_protected:
+        return "protected"
+    return [*map(asdict, facts.protection.missing)]
 
 
 @contextmanager
@@ -328,33 +332,37 @@ def _no_page() -> Iterator[Callable[[RunId], None]]:
     yield lambda _: None
 
 
-def _took(facts: EvidenceFacts) -> float | None:
+def _run_seconds(facts: EvidenceFacts) -> float | None:
     """Return how many seconds of wall time the run took, None if it did not finish."""
     if facts.finished is None:
         return None
     return (facts.finished.wall_ms - facts.created.wall_ms) / 1000
 
 
-def reasons_of(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
-    """Return why the evidence says no better than it does; empty if all is well.
+def explain_verdict(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
+    """Return why the verdict isn't better; empty if all is well.
 
     Parameters:
-        last_words: of the engine; they are used if the journal names no reason, because
-            the engine ended in the middle.
+        last_words: the engine's last output. It is used if the journal names no reason, because
+            the engine ended unexpectedly.
     """
     if facts.verdict in (Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE):
-        return tuple("\n".join(each.lines()) for each in missed_of(facts))
+        return tuple("\n".join(missed.lines()) for missed in missed_of(facts))
     if facts.verdict is not Verdict.NOT_FINISHED:
         return facts.verdict_reasons
-    below = [f"{run.run}: {why}" for run in facts.runs if run.parent for why in run.waiting_for]
-    named = any(run.waiting_for for run in facts.runs)
-    return (*facts.verdict_reasons, *below, *(() if named else (last_words,)))
+    reasons = list(facts.verdict_reasons)
+    for run in facts.runs:
+        if run.parent:
+            reasons += [f"{run.run}: {why}" for why in run.waiting_for]
+    if not any(run.waiting_for for run in facts.runs):
+        reasons.append(last_words)
+    return tuple(reasons)
 
 
-def _environment(folder: Path, request: DrillRequest) -> dict[str, str]:
-    """Return the engine's environment: the lab is its whole network, but for what was named."""
+def _engine_environment(folder: Path, request: DrillRequest) -> dict[str, str]:
+    """Return the engine's environment, in which it reaches only the lab and `request.tsa`."""
     environment = for_lab(os.environ) | commands.env(folder / "lab")
-    environment["DRENGINE_CONFIG"] = ""  # that is a real estate's
+    environment["DRENGINE_CONFIG"] = ""  # the caller's configuration is for a real estate
     if request.tsa:
         host = urlsplit(request.tsa).hostname or ""
         environment |= {"no_proxy": host, "NO_PROXY": host}
@@ -365,13 +373,14 @@ def _environment(folder: Path, request: DrillRequest) -> dict[str, str]:
 
 @contextmanager
 def _lab_folder(home: Home, *, keep: bool) -> Iterator[Path]:
+    """Yield a temporary folder for a lab; afterwards stop the lab and remove it, unless `keep`."""
     folder = Path(tempfile.mkdtemp(prefix="drengine-drill-"))
     try:
         yield folder
     finally:
         is_built = (folder / "lab" / "identity.json").exists()
         if keep and is_built:
-            commands.set_clock(folder / "lab", speed=1.0)  # no one keeps its time any more
+            commands.set_clock(folder / "lab", speed=1.0)  # the drill no longer moves the clock
         if not keep:
             if is_built:
                 commands.down(folder / "lab")
@@ -379,17 +388,17 @@ def _lab_folder(home: Home, *, keep: bool) -> Iterator[Path]:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _described(estate: EstateSpec) -> str:
-    places = len({one.subscription for one in estate.instances})
-    where = f" in {places} subscriptions" if places > 1 else ""
+def _describe_estate(estate: EstateSpec) -> str:
+    subscriptions = len({instance.subscription for instance in estate.instances})
+    where = f" in {subscriptions} subscriptions" if subscriptions > 1 else ""
     return f"{counted(len(estate.instances), 'instance')}{where}"
 
 
-def _open_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]:
+def _start_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]:
     estate = request.estate or SITUATIONS[request.runbook].estate
-    held = estate or EstateSpec()
-    quorum = f"{held.required} of {held.custodians}"
-    say(f"Building a lab: one HSM, {_described(held)}, a backup, a quorum of {quorum} …")
+    spec = estate or EstateSpec()
+    quorum = f"{spec.required} of {spec.custodians}"
+    say(f"Building a lab: one HSM, {_describe_estate(spec)}, a backup, a quorum of {quorum} …")
     status = commands.up(
         home, speed=0, settings=request.settings, estate=estate, ends_with_caller=not request.keep
     )
@@ -399,15 +408,15 @@ def _open_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Judged:
-    """What the sealed evidence says, and what of it does not verify."""
+class _VerifiedBundle:
+    """The facts of a sealed bundle, and the problems that its verification found."""
 
     facts: EvidenceFacts
     problems: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class _Ended:
+class _EndedRun:
     """A run whose command has ended, with its exit code and the engine's last output."""
 
     run: RunId
@@ -417,7 +426,7 @@ class _Ended:
 
 
 class _Stage:
-    """The drill while it is held."""
+    """The steps of a drill in a running lab: prepare, recover, protect, seal and report."""
 
     def __init__(
         self,
@@ -442,7 +451,7 @@ class _Stage:
         self._text = ""
 
     def prepare(self) -> None:
-        """Take the inventory, and let happen what the drill begins with."""
+        """Take the inventory, cause the disaster, and wait until the databases notice it."""
         say, source = self._watching.say, str(self._lab["source_hsm"]["name"])
         self._watching.detail(f"Taking the inventory of {source} …")
         self._engine.do(
@@ -459,23 +468,23 @@ class _Stage:
             say(f"Disaster: {source} {situation.happened}. Waiting for the databases …")
             self._await_inaccessible()
 
-    def recover(self, show: Callable[[RunId], None]) -> _Ended:
+    def recover(self, show: Callable[[RunId], None]) -> _EndedRun:
         """Plan and run the drill's runbook.
 
         Parameters:
             show: opens the page of the run.
         """
         self._watching.detail(f"Planning {self._request.runbook} …")
-        return self._play(self._request.runbook, self._inputs(), show)
+        return self._play(self._request.runbook, self._prepare_inputs(), show)
 
-    def protect(self, recovery: RunId, show: Callable[[RunId], None]) -> _Ended:
-        """Plan and run what follows a recovery."""
+    def protect(self, recovery: RunId, show: Callable[[RunId], None]) -> _EndedRun:
+        """Plan and run the follow-up run of a recovery."""
         self._watching.say(f"Planning and running {PROTECT_AGAIN} …")
         inputs = self._write_inputs("protect-inputs.json", PROTECT_AGAIN, {"recovery": recovery})
         return self._play(PROTECT_AGAIN, inputs, show)
 
-    def _play(self, runbook: str, inputs: str, show: Callable[[RunId], None]) -> _Ended:
-        """Plan and run, playing the people, until the run's command ends."""
+    def _play(self, runbook: str, inputs: str, show: Callable[[RunId], None]) -> _EndedRun:
+        """Plan and run a runbook with simulated people, until the run's command ends."""
         plan = self._folder / ("protect.json" if runbook == PROTECT_AGAIN else "plan.json")
         source = self._request.own.write(runbook, self._folder)
         self._let_moment_pass()
@@ -487,42 +496,44 @@ class _Stage:
         planned = Plan.from_json(json.loads(plan.read_bytes()))
         run = planned.run_id
         self._watching.detail(f"Run {run}:")
-        self._engine.begin(
-            *("run", str(plan), "--wait", "--initiator", "simulated:operator:drill"),
-            *("--approvers", str(self._trust)),
-            *(("--tsa", self._request.tsa) if self._request.tsa else ()),
-            takes_turns=True,
-        )
+        arguments = ["run", str(plan), "--wait", "--initiator", "simulated:operator:drill"]
+        arguments += ["--approvers", str(self._trust)]
+        if self._request.tsa:
+            arguments += ["--tsa", self._request.tsa]
+        self._engine.begin(*arguments, takes_turns=True)
         with self._runs.open() as store:
             while self._request.serve and not store.exists(run):
-                if self._engine.code(_LOOK_SECONDS) is not None and not store.exists(run):
+                if self._engine.code(_POLL_SECONDS) is not None and not store.exists(run):
                     raise self._engine.failure("did not begin")
             show(run)
             environment = commands.env(self._home)
-            company = (store, self._lab, environment, self._folder, self._cast)
+            common_arguments = (store, self._lab, environment, self._folder, self._cast)
             people: PlayedPeople
             if self._request.serve:
                 parts = Parts(self._home / "drengine")
-                people = WatchedPeople(*company, text=self._text, parts=parts)
+                people = WatchedPeople(*common_arguments, text=self._text, parts=parts)
             else:
-                people = TimedPeople(*company, text=self._text, now_ms=self._clock.now_ms)
+                people = TimedPeople(*common_arguments, text=self._text, now_ms=self._clock.now_ms)
             with closing(people):
                 follower = Follower(store, run, self._runs.clock())
                 follower.view.take_plan(planned)
                 self._follow(follower, people)
-            begun = store.exists(run)
-        if not begun:
+            has_begun = store.exists(run)
+        if not has_begun:
             raise self._engine.failure("did not begin")
         code = self._time.finish(_CHILD_SECONDS)
         last_words = self._engine.failure(f"ended with {code}").message
-        return _Ended(run, code, last_words, self._keys_back(follower.view))
+        return _EndedRun(run, code, last_words, self._keys_back(follower.view))
 
     def _let_moment_pass(self) -> None:
-        """Keep inventory, loss and plan apart: records tell their order only by the time."""
+        """Advance the clock: only their times show the order of inventory, loss and plan."""
         self._clock.move(self._clock.now_ms() + _MOMENT_MS)
 
     def _keys_back(self, view: RunView) -> KeysBack | None:
-        """Return when the run gave the keys back, compared with the lab's own log."""
+        """Return when the run restored access to the keys; None if it didn't.
+
+        The time for which the databases were inaccessible comes from the lab's own log.
+        """
         back_ms = keys_back_at(view)
         if back_ms is None:
             return None
@@ -539,9 +550,9 @@ class _Stage:
             window_ms=round(window_seconds * 1000),
         )
 
-    def seal(self, run: RunId, below: Path) -> _Judged:
-        """Seal the evidence, verify it as a stranger would, and return what that found."""
-        from drengine.app.evidence.report import actions_document  # noqa: PLC0415 - as above
+    def seal(self, run: RunId, below: Path) -> _VerifiedBundle:
+        """Seal a run's evidence into a folder in `below`, and verify it as an auditor would."""
+        from drengine.app.evidence.report import actions_document  # noqa: PLC0415 - slow to load
         from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - as above
         from drengine.evidence.bundle.timestamps import kept_checkpoints  # noqa: PLC0415 - with urllib
         from drengine.evidence.bundle.verify_bundle import verify_bundle  # noqa: PLC0415 - as above
@@ -549,25 +560,27 @@ class _Stage:
         with self._runs.open() as store:
             signer = key_signer(self._cast.sealing)
             pdf = ("executive",) if below == self._request.out and self._can_make_pdf() else ()
-            kept = kept_checkpoints(store, run)
+            checkpoints = kept_checkpoints(store, run)
             below.mkdir(exist_ok=True)
             out = below / run
-            since = actions_document(self._runs, store, run)
-            request = SealRequest(run, out, signer, checkpoints=kept, actions=since, pdf=pdf)
+            actions = actions_document(self._runs, store, run)
+            request = SealRequest(
+                run, out, signer, checkpoints=checkpoints, actions=actions, pdf=pdf
+            )
             folder = seal(store, request)
-            done = {one.text for one in read_run(store, run).checklist if one.is_done}
+            done = {task.text for task in read_run(store, run).checklist if task.is_done}
         report = verify_bundle(folder, read_trust(self._trust))
         if report.facts is None:
             raise VerificationError(
                 f"{folder}: {'; '.join(str(problem) for problem in report.problems)}"
             )
         still_open = (task for task in report.facts.work_left if task not in done)
-        tasks = tuple(_naming_copy(task, self._request.out) for task in still_open)
+        tasks = tuple(_link_instructions(task, self._request.out) for task in still_open)
         facts = replace(report.facts, work_left=tasks)
-        return _Judged(facts, tuple(str(problem) for problem in report.problems))
+        return _VerifiedBundle(facts, tuple(str(problem) for problem in report.problems))
 
     def write_report(self, run: RunId) -> Path | None:
-        """Make the drill's folder that of its incident, if it has one, and return the page."""
+        """Write the incident's report to the output folder; None if the run is no recovery."""
         from drengine.app.incident.index import open_index  # noqa: PLC0415 - as above
         from drengine.app.incident.report import write_incident_report  # noqa: PLC0415 - as above
 
@@ -593,8 +606,8 @@ class _Stage:
         storage = self._lab["storage"]
         return f"https://{storage['account']}.blob.core.windows.net/{storage['container']}"
 
-    def _inputs(self) -> str:
-        """Let happen what comes before the plan, write its inputs, and return their path."""
+    def _prepare_inputs(self) -> str:
+        """Run the situation's `prepare`, write the inputs of the plan, and return their path."""
         lab = self._lab
         groups = lab["failover_groups"]
         values = {
@@ -617,14 +630,16 @@ class _Stage:
         if situation.prepare:
             do = partial(self._time.do, seconds=_CHILD_SECONDS)
             values |= situation.prepare(Scene(self._home, self._folder, values, do))
-        inputs, self._text = situation.inputs(values), situation.text(values)
-        inputs.pop("standby_group", None)  # no runbook has it: situations put it elsewhere
+        inputs = situation.inputs(values)
+        self._text = situation.text(values)
+        inputs.pop("standby_group", None)  # no runbook has this input: only situations read it
         if situation.switches_consumers:
             inputs["switch_consumers"] = True
         return self._write_inputs("inputs.json", self._request.runbook, inputs)
 
-    def _write_inputs(self, file: str, runbook: str, of_lab: Values) -> str:
-        path, inputs = self._folder / file, self._request.own.inputs_for(runbook, of_lab)
+    def _write_inputs(self, file: str, runbook: str, lab_values: Values) -> str:
+        path = self._folder / file
+        inputs = self._request.own.inputs_for(runbook, lab_values)
         path.write_text(json.dumps(inputs, indent=2), encoding="utf-8")
         return str(path)
 
@@ -632,7 +647,7 @@ class _Stage:
         """Let virtual time pass until every instance has checked its key and found it gone.
 
         Raises:
-            StepFailed: one has not after many key-check cycles.
+            StepFailed: a database is still online after many key checks.
         """
         databases = len(databases_of(self._inventory))
         give_up_ms = self._clock.now_ms() + _LONGEST_UNNOTICED_MS
@@ -648,24 +663,28 @@ class _Stage:
             self._clock.move(due_ms)
 
     def _follow(self, follower: Follower, people: PlayedPeople) -> None:
-        """Follow the run and keep its time, until its journal or its process ends."""
-        longest = _LONGEST_SECONDS + _LONGEST_VIRTUAL_SECONDS / self._request.speed
+        """Display the run and move the lab's clock, until the run or its process ends.
+
+        Raises:
+            StepFailed: the run makes no progress for too long.
+        """
+        timeout_seconds = _LONGEST_SECONDS + _LONGEST_VIRTUAL_SECONDS / self._request.speed
         if self._request.serve:  # people may think as long as in a real recovery
-            longest = _LONGEST_VIRTUAL_SECONDS
-        until = time.monotonic() + longest
+            timeout_seconds = _LONGEST_VIRTUAL_SECONDS
+        deadline = time.monotonic() + timeout_seconds
         with self._watching.follow(follower.view, self._runs.clock()) as listen:
             while True:
-                ended = self._engine.code(_LOOK_SECONDS) is not None
+                has_exited = self._engine.code(_POLL_SECONDS) is not None
                 records = follower.advance()
                 for state, record in records:
                     listen(state, record)
-                if ended or _is_over(follower.view):
+                if has_exited or _is_over(follower.view):
                     return
                 self._time.take_turn(follower.view, people)
                 if records or runs_command(follower.view):  # a command has its own time limit
-                    until = time.monotonic() + longest
-                if time.monotonic() > until:
-                    raise StepFailed(f"the run made no progress for {longest:.0f} s")
+                    deadline = time.monotonic() + timeout_seconds
+                if time.monotonic() > deadline:
+                    raise StepFailed(f"the run made no progress for {timeout_seconds:.0f} s")
 
 
 def _is_over(view: RunView) -> bool:

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class KeysBack:
-    """The moment that the plan estimates as "keys back", as it came about.
+    """When the databases actually got their keys back; the plan estimates this as "keys back".
 
     Attributes:
-        after_loss_ms: from the loss of the HSM.
-        inaccessible_ms: from when the first database became inaccessible; None if none had.
-        window_ms: the length of the lab's auto-heal window, which begins at that moment.
+        after_loss_ms: the time since the loss of the HSM.
+        inaccessible_ms: the time since the first database became inaccessible; None if none did.
+        window_ms: the length of the lab's auto-heal window, which opens when that happens.
     """
 
     after_loss_ms: int

@@ -40,18 +40,20 @@ class OwnRunbooks:
 
     def gates(self) -> list[Gate]:
         """Return the gates that the simulated people must be able to pass."""
-        return [step.gate for one in self.used.values() for step in one.steps() if step.gate]
+        return [step.gate for chosen in self.used.values() for step in chosen.steps() if step.gate]
 
     def commands(self) -> Iterator[str]:
-        """Yield each command and each action of a plugin."""
-        for step in (step for one in self.used.values() for step in one.steps()):
-            when = f"   (only if {step.when})" if step.when else ""
-            if step.action in COMMANDS:
-                parts = [command("{}", step.with_[k]) for k in ("run", "check") if k in step.with_]
-                secrets = "".join(f"; gets the secret {one}" for one in step.secrets.values())
-                yield f"{step.id}: {'; its check: '.join(parts)}{secrets}{when}"
-            elif step.action in catalogue().others:
-                yield f"{step.id}: the action {step.action} of a plugin{when}"
+        """Yield a line for each step that runs a command or a plugin's action."""
+        for chosen in self.used.values():
+            for step in chosen.steps():
+                when = f"   (only if {step.when})" if step.when else ""
+                if step.action in COMMANDS:
+                    keys = [key for key in ("run", "check") if key in step.with_]
+                    parts = [command("{}", step.with_[key]) for key in keys]
+                    secrets = "".join(f"; gets the secret {name}" for name in step.secrets.values())
+                    yield f"{step.id}: {'; its check: '.join(parts)}{secrets}{when}"
+                elif step.action in catalogue().others:
+                    yield f"{step.id}: the action {step.action} of a plugin{when}"
 
     def secret_variables(self) -> dict[str, str]:
         """Check the inputs, and return the variables that the company's own secrets refer to.
@@ -59,51 +61,77 @@ class OwnRunbooks:
         Raises:
             InputError: an input is unknown or missing, or a secret isn't available.
         """
-        known = [name for one in self.used.values() for name in one.runbook.inputs]
-        for name in self.inputs.keys() - known:
-            raise InputError(f"the drill has no input '{name}'{did_you_mean(name, known)}")
-        found: dict[str, str] = {}
-        for one in self.used.values():
-            specs = (spec for child in one.children.values() for spec in child.inputs.values())
-            of_children = (spec for spec in specs if spec.default and spec.name not in known)
-            for spec in (*one.own_inputs, *of_children):
-                if (
-                    value := self.inputs.get(spec.name, spec.default)
-                ) is None and not spec.optional:
-                    hint = f"Add --input {spec.name}=VALUE."
-                    raise InputError(f"{one.runbook.name} needs the input '{spec.name}'", hint=hint)
+        declared = [name for chosen in self.used.values() for name in chosen.runbook.inputs]
+        for name in self.inputs.keys() - declared:
+            raise InputError(f"the drill has no input '{name}'{did_you_mean(name, declared)}")
+        variables: dict[str, str] = {}
+        for chosen in self.used.values():
+            child_defaults = (
+                spec
+                for child in chosen.children.values()
+                for spec in child.inputs.values()
+                if spec.default and spec.name not in declared
+            )
+            for spec in (*chosen.own_inputs, *child_defaults):
+                value = self.inputs.get(spec.name, spec.default)
+                if value is None and not spec.optional:
+                    raise InputError(
+                        f"{chosen.runbook.name} needs the input '{spec.name}'",
+                        hint=f"Add --input {spec.name}=VALUE.",
+                    )
                 if value and spec.type is InputType.SECRET and spec.name != "storage_sas":
-                    found |= _variable(spec.name, str(value).strip())
-        return found
+                    variables |= _check_secret(spec.name, str(value).strip())
+        return variables
 
     def write(self, name: str, folder: Path) -> str:
-        """Return the runbook to plan. It is a copy, so that only the listed commands can run."""
-        if (found := self.used.get(name)) is None:
-            return name
-        (folder := folder / name).mkdir()
-        for child, document in {**found.document.children, "_root": found.document}.items():
-            (folder / f"{child}.yaml").write_bytes(document.text)
-        return str(folder / "_root.yaml")
+        """Copy the company's runbook into `folder`, and return the path to plan.
 
-    def inputs_for(self, name: str, of_lab: Mapping[str, Any]) -> dict[str, Any]:
-        """Return a runbook's inputs. The lab's values replace defaults for the real estate."""
-        if (found := self.used.get(name)) is None:
-            return dict(of_lab)
-        defaults = found.defaults
+        The copy ensures that only the listed commands can run. If the company has no runbook for
+        `name`, return `name`, which means the shipped runbook.
+        """
+        chosen = self.used.get(name)
+        if chosen is None:
+            return name
+        copy_folder = folder / name
+        copy_folder.mkdir()
+        for child, document in {**chosen.document.children, "_root": chosen.document}.items():
+            (copy_folder / f"{child}.yaml").write_bytes(document.text)
+        return str(copy_folder / "_root.yaml")
+
+    def inputs_for(self, name: str, lab_values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a runbook's inputs for the drill.
+
+        The lab's values replace the defaults, which are meant for the real estate. The user's
+        inputs override both.
+        """
+        chosen = self.used.get(name)
+        if chosen is None:
+            return dict(lab_values)
+        runbook = chosen.runbook
+        defaults = chosen.defaults
         stand_ins = {
             "operator_addresses": [CLIENT_ADDRESS],
-            "target_container_url": of_lab.get("container_url"),
+            "target_container_url": lab_values.get("container_url"),
             "storage_sas": USER_DELEGATION,
         }
-        passed = {k: v for k, v in defaults.items() if k not in found.runbook.defaults}
-        values = {**passed, **{k: v for k, v in stand_ins.items() if k in defaults}, **of_lab}
+        values = {key: value for key, value in defaults.items() if key not in runbook.defaults}
+        values.update({key: value for key, value in stand_ins.items() if key in defaults})
+        values.update(lab_values)
         if "storage_sas" in values:
             values.pop("storage_identity", None)
-        lab, given = (with_own_names(found.runbook, one) for one in (values, self.inputs))
-        return {k: v for k, v in (lab | given).items() if k in found.runbook.inputs}
+        inputs = with_own_names(runbook, values) | with_own_names(runbook, self.inputs)
+        return {key: value for key, value in inputs.items() if key in runbook.inputs}
 
 
-def _variable(name: str, reference: str) -> dict[str, str]:
+def _check_secret(name: str, reference: str) -> dict[str, str]:
+    """Check a secret's reference, and return the variable that the drill's engine needs for it.
+
+    The result is empty for a secret in a file.
+
+    Raises:
+        InputError: the secret is missing, is in neither a variable nor a file, or is a credential
+            of Azure or drengine.
+    """
     scheme, _, variable = reference.partition(":")
     # The drill's engine doesn't see this environment, so it can't recognize these itself.
     is_barred = is_own_credential(reference) or variable in to_unset({variable: ""}, {})
@@ -129,7 +157,7 @@ def choose_runbooks(
     agrees: Callable[[Sequence[str]], bool],
     reporter: Reporter,
 ) -> tuple[str, OwnRunbooks]:
-    """Return the drill for a name or a file, and its runbooks.
+    """Return the name of the drill for a runbook's name or file, and the runbooks that it uses.
 
     Parameters:
         config: a `drengine.yaml`. Its kit is opened only if it names runbooks.
@@ -138,30 +166,36 @@ def choose_runbooks(
     Raises:
         DrError: a runbook can't be used, or the commands of a given file weren't accepted.
     """
-    drills, given = (*SITUATIONS, PROTECT_AGAIN), {}
+    drills = (*SITUATIONS, PROTECT_AGAIN)
+    given_files = {}
     if named not in drills and is_path(named):
         document = find_document(named)
         named = stands_for(Runbooks().library.load(document), drills) or named
-        given[named] = document
+        given_files[named] = document
     name = FULL_RECOVERY if named == PROTECT_AGAIN else named
-    if name not in SITUATIONS or not (given or inputs or config):
+    if name not in SITUATIONS or not (given_files or inputs or config):
         return name, OwnRunbooks()
-    names = [name, *([PROTECT_AGAIN] if protects and SITUATIONS[name].is_recovery else [])]
-    runbooks = Runbooks(given=given)
+    names = [name]
+    if protects and SITUATIONS[name].is_recovery:
+        names.append(PROTECT_AGAIN)
+    runbooks = Runbooks(given=given_files)
     with ExitStack() as stack:
         try:
             if config and load_config(config).config.runbooks:
-                where = (Home.from_environment(), KitOptions(config), SignIn())
-                runbooks = Runbooks(
-                    stack.enter_context(open_kit(*where, Use.READ, reporter)), given
+                home = Home.from_environment()
+                kit = stack.enter_context(
+                    open_kit(home, KitOptions(config), SignIn(), Use.READ, reporter)
                 )
+                runbooks = Runbooks(kit, given_files)
         except DrError as error:  # a drill needs no account and no network
             reporter.warning(f"⚠ The drill doesn't use the runbooks of {config}: {error.message}")
-        own = OwnRunbooks({one: runbooks.choose(one, reporter) for one in names}, inputs)
-    if not (commands := [*dict.fromkeys(own.commands())]) or agrees(commands):
+        used = {shipped_name: runbooks.choose(shipped_name, reporter) for shipped_name in names}
+        own = OwnRunbooks(used, inputs)
+    commands = [*dict.fromkeys(own.commands())]
+    if not commands or agrees(commands):
         return name, own
     hint = "To run them, add --run-commands."
-    if given or inputs:
+    if given_files or inputs:
         raise UsageError("the drill didn't start, because its commands weren't accepted", hint=hint)
     reporter.warning(f"⚠ Drilling the shipped runbooks instead, without your commands. {hint}")
     return name, OwnRunbooks()

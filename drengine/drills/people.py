@@ -1,7 +1,7 @@
 """Simulate the approvers and custodians of a drill.
 
 They use the same inbox as real people, and every record marks them as simulated. Their keys are
-made for one drill; the trust folder next to the evidence keeps the public halves.
+created for one drill; the trust folder next to the evidence keeps the public keys.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from drengine.trust.signatures import Signer, key_signer
 
 
 class Word(NamedTuple):
-    """What a played approver says: `approve` or `reject`, and why."""
+    """A simulated approver's decision, `approve` or `reject`, with its reason."""
 
     kind: str
     reason: str
@@ -44,13 +44,13 @@ PLAYED: Final = Word("approve", "played by the drill")
 
 @dataclass(slots=True)
 class PlayedPeople:
-    """Answers whatever a run waits for.
+    """Simulated people who immediately approve or deliver whatever a run waits for.
 
     Parameters:
         lab: the lab's status document.
-        environment: the lab's, for the custodians' process.
+        environment: the lab's environment variables, for the custodians' process.
         folder: where requests, blobs and logs may be written.
-        cast: their keys; None if the run has no register of approvers.
+        cast: the approvers' keys; None if the run has no register of approvers.
         simulated: False only for an incident in a lab, which accepts no simulated people.
         text: what they deliver as a file or a note.
     """
@@ -67,12 +67,12 @@ class PlayedPeople:
 
     @property
     def home(self) -> Home:
-        """The home in the lab, whose clock dates the decisions."""
+        """The state directory in the lab, whose clock dates the decisions."""
         return Home.from_environment(self.environment)
 
     @property
     def pending(self) -> dict[tuple[str, str], int]:
-        """When each answer is due for which people still need time, by run and step."""
+        """When each answer that people are still working on is due, by run and step."""
         return {}
 
     @property
@@ -86,85 +86,97 @@ class PlayedPeople:
         return bool(self._ceremonies)
 
     def answer(self, view: RunView) -> None:
-        """Approve and deliver what is asked now."""
+        """Answer the open requests for approvals and deliveries."""
         for name in ("drengine.app.library", "drengine.actions.registry"):
-            import_module(name)  # while the run begins: no one waits yet
+            import_module(name)  # load them while the run begins, before anything waits for them
         for run, state in list(view.states.items()):
             for step in state.steps.values():
                 if step.status is S.AWAITING_APPROVAL and step.gate:
-                    word = self._word(run, step)
-                    if word and self._once(view, run, step.id, step.gate.seq):
-                        self._decide(view, run, step.id, word)
-                elif step.status is S.AWAITING_DELIVERY and self._once(
-                    view, run, step.id, step.request_seq
-                ):
-                    if view.requests[run, step.id]["kind"] == "restore_blob":
-                        self._begin_ceremony(run, step.id)
-                    else:
-                        who = Person("dmitri", simulated=self.simulated)
-                        submit_delivery(self.home, self.store, run, step.id, self.text, who)
+                    decision = self._choose_decision(run, step)
+                    if decision and self._claim_request(view, run, step.id, step.gate.seq):
+                        self._decide(view, run, step.id, decision)
+                elif step.status is S.AWAITING_DELIVERY:
+                    is_to_answer = self._claim_request(view, run, step.id, step.request_seq)
+                    if is_to_answer:
+                        self._deliver(view, run, step.id)
         self._end_ceremonies()
 
     def close(self) -> None:
-        """End what is under way."""
+        """Stop the ceremonies that are still running."""
         for child, _ in self._ceremonies.values():
             child.close()
 
-    def _word(self, run: RunId, step: StepState) -> Word | None:
-        """Return what is said to a gate, None to wait."""
+    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
+        """Return the decision for a gate, or None to leave the gate open for now."""
         del run, step
         return PLAYED
 
-    def _once(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
+    def _claim_request(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
+        """Mark a request as answered; return False if it was marked before."""
         del view
         key = (run, step, seq)
-        new = key not in self._answered
+        is_new = key not in self._answered
         self._answered.add(key)
-        return new
+        return is_new
 
-    def _decide(self, view: RunView, run: RunId, step: str, word: Word) -> None:
+    def _deliver(self, view: RunView, run: RunId, step: str) -> None:
+        if view.requests[run, step]["kind"] == "restore_blob":
+            self._begin_ceremony(run, step)
+        else:
+            person = Person("dmitri", simulated=self.simulated)
+            submit_delivery(self.home, self.store, run, step, self.text, person)
+
+    def _decide(self, view: RunView, run: RunId, step: str, decision: Word) -> None:
+        """Submit a decision as each of the approvers that the gate requires."""
         request = view.requests[run, step]
         roles = [str(role) for role in request.get("roles", ())] or [""]
         inbox = read_run(self.store, run, self.home.clock()).handed_in(run, step, "approve")
-        waiting = {signal.actor for signal in inbox}
+        already_submitted = {signal.actor for signal in inbox}
         for number in range(int(request.get("approvals", 1))):
             role = roles[number % len(roles)]
             person = Person(Cast.name(role, number), role, self.simulated)
-            if person.actor("approver") in waiting:
-                continue  # as in `_end_ceremonies`
+            if person.actor("approver") in already_submitted:
+                continue  # submitted before a process died, and not read by the next one yet
             signer = self.cast.signers[person.name] if self.cast else None
-            answer = Answer(word.kind, person, word.reason)
+            answer = Answer(decision.kind, person, decision.reason)
             try:
                 decide(self.home, self.store, Question(view, run, step), answer, signer)
-                if word.kind == "reject":
-                    return  # one is enough
+                if decision.kind == "reject":
+                    return  # one rejection is enough
             except (GuardError, InputError):
-                if self._asks_still(view, run, step):
+                if self._is_still_open(view, run, step):
                     raise
                 return  # the run continued after `view` was read; its request is answered next
 
-    def _asks_still(self, before: RunView, run: RunId, step: str) -> bool:
-        now = read_run(self.store, run)
-        then, gate = (each.states[run].steps[step].gate for each in (before, now))
-        return (
-            now.asks(run, step) and then is not None and gate is not None and then.seq == gate.seq
-        )
+    def _is_still_open(self, earlier_view: RunView, run: RunId, step: str) -> bool:
+        """Return whether a gate still waits on the same request as in `earlier_view`."""
+        view = read_run(self.store, run)
+        earlier_gate = earlier_view.states[run].steps[step].gate
+        gate = view.states[run].steps[step].gate
+        if not view.asks(run, step):
+            return False
+        if earlier_gate is None or gate is None:
+            return False
+        return earlier_gate.seq == gate.seq
 
     def _begin_ceremony(self, run: RunId, step: str) -> None:
         folder = self.folder / f"request-{len(self._answered)}"
-        facts = write_request(self.home, self.store, run, step, folder)
+        files = write_request(self.home, self.store, run, step, folder)["files"]
         domain = self.lab["security_domain"]
-        # The first and the last custodian: any quorum must do, not only the first ones.
-        chosen = [domain["keys"][0], *domain["keys"][-(domain["required"] - 1) :]]
+        # The first and the last custodians: any quorum must work, not only the first keys.
+        keys = [domain["keys"][0], *domain["keys"][-(domain["required"] - 1) :]]
         blob = folder / "restore-blob.json"
-        arguments = ["ceremony", "combine", "--sd-file", (*facts["files"], domain["file"])[1]]
-        arguments += ["--exchange-cert", facts["files"][0], "--out", str(blob)]
-        for key in chosen:
+        # The request has the exchange certificate, and sometimes the security domain.
+        domain_file = files[1] if len(files) > 1 else domain["file"]
+        arguments = ["ceremony", "combine", "--sd-file", domain_file]
+        arguments += ["--exchange-cert", files[0], "--out", str(blob)]
+        for key in keys:
             arguments += ["--key", key]
         child = Child(arguments, self.environment, folder / "ceremony.log")
         self._ceremonies[run, step] = (child, blob)
 
     def _end_ceremonies(self) -> None:
+        """Deliver the restore blob of each ceremony that has finished."""
         for (run, step), (child, blob) in list(self._ceremonies.items()):
             if not child.has_ended_well():
                 continue
@@ -172,8 +184,10 @@ class PlayedPeople:
             if any(read_run(self.store, run).handed_in(run, step, "deliver")):
                 continue  # submitted before a process died, and not read by the next one yet
             person = Person("custodians-1-and-3", simulated=self.simulated)
-            keepers = [Person(f"custodian-{number}", simulated=self.simulated) for number in (1, 3)]
-            opened_by = [keeper.actor("custodian") for keeper in keepers]
+            custodians = [
+                Person(f"custodian-{number}", simulated=self.simulated) for number in (1, 3)
+            ]
+            opened_by = [custodian.actor("custodian") for custodian in custodians]
             people = {"opened_by": opened_by}
             submit_delivery(
                 self.home, self.store, run, step, blob, person, ceremony="combine", people=people
@@ -182,7 +196,7 @@ class PlayedPeople:
 
 @dataclass(slots=True)
 class TimedPeople(PlayedPeople):
-    """Take as long as the estimates assume, by the lab's clock.
+    """Simulated people who take as long as the estimates assume, by the lab's clock.
 
     Attributes:
         waits: for each request, when it was made and when it is answered.
@@ -193,44 +207,50 @@ class TimedPeople(PlayedPeople):
 
     @property
     def pending(self) -> dict[tuple[str, str], int]:
-        """When each answer is due for which people still need time, by run and step."""
+        """When each answer that people are still working on is due, by run and step."""
         return {key[:2]: due for key, (_, due) in self.waits.items() if key not in self._answered}
 
-    def _once(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
+    def _claim_request(self, view: RunView, run: RunId, step: str, seq: int) -> bool:
+        """Mark a request as answered; return False if it isn't due yet or was marked before."""
         now_ms = self.now_ms()
         is_ceremony = view.requests[run, step].get("kind") == "restore_blob"
         takes_ms = ceremony_ms(now_ms - view.root.created_ms) if is_ceremony else ANSWER_MS
         _, due_ms = self.waits.setdefault((run, step, seq), (now_ms, now_ms + takes_ms))
-        return now_ms >= due_ms and PlayedPeople._once(self, view, run, step, seq)  # noqa: SLF001 - slots break super()
+        return now_ms >= due_ms and PlayedPeople._claim_request(self, view, run, step, seq)  # noqa: SLF001 - slots break super()
 
 
-_NAMES: Final = {
+_NAME_BY_ROLE: Final = {
     "incident-commander": "ada",
     "security-officer": "bruno",
     "hsm-administrator": "chiara",
     "database-owner": "dmitri",
 }
 _ANYBODY: Final = "approver"
-_SEATS: Final = 3
-"""How many people of each role are played: enough for any gate of the shipped runbooks."""
+_PEOPLE_PER_ROLE: Final = 3
+"""How many people of each role are simulated: enough for any gate of the shipped runbooks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cast:
-    """The played approvers and the key that seals the drill's evidence."""
+    """The signing keys of the simulated approvers, and the key that seals the drill's evidence."""
 
     signers: Mapping[str, Signer]
     sealing: PrivateKey
 
     @staticmethod
     def name(role: str, number: int) -> str:
-        """Return who plays the approver of that number in a role."""
-        name = _NAMES.get(role) or (f"the-{role}" if role else _ANYBODY)
+        """Return the name of a role's simulated approver; `number` counts from 0."""
+        if role in _NAME_BY_ROLE:
+            name = _NAME_BY_ROLE[role]
+        elif role:
+            name = f"the-{role}"
+        else:
+            name = _ANYBODY
         return f"{name}-{number + 1}" if number else name
 
 
 def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
-    """Make the keys and the trust folder that names them, with enough people for `gates`.
+    """Create the simulated approvers' keys and their trust folder, with enough for `gates`.
 
     Raises:
         InputFileError: the folder cannot be written.
@@ -238,8 +258,10 @@ def engage(trust: Path, gates: Sequence[Gate] = ()) -> Cast:
     sealing = make_key()
     entries = [Entry("engine", "p256", public_pem(sealing), sealer=True)]
     signers = {}
-    for role in dict.fromkeys((*_NAMES, "", *(one for gate in gates for one in gate.roles))):
-        for number in range(max([_SEATS, *(gate.approvals for gate in gates)])):
+    gate_roles = [role for gate in gates for role in gate.roles]
+    people_per_role = max([_PEOPLE_PER_ROLE, *(gate.approvals for gate in gates)])
+    for role in dict.fromkeys((*_NAME_BY_ROLE, "", *gate_roles)):
+        for number in range(people_per_role):
             name = Cast.name(role, number)
             key = make_key()
             signers[name] = key_signer(key)

@@ -14,17 +14,17 @@ from drengine.drills.turns import Wait
 from drengine.errors import StepFailed
 
 _PACKAGE: Final = str(Path(__file__).resolve().parents[2])
-_TAIL: Final = 12
+_TAIL_LINES: Final = 12
 _END_SECONDS: Final = 10
 
 
-def _start(
+def _start_process(
     module: str,
     arguments: Sequence[str],
     environment: Mapping[str, str],
     log: Path,
     *,
-    talks: bool,
+    uses_pipes: bool,
     folder: Path | None = None,
 ) -> subprocess.Popen[str]:
     # -P: nothing that happens to be in the current folder is imported.
@@ -32,8 +32,8 @@ def _start(
         return subprocess.Popen(  # noqa: S603 - our own interpreter and package
             [sys.executable, "-P", "-m", module, *arguments],
             env={**environment, "PYTHONPATH": _PACKAGE},
-            stdin=subprocess.PIPE if talks else subprocess.DEVNULL,
-            stdout=subprocess.PIPE if talks else stream,
+            stdin=subprocess.PIPE if uses_pipes else subprocess.DEVNULL,
+            stdout=subprocess.PIPE if uses_pipes else stream,
             stderr=stream,
             text=True,
             cwd=folder,
@@ -41,13 +41,13 @@ def _start(
         )
 
 
-def _last_words(log: Path) -> str:
+def _log_tail(log: Path) -> str:
     lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
-    return "\n  ".join(lines[-_TAIL:])
+    return "\n  ".join(lines[-_TAIL_LINES:])
 
 
-def _end(process: subprocess.Popen[str]) -> None:
-    """Ask a process to stop, then make it."""
+def _stop_process(process: subprocess.Popen[str]) -> None:
+    """Terminate a process, and kill it if it doesn't exit in time."""
     if process.poll() is not None:
         return
     process.terminate()
@@ -59,7 +59,7 @@ def _end(process: subprocess.Popen[str]) -> None:
 
 
 class Child:
-    """One running `drengine …`.
+    """A child process that runs one `drengine` command.
 
     Parameters:
         log: where its output goes.
@@ -68,22 +68,22 @@ class Child:
     def __init__(self, arguments: list[str], environment: Mapping[str, str], log: Path) -> None:
         self._what = f"drengine {' '.join(arguments[:2])}"
         self._log = log
-        self._process = _start("drengine", arguments, environment, log, talks=False)
+        self._process = _start_process("drengine", arguments, environment, log, uses_pipes=False)
 
     def has_ended_well(self) -> bool:
-        """Whether it has ended, with exit code 0.
+        """Return True if the process has exited with code 0, and False if it is still running.
 
         Raises:
-            StepFailed: it ended otherwise; the message has its last words.
+            StepFailed: it exited with another code; the message has the end of its log.
         """
         code = self._process.poll()
         if code:
-            raise StepFailed(f"{self._what} ended with {code}: {_last_words(self._log)}")
+            raise StepFailed(f"{self._what} ended with {code}: {_log_tail(self._log)}")
         return code == 0
 
     def close(self) -> None:
-        """End it."""
-        _end(self._process)
+        """Stop the process if it is still running."""
+        _stop_process(self._process)
 
 
 class Engine:
@@ -94,7 +94,7 @@ class Engine:
         folder: the commands' current folder; by default this process's.
 
     Attributes:
-        wait: what the run waits for, while the process stands still until `proceed` is called.
+        wait: what the run waits for. While it is set, the process blocks until `proceed` is called.
     """
 
     def __init__(
@@ -104,22 +104,23 @@ class Engine:
         self._what = ""
         self._code: int | None = None
         self.wait: Wait | None = None
-        self._process = _start(
-            "drengine.cli.lab.drill_worker", (), environment, log, talks=True, folder=folder
+        self._process = _start_process(
+            "drengine.cli.lab.drill_worker", (), environment, log, uses_pipes=True, folder=folder
         )
 
     def begin(self, *arguments: str, takes_turns: bool = False) -> None:
-        """Begin one command; the one before must have ended.
+        """Start a command; the previous command must have ended.
 
         Parameters:
-            takes_turns: whether its run reports each `wait`, for a lab whose clock stands still.
+            takes_turns: whether the run reports each `wait`, for a lab whose clock is stopped.
         """
-        self._what, self._code = f"drengine {arguments[0]}", None
+        self._what = f"drengine {arguments[0]}"
+        self._code = None
         command = {"arguments": arguments, "takes_turns": takes_turns}
         self._send(json.dumps(command), "did not begin")
 
     def proceed(self) -> None:
-        """Let the run continue that has reported a wait."""
+        """Let the run continue after it has reported a wait."""
         self.wait = None
         self._send("proceed", "ended in the middle of its work")
 
@@ -136,26 +137,28 @@ class Engine:
         """Return the command's exit code; None if it still runs after `seconds`, or waits.
 
         Raises:
-            StepFailed: the process ended without one.
+            StepFailed: the process ended without reporting an exit code.
         """
-        if self._code is None and self.wait is None and self._process.stdout is not None:
-            ready, _, _ = select.select([self._process.stdout], [], [], seconds)
-            if ready:
-                line = self._process.stdout.readline()
-                if not line:
-                    raise self.failure("ended in the middle of its work")
-                report = json.loads(line)
-                if "wait" in report:
-                    self.wait = Wait(**report["wait"])
-                else:
-                    self._code = int(report["code"])
+        if self._code is not None or self.wait is not None or self._process.stdout is None:
+            return self._code
+        ready, _, _ = select.select([self._process.stdout], [], [], seconds)
+        if not ready:
+            return None
+        line = self._process.stdout.readline()
+        if not line:
+            raise self.failure("ended in the middle of its work")
+        report = json.loads(line)
+        if "wait" in report:
+            self.wait = Wait(**report["wait"])
+        else:
+            self._code = int(report["code"])
         return self._code
 
     def do(self, *arguments: str, seconds: float, allowed_codes: Sequence[int] = (0,)) -> None:
-        """Carry out one command to its end.
+        """Run a command and wait until it ends.
 
         Raises:
-            StepFailed: it ended with another exit code, or not in time.
+            StepFailed: its exit code is not in `allowed_codes`, or it didn't end within `seconds`.
         """
         self.begin(*arguments)
         code = self.code(seconds)
@@ -165,16 +168,16 @@ class Engine:
             raise self.failure(f"ended with {code}")
 
     def failure(self, how: str) -> StepFailed:
-        """Return the error for a command that did not do what it should."""
-        return StepFailed(f"{self._what} {how}: {_last_words(self._log)}")
+        """Return the error for a failed command, with the end of the log."""
+        return StepFailed(f"{self._what} {how}: {_log_tail(self._log)}")
 
     def close(self) -> None:
-        """End the process; without its input a run under way stops cleanly."""
+        """End the process. Closing its input first makes a run in progress stop cleanly."""
         if self._process.stdin is not None:
             self._process.stdin.close()
         try:
             self._process.wait(_END_SECONDS)
         except subprocess.TimeoutExpired:
-            _end(self._process)
+            _stop_process(self._process)
         if self._process.stdout is not None:
             self._process.stdout.close()

@@ -1,4 +1,4 @@
-"""Offer the commands that lead from a new lab to a recovered HSM."""
+"""Suggest the commands that lead from a new lab to a recovered HSM."""
 
 from __future__ import annotations
 
@@ -25,19 +25,27 @@ if TYPE_CHECKING:
 
 
 def exec_prefix(home: Path, person: str | None = None) -> str:
-    """Return what is typed before a command that is to run as a client of a lab."""
-    return _lab_command(home, "exec") + (command(" --person {} --", person) if person else " --")
+    """Return the prefix that makes a command run as a client of a lab."""
+    prefix = _lab_command(home, "exec")
+    if person:
+        return prefix + command(" --person {} --", person)
+    return prefix + " --"
 
 
 def home_of(home: Path, person: str) -> Path:
-    """Return the home of a person who is played in a lab."""
-    if not re.fullmatch(r"\w[\w.@-]*", name := person.strip().lower()):
+    """Return the state directory of a simulated person in a lab.
+
+    Raises:
+        UsageError: `person` is not a single word.
+    """
+    name = person.strip().lower()
+    if not re.fullmatch(r"\w[\w.@-]*", name):
         raise UsageError(f"--person {person!r} is not a name", hint="Use one word, such as ines.")
     return home.absolute() / "people" / name
 
 
 def stopped_lines(home: Path) -> list[str]:
-    """Return what a client must know of a lab that doesn't run."""
+    """Return a warning and the command that starts the lab; empty if the lab is running."""
     if LabHome(home.resolve()).is_running():
         return []
     start = _lab_command(home, "up")
@@ -45,32 +53,38 @@ def stopped_lines(home: Path) -> list[str]:
 
 
 def next_commands(caller: Home, home: Path, status: Mapping[str, Any]) -> list[str]:
-    """Return the next commands of a rehearsal in a lab with a `status`, in their order."""
+    """Return the next commands of a rehearsal, in order; `status` is the lab's status document."""
     client = exec_prefix(home)
-    inputs, inventory = _inputs_file(home), _inputs(home, status)["inventory"]
-    runs = _runs(caller, home)
-    is_lost = status["source_hsm"]["state"] != "there" or inputs.exists()
+    inputs = _inputs_file(home)
+    inventory = _recovery_inputs(home, status)["inventory"]
+    runs = _run_statuses(caller, home)
+    hsm_state = status["source_hsm"]["state"]
+    is_lost = hsm_state != "there" or inputs.exists()
     if is_lost and not runs and candidate_kits(caller.in_lab(home), KitOptions()):
-        return [f"{client} {_drengine('recover')}"]
-    is_new_loss = status["source_hsm"]["state"] == "deleted" and all(each.is_over for each in runs)
+        return [f"{client} {_drengine_command('recover')}"]
+    is_new_loss = hsm_state == "deleted" and all(run.is_over for run in runs)
     if runs and not is_new_loss:
-        return [f"{client} {_drengine('status')}"]
-    if status["source_hsm"]["state"] == "there" and not inputs.exists():
-        taken = Path(inventory).exists()
-        return [*([] if taken else [_inventory(home, status)]), _lab_command(home, "disaster")]
-    if status["source_hsm"]["state"] == "deleted":
-        given = ["--input", f"hsm={status['source_hsm']['name']}"]
-        given += ["--input", f"inventory={inventory}"] if Path(inventory).exists() else []
-        return [f"{client} {_drengine('plan mhsm-recover-deleted --class drill {}', given)}"]
+        return [f"{client} {_drengine_command('status')}"]
+    if hsm_state == "there" and not inputs.exists():
+        if Path(inventory).exists():
+            return [_lab_command(home, "disaster")]
+        return [_inventory_command(home, status), _lab_command(home, "disaster")]
+    if hsm_state == "deleted":
+        options = ["--input", f"hsm={status['source_hsm']['name']}"]
+        if Path(inventory).exists():
+            options += ["--input", f"inventory={inventory}"]
+        return [
+            f"{client} {_drengine_command('plan mhsm-recover-deleted --class drill {}', options)}"
+        ]
     if not inputs.exists():
         write_inputs(home, status)
     has_region = inputs.read_text(encoding="utf-8").startswith("region:")
     runbook = "mhsm-region-failover" if has_region else "mhsm-full-recovery"
-    return [f"{client} {_drengine('plan {} --class drill --inputs {}', runbook, inputs)}"]
+    return [f"{client} {_drengine_command('plan {} --class drill --inputs {}', runbook, inputs)}"]
 
 
 def protect_lines(home: Path, status: Mapping[str, Any]) -> list[str]:
-    """Return how to protect the lab's HSM, with a home of their own for each simulated person."""
+    """Return the commands that protect the lab's HSM, each person with a state directory."""
     storage, domain = status["storage"], status["security_domain"]
     # These commands are typed in another folder, where a relative path would lead nowhere.
     first, *rest = command_prefix.program()
@@ -80,9 +94,9 @@ def protect_lines(home: Path, status: Mapping[str, Any]) -> list[str]:
     if container := storage["kit_container"]:
         kit = f"https://{storage['second_account']}.blob.core.windows.net/{container}"
 
-    def join(name: str, *more: str) -> str:
-        own = f"{client.removesuffix(' --')} --person {name} --"
-        return f"{own} {program} join {command('{}', ['--name', name, *more])}"
+    def join(name: str, *options: str) -> str:
+        as_person = f"{client.removesuffix(' --')} --person {name} --"
+        return f"{as_person} {program} join {command('{}', ['--name', name, *options])}"
 
     custody = ("--custodian-key", domain["keys"][0], "--sd-file", domain["file"])
     files = command("--kit {} --sd-file {}", kit, domain["file"])
@@ -99,24 +113,26 @@ def protect_lines(home: Path, status: Mapping[str, Any]) -> list[str]:
 
 
 def write_inputs(home: Path, status: Mapping[str, Any], region: str = "") -> None:
-    """Write the inputs with which the lab's source HSM is recovered, lost at this moment.
+    """Write the inputs for recovering the lab's source HSM, with the present as incident time.
 
-    The `region` was lost with it, and with the instances there.
+    Parameters:
+        region: a region that was lost with the HSM, including its instances; empty for none.
     """
-    found: dict[str, Any] = _inputs(home, status)
-    found["incident_at"] = utc_text(status["clock"]["now_ms"])
-    if not Path(found["inventory"]).exists():
-        del found["inventory"]  # none was taken, and now it is too late
+    inputs: dict[str, Any] = _recovery_inputs(home, status)
+    inputs["incident_at"] = utc_text(status["clock"]["now_ms"])
+    if not Path(inputs["inventory"]).exists():
+        del inputs["inventory"]  # none was taken, and now it is too late
     if region:
-        instances = [region_key(one["location"]) for one in status["instances"]]
-        left = [location for location in instances if location != region]
-        found = {"region": region, **found, "location": left[0] if left else _OTHER_REGION}
-    lines = [f"{name}: {json.dumps(value)}\n" for name, value in found.items()]
+        locations = [region_key(instance["location"]) for instance in status["instances"]]
+        surviving = [location for location in locations if location != region]
+        target_location = surviving[0] if surviving else _OTHER_REGION
+        inputs = {"region": region, **inputs, "location": target_location}
+    lines = [f"{name}: {json.dumps(value)}\n" for name, value in inputs.items()]
     replace_file(_inputs_file(home), "".join(lines).encode(), "the inputs")
 
 
 def forget_inputs(home: Path) -> None:
-    """Remove the inputs of a loss that is over."""
+    """Remove the inputs file of an earlier disaster, if there is one."""
     _inputs_file(home).unlink(missing_ok=True)
 
 
@@ -127,7 +143,7 @@ def _inputs_file(home: Path) -> Path:
     return home.absolute() / "inputs.yaml"
 
 
-def _inputs(home: Path, status: Mapping[str, Any]) -> dict[str, str]:
+def _recovery_inputs(home: Path, status: Mapping[str, Any]) -> dict[str, str]:
     source, storage = status["source_hsm"], status["storage"]
     return {
         "source_hsm": source["name"],
@@ -143,30 +159,33 @@ def _inputs(home: Path, status: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _inventory(home: Path, status: Mapping[str, Any]) -> str:
-    found = _inputs(home, status)
-    take = "inventory --hsm {} --sd-file {} --container-url {} --out {}"
+def _inventory_command(home: Path, status: Mapping[str, Any]) -> str:
+    inputs = _recovery_inputs(home, status)
+    template = "inventory --hsm {} --sd-file {} --container-url {} --out {}"
     names = ("source_hsm", "sd_file", "container_url", "inventory")
-    return f"{exec_prefix(home)} {_drengine(take, *(found[name] for name in names))}"
+    return f"{exec_prefix(home)} {_drengine_command(template, *(inputs[name] for name in names))}"
 
 
-def _drengine(text: str, *values: object) -> str:
+def _drengine_command(text: str, *values: object) -> str:
     """Return a command for `lab exec`, which finds the program as the person's shell does."""
     return command("{}", command_prefix.program()) + " " + command(text, *values)
 
 
 def _lab_command(home: Path, name: str) -> str:
-    named = [] if home.absolute() == default_lab().absolute() else ["--home", home.absolute()]
-    return command("{}", [*command_prefix.program(), "lab", name, *named])
+    home_option = [] if home.absolute() == default_lab().absolute() else ["--home", home.absolute()]
+    return command("{}", [*command_prefix.program(), "lab", name, *home_option])
 
 
-def _runs(caller: Home, home: Path) -> list[RunStatus]:
+def _run_statuses(caller: Home, home: Path) -> list[RunStatus]:
+    """Return the status of each run in a lab, without routine runs; empty if they can't be read."""
     from drengine.model.run import RunStatus  # noqa: PLC0415 - slow to load
 
     if not caller.lab_has_runs(home):
         return []
-    # The lab is up whatever is wrong with a database: the first command that needs it says what.
+    # A database problem doesn't stop the lab: the first command that needs the database reports it.
     with suppress(JournalError), caller.in_lab(home).open(only_reads=True) as store:
-        known = {*RunStatus}  # an imported run has another status
-        return [RunStatus(row.status) for row in store.roots(routine=False) if row.status in known]
+        statuses = {*RunStatus}  # an imported run has another status
+        return [
+            RunStatus(row.status) for row in store.roots(routine=False) if row.status in statuses
+        ]
     return []

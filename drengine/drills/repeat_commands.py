@@ -29,7 +29,7 @@ _PASSPHRASE: Final = "LAB_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 
 class Repeatable(Enum):
-    """A command that needs no loss and no people, in the order in which they are repeated."""
+    """A command that needs no disaster and no people. They are repeated in this order."""
 
     WHAT_IF = "recover --what-if --no-kit"
     WHAT_IF_WITH_DOMAIN = f"recover --what-if --no-kit --files {_DOMAIN_FOLDER}"
@@ -39,7 +39,7 @@ class Repeatable(Enum):
 
 
 def as_repeatable(command: RecordedCommand) -> set[Repeatable]:
-    """Return how a recorded command is repeated; empty if a drill must stand in for it."""
+    """Return the commands that repeat a recorded command; empty if it takes a drill instead."""
     if command.name == "recover" and "--what-if" in command.flags:
         if command.has_kit:
             return {Repeatable.WHAT_IF_WITH_KIT}
@@ -64,12 +64,12 @@ def repeat_in_lab(
     work.mkdir(parents=True)
     with _running_lab(folder / "lab", estate_file, settings) as lab:
         environment = commands.env(folder / "lab") | {_PASSPHRASE: secrets.token_urlsafe()}
-        environment.pop(DATABASE, None)  # these runs are of no use to anyone afterwards
+        environment.pop(DATABASE, None)  # don't store these throwaway runs in a shared database
         (work / _DOMAIN_FOLDER).mkdir()
         shutil.copy(lab["security_domain"]["file"], work / _DOMAIN_FILE)
         with closing(Engine(environment, folder / "engine.log", work)) as engine:
             for command in _with_prerequisites(wanted):
-                arguments = _arguments(command, lab, folder)
+                arguments = _command_arguments(command, lab, folder)
                 if command in wanted:
                     arguments += ["--record-answers", str(answers)]
                 engine.do(*arguments, seconds=_COMMAND_SECONDS, allowed_codes=(0, _HAS_FINDINGS))
@@ -84,7 +84,7 @@ def _with_prerequisites(wanted: Collection[Repeatable]) -> list[Repeatable]:
     return [command for command in Repeatable if command in needed]
 
 
-def _arguments(command: Repeatable, lab: Mapping[str, Any], folder: Path) -> list[str]:
+def _command_arguments(command: Repeatable, lab: Mapping[str, Any], folder: Path) -> list[str]:
     arguments = command.value.split()
     if command is not Repeatable.CHECK:
         arguments += ["--hsm", lab["source_hsm"]["name"]]
@@ -96,7 +96,10 @@ def _arguments(command: Repeatable, lab: Mapping[str, Any], folder: Path) -> lis
 
 
 def _kit_address(storage: Mapping[str, Any], folder: Path) -> str:
-    """Prefer a container: a kit in a folder causes no request that one in a container doesn't."""
+    """Return the lab's kit container, or else a folder.
+
+    A container is preferred because it causes every request that a kit in a folder causes.
+    """
     if not storage["kit_container"]:
         return str(folder / "kit")
     return f"https://{storage['second_account']}.blob.core.windows.net/{storage['kit_container']}"

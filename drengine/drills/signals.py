@@ -1,4 +1,4 @@
-"""Let a drill that is asked to end first end what it has started."""
+"""Turn termination signals into an exception, so that a drill stops what it has started."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Final
 
 _CTRL_C: Final = 130
 _TERMINATED: Final = 143
-_ASKING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_TERMINATION_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Terminated(BaseException):
-    """Someone asked this process to end, or closed its terminal.
+    """This process got SIGINT or SIGTERM, or its terminal was closed.
 
     Parameters:
-        number: of the signal.
+        number: the number of the signal.
     """
 
     def __init__(self, number: int) -> None:
@@ -27,19 +27,21 @@ class Terminated(BaseException):
 
 @contextmanager
 def ends_once() -> Iterator[None]:
-    """Raise where a signal asks to end; ignore later ones while things are put away.
+    """Raise at the first termination signal, and ignore later signals during the clean-up.
 
-    A signal that is ignored already, as `nohup` has it, stays ignored.
+    A signal that is ignored already, as under `nohup`, stays ignored.
 
     Raises:
-        Terminated: one came.
+        Terminated: a termination signal arrived.
     """
-    before = {number: signal.getsignal(number) for number in _ASKING}
-    handled = [number for number in _ASKING if before[number] is not signal.SIG_IGN]
+    old_handlers = {number: signal.getsignal(number) for number in _TERMINATION_SIGNALS}
+    handled = [
+        number for number in _TERMINATION_SIGNALS if old_handlers[number] is not signal.SIG_IGN
+    ]
 
     def end(number: int, _frame: FrameType | None) -> None:
-        for each in handled:
-            signal.signal(each, signal.SIG_IGN)
+        for later_signal in handled:
+            signal.signal(later_signal, signal.SIG_IGN)
         raise Terminated(number)
 
     for number in handled:
@@ -48,4 +50,4 @@ def ends_once() -> Iterator[None]:
         yield
     finally:
         for number in handled:
-            signal.signal(number, before[number])
+            signal.signal(number, old_handlers[number])

@@ -1,4 +1,4 @@
-"""Say where the drill of each runbook begins: what strikes the lab, and the inputs of its plan."""
+"""Define the starting situation of each runbook's drill: the disaster, and the plan's inputs."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from drengine.model.inventory import Inventory
 from drengine.model.times import utc_text
 
 Values = Mapping[str, Any]
-"""What the lab offers, named as the inputs of `mhsm-full-recovery` are."""
+"""Values from the lab, under the names of the inputs of `mhsm-full-recovery`."""
 
 PROTECT_AGAIN: Final = "mhsm-protect-again"
 FULL_RECOVERY: Final = "mhsm-full-recovery"
 CLIENT_ADDRESS: Final = "203.0.113.10"
-"""Where requests to a new lab come from, as its setting `client_address` has it."""
+"""The address that requests to a new lab come from: the default of its setting `client_address`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +35,10 @@ class Scene:
     """The lab before the plan is made, with its inventory taken.
 
     Attributes:
-        home: the lab's home, for `drengine.lab.commands`.
+        home: the lab's folder, for `drengine.lab.commands`.
         folder: where files of the drill may be written.
-        values: what the lab offers.
-        do: carries out one `drengine …` in the lab, to its end.
+        values: the names and paths from which the inputs are made.
+        do: runs one `drengine` command in the lab, and waits until it ends.
     """
 
     home: Path
@@ -49,18 +49,18 @@ class Scene:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """Where a drill begins.
+    """The starting situation of a drill.
 
     Attributes:
         about: the drill in a few words, for `drengine drill --help`.
-        disaster: what strikes the HSM, as `drengine lab disaster` calls it; the databases then
-            miss it before anything is planned. Empty where the HSM stays alive.
+        disaster: what happens to the HSM, as `drengine lab disaster` calls it. Planning waits
+            until the databases are inaccessible. Empty if the HSM stays online.
         happened: the same in words, after the name of the HSM.
-        prepare: lets anything else happen in the lab before the plan is made, and returns further
+        prepare: changes the lab in other ways before the plan is made, and returns further
             values for `inputs`.
-        inputs: makes the inputs of the plan.
-        text: makes what people deliver as a file or a note.
-        estate: what the lab holds; the default where None.
+        inputs: builds the inputs of the plan.
+        text: builds the text that people deliver as a file or a note.
+        estate: the lab's resources; None for the default estate.
         is_recovery: whether `mhsm-protect-again` can follow it.
         switches_consumers: whether the runbook has the input `switch_consumers`, which the drill
             then sets, as `recover` does at a terminal.
@@ -77,27 +77,27 @@ class Situation:
     switches_consumers: bool = False
 
 
-def _of_living_hsm(values: Values) -> dict[str, Any]:
+def _backup_inputs(values: Values) -> dict[str, Any]:
     names = ("source_hsm", "sd_file", "container_url", "storage_identity")
     return {name: values[name] for name in names}
 
 
-def _of_deleted(values: Values) -> dict[str, Any]:
-    kept = {name: values[name] for name in ("inventory", "incident_at")}
-    return {"hsm": values["source_hsm"], **kept}
+def _deleted_hsm_inputs(values: Values) -> dict[str, Any]:
+    shared = {name: values[name] for name in ("inventory", "incident_at")}
+    return {"hsm": values["source_hsm"], **shared}
 
 
-def _of_wrong_restore(values: Values) -> dict[str, Any]:
+def _wrong_restore_inputs(values: Values) -> dict[str, Any]:
     names = ("inventory", "incident_at", "container_url", "storage_identity")
     return {"hsm": values["source_hsm"], **{name: values[name] for name in names}}
 
 
-def _extension(values: Values) -> dict[str, Any]:
+def _extension_inputs(values: Values) -> dict[str, Any]:
     return {"hsm": values["source_hsm"], "region": values["location"]}
 
 
-def _rehearsal(values: Values) -> dict[str, Any]:
-    """Return the inputs for a copy beside the living HSM, in a group of its own."""
+def _rehearsal_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs for a rehearsal HSM, in a resource group of its own."""
     return {
         **_without_incident(values),
         "target_hsm": "contoso--hsm-copy",
@@ -106,8 +106,8 @@ def _rehearsal(values: Values) -> dict[str, Any]:
     }
 
 
-def _practice(values: Values) -> dict[str, Any]:
-    """Return the inputs for two small HSMs in a group of their own."""
+def _practice_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs for two small HSMs in a resource group of their own."""
     names = ("location", "container_url", "storage_identity")
     return {
         **{name: values[name] for name in names},
@@ -129,14 +129,16 @@ def _lose_region(scene: Scene) -> Values:
 
 def surviving_storage(storage: Values) -> Values:
     """Return the containers that a recovery reads and writes once the backups' region is lost."""
-    end = f"blob.core.windows.net/{storage['container']}"
-    second = storage["second_account"]
-    written = {"target_container_url": f"https://{second}.{end}"} if second else {}
-    return {"container_url": f"https://{storage['account']}-secondary.{end}", **written}
+    suffix = f"blob.core.windows.net/{storage['container']}"
+    containers = {"container_url": f"https://{storage['account']}-secondary.{suffix}"}
+    second_account = storage["second_account"]
+    if second_account:
+        containers["target_container_url"] = f"https://{second_account}.{suffix}"
+    return containers
 
 
-def _with_standby(scene: Scene) -> Values:
-    """Give the living HSM a standby in another subscription."""
+def _add_standby(scene: Scene) -> Values:
+    """Give the production HSM a standby in another subscription."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     standby = str(commands.disaster(scene.home, "standby-apart")["target"])
@@ -144,53 +146,64 @@ def _with_standby(scene: Scene) -> Values:
 
 
 def _lose_with_standby(scene: Scene) -> Values:
-    """Purge the HSM, which had a standby."""
+    """Give the HSM a standby, then purge the HSM."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found = _with_standby(scene)
+    standby = _add_standby(scene)
     lost_at = utc_text(LabClock(scene.home / "clock.json").now_ms())  # the standby came first
     commands.disaster(scene.home, "purge")
-    return {**found, "incident_at": lost_at}
+    return {**standby, "incident_at": lost_at}
 
 
 def _lose_with_stale_standby(scene: Scene) -> Values:
     """Purge the HSM, whose last backup is newer than the keys of its standby."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found, plan = _with_standby(scene), str(scene.folder / "backup.json")
-    given = [f"--input={name}={value}" for name, value in _of_living_hsm(scene.values).items()]
-    scene.do("plan", "mhsm-backup-readiness", "--no-kit", "--class", "drill", *given, "--out", plan)
+    standby = _add_standby(scene)
+    plan = str(scene.folder / "backup.json")
+    options = [f"--input={name}={value}" for name, value in _backup_inputs(scene.values).items()]
+    scene.do(
+        "plan", "mhsm-backup-readiness", "--no-kit", "--class", "drill", *options, "--out", plan
+    )
     scene.do("run", plan)
     lost_at = utc_text(LabClock(scene.home / "clock.json").now_ms())
     commands.disaster(scene.home, "purge")
-    return {**found, "incident_at": lost_at}
+    return {**standby, "incident_at": lost_at}
 
 
-def _standby(values: Values) -> dict[str, Any]:
+def _standby_inputs(values: Values) -> dict[str, Any]:
     """Return the inputs for a standby in another region and another subscription."""
-    kept = {name: value for name, value in _rehearsal(values).items() if name in _OF_STANDBY}
-    group = {"resource_group": values["standby_group"]}
-    return {**kept, **group, "standby_hsm": "contoso--hsm-standby", "against": "region"}
+    shared = {
+        name: value
+        for name, value in _rehearsal_inputs(values).items()
+        if name in _STANDBY_INPUT_NAMES
+    }
+    return {
+        **shared,
+        "resource_group": values["standby_group"],
+        "standby_hsm": "contoso--hsm-standby",
+        "against": "region",
+    }
 
 
-_OF_STANDBY: Final = (
+_STANDBY_INPUT_NAMES: Final = (
     *("source_hsm", "resource_group", "location", "inventory"),
     *("sd_file", "container_url", "storage_identity"),
 )
 
 
-def _takeover(values: Values) -> dict[str, Any]:
+def _takeover_inputs(values: Values) -> dict[str, Any]:
     names = ("source_hsm", "standby_hsm", "resource_group", "inventory", "incident_at")
     return {name: values[name] for name in names}
 
 
-def _refresh(values: Values) -> dict[str, Any]:
+def _refresh_inputs(values: Values) -> dict[str, Any]:
     names = ("source_hsm", "standby_hsm", "resource_group", "container_url", "storage_identity")
     return {name: values[name] for name in names}
 
 
 _VAULTS: Final = ("contoso--we", "contoso--ne")
-_PAIR: Final = {
+_VAULT_PAIR_INPUTS: Final = {
     "first_vault": _VAULTS[0],
     "second_vault": _VAULTS[1],
     "failover_group": "contoso-fog",
@@ -203,7 +216,9 @@ def _estate_of_vaults(*, is_copied: bool) -> EstateSpec:
         "sqlmi-a", "westeurope", ("orders", "payments"), "tde-2025", vault=_VAULTS[0]
     )
     return EstateSpec(
-        groups=(GroupSpec(_PAIR["failover_group"], primary, "sqlmi-b", "northeurope"),),
+        groups=(
+            GroupSpec(_VAULT_PAIR_INPUTS["failover_group"], primary, "sqlmi-b", "northeurope"),
+        ),
         vaults=(
             VaultSpec(_VAULTS[0], "westeurope", (KeySpec("tde-2025", versions=2),)),
             VaultSpec(_VAULTS[1], "northeurope", copy_of=_VAULTS[0] if is_copied else ""),
@@ -211,83 +226,87 @@ def _estate_of_vaults(*, is_copied: bool) -> EstateSpec:
     )
 
 
-_HOME: Final = "westeurope"
-_CONSUMERS: Final = EstateSpec(
+_HOME_REGION: Final = "westeurope"
+_CONSUMERS_ESTATE: Final = EstateSpec(
     groups=(
         GroupSpec(
             "contoso-fog",
-            InstanceSpec("sqlmi-a", _HOME, ("orders",), "sqlmi-tde"),
+            InstanceSpec("sqlmi-a", _HOME_REGION, ("orders",), "sqlmi-tde"),
             "sqlmi-b",
-            _HOME,  # disks take only an HSM of their own region
+            _HOME_REGION,  # disks take only an HSM of their own region
         ),
     ),
     disk_encryption_sets=(
-        ConsumerSpec("disks-apps", _HOME, "app-wrap"),
-        ConsumerSpec("disks-domain-controllers", _HOME, "app-wrap"),
+        ConsumerSpec("disks-apps", _HOME_REGION, "app-wrap"),
+        ConsumerSpec("disks-domain-controllers", _HOME_REGION, "app-wrap"),
     ),
-    storage_accounts=(ConsumerSpec("contoso-files", _HOME, "app-wrap"),),
-    sql_servers=(InstanceSpec("contoso-shop", _HOME, ("shop",), "app-wrap"),),
+    storage_accounts=(ConsumerSpec("contoso-files", _HOME_REGION, "app-wrap"),),
+    sql_servers=(InstanceSpec("contoso-shop", _HOME_REGION, ("shop",), "app-wrap"),),
 )
 
 
-def _in_two_subscriptions() -> EstateSpec:
+def _estate_in_two_subscriptions() -> EstateSpec:
     """Return the default estate with a secondary and the lone instance in another subscription."""
-    estate, other = EstateSpec(), SubscriptionSpec("contoso-workloads")
+    estate = EstateSpec()
+    other = SubscriptionSpec("contoso-workloads")
     return replace(
         estate,
         subscriptions=(other,),
-        groups=tuple(replace(one, secondary_subscription=other.name) for one in estate.groups),
-        standalone=tuple(replace(one, subscription=other.name) for one in estate.standalone),
+        groups=tuple(replace(group, secondary_subscription=other.name) for group in estate.groups),
+        standalone=tuple(
+            replace(instance, subscription=other.name) for instance in estate.standalone
+        ),
     )
 
 
 def _move_instances(scene: Scene) -> Values:
-    """Let the HSM have been recovered beside the old one, with the instances on it already."""
+    """Simulate that the HSM was recovered under a new name, and the instances already use it."""
     from drengine.lab import commands  # noqa: PLC0415 - only a drill needs the lab
 
     return {"target_hsm": str(commands.disaster(scene.home, "recovered-elsewhere")["target"])}
 
 
-def _of_consumers(values: Values) -> dict[str, Any]:
+def _consumer_inputs(values: Values) -> dict[str, Any]:
     names = ("source_hsm", "target_hsm", "resource_group", "inventory")
     return {**{name: values[name] for name in names}, "first": ["disks-domain-controllers"]}
 
 
-def _old_versions(values: Values) -> dict[str, Any]:
-    """Return the inputs that retire all versions but the newest of the key that has most."""
+def _retirement_inputs(values: Values) -> dict[str, Any]:
+    """Return the inputs that retire all but the newest version of the key with most versions."""
     versions: dict[str, list[str]] = {}
-    for key in sorted(_inventory(values)["keys"], key=lambda one: one["created"] or 0):
+    for key in sorted(_read_inventory(values)["keys"], key=lambda key: key["created"] or 0):
         versions.setdefault(key["name"], []).append(key["version"])
-    name = max(versions, key=lambda one: len(versions[one]))
+    name = max(versions, key=lambda key_name: len(versions[key_name]))
     return {"hsm": values["source_hsm"], "key": name, "versions": versions[name][:-1]}
 
 
-def _live_logs(values: Values) -> str:
-    """Return what a DBA reads of the logs: each needs the protector of its instance."""
+def _transaction_log_report(values: Values) -> str:
+    """Return a DBA's report on the transaction logs: each needs the protector of its instance."""
     return "\n".join(
         f"{instance['name']}/{database['name']}|{instance['protector']['thumbprint']}"
-        for instance in _inventory(values)["instances"]
+        for instance in _read_inventory(values)["instances"]
         for database in instance["databases"]
     )
 
 
-def _inventory(values: Values) -> Inventory:
+def _read_inventory(values: Values) -> Inventory:
     return cast("Inventory", json.loads(Path(values["inventory"]).read_bytes()))
 
 
-def _recovered_elsewhere(scene: Scene) -> Values:
-    """Let the HSM have been recovered in another region, and take the inventory of the new one."""
+def _recover_elsewhere(scene: Scene) -> Values:
+    """Simulate that the HSM was recovered in another region, and take the new HSM's inventory."""
     from drengine.lab import commands  # noqa: PLC0415 - only a drill needs the lab
 
-    values, inventory = scene.values, str(scene.folder / "present.json")
-    present = str(commands.disaster(scene.home, "recovered-elsewhere")["target"])
+    values = scene.values
+    inventory = str(scene.folder / "present.json")
+    current_hsm = str(commands.disaster(scene.home, "recovered-elsewhere")["target"])
     scene.do(
-        *("inventory", "--hsm", present, "--out", inventory),
+        *("inventory", "--hsm", current_hsm, "--out", inventory),
         *("--sd-file", values["sd_file"], "--container-url", values["container_url"]),
     )
     location = commands.status(scene.home)["source_hsm"]["location"]
-    changed = {"source_hsm": present, "target_hsm": values["source_hsm"]}
-    return {**changed, "location": location, "inventory": inventory}
+    failback = {"source_hsm": current_hsm, "target_hsm": values["source_hsm"]}
+    return {**failback, "location": location, "inventory": inventory}
 
 
 def _without_incident(values: Values) -> dict[str, Any]:
@@ -299,7 +318,7 @@ SITUATIONS: Final[dict[str, Situation]] = {
         "the HSM was purged: rebuild it (the default)",
         "purge",
         "is deleted and purged",
-        estate=_in_two_subscriptions(),
+        estate=_estate_in_two_subscriptions(),
         is_recovery=True,
         switches_consumers=True,
     ),
@@ -307,7 +326,7 @@ SITUATIONS: Final[dict[str, Situation]] = {
         "the HSM was deleted: bring it back",
         "soft-delete",
         "is deleted",
-        inputs=_of_deleted,
+        inputs=_deleted_hsm_inputs,
         is_recovery=True,
         switches_consumers=True,
     ),
@@ -321,61 +340,65 @@ SITUATIONS: Final[dict[str, Situation]] = {
         "a restore brought wrong keys: go back to before it",
         "wrong-restore",
         "got the keys of another backup",
-        inputs=_of_wrong_restore,
+        inputs=_wrong_restore_inputs,
         is_recovery=True,
     ),
     "mhsm-failback": Situation(
         "the old region is back: return to its HSM",
-        prepare=_recovered_elsewhere,
+        prepare=_recover_elsewhere,
         inputs=_without_incident,
         is_recovery=True,
     ),
-    "mhsm-standby-build": Situation("a living HSM gets a standby", inputs=_standby),
+    "mhsm-standby-build": Situation("a living HSM gets a standby", inputs=_standby_inputs),
     "mhsm-standby-takeover": Situation(
         "an HSM with a standby was purged: switch to the standby",
         prepare=_lose_with_standby,
-        inputs=_takeover,
+        inputs=_takeover_inputs,
         is_recovery=True,
         switches_consumers=True,
     ),
     "mhsm-standby-catch-up": Situation(
         "an HSM was purged: its standby gets the newest backup",
         prepare=_lose_with_stale_standby,
-        inputs=lambda values: {**_refresh(values), **_takeover(values)},
+        inputs=lambda values: {**_refresh_inputs(values), **_takeover_inputs(values)},
     ),
     "tde-inaccessible-triage": Situation(
         "databases lost their key: find out why, and give it back",
         "access-revoked",
         "no longer lets an instance use its keys",
-        inputs=_of_deleted,
+        inputs=_deleted_hsm_inputs,
         is_recovery=True,
     ),
     "consumers-repoint": Situation(
         "disks and storage follow to a recovered HSM",
         prepare=_move_instances,
-        inputs=_of_consumers,
-        estate=_CONSUMERS,
+        inputs=_consumer_inputs,
+        estate=_CONSUMERS_ESTATE,
     ),
-    "mhsm-region-extend": Situation("a living HSM gets a second region", inputs=_extension),
-    "mhsm-practice": Situation("make a small HSM, lose it, and recover it", inputs=_practice),
-    "mhsm-rehearsal": Situation("recover a living HSM into a copy", inputs=_rehearsal),
+    "mhsm-region-extend": Situation("a living HSM gets a second region", inputs=_extension_inputs),
+    "mhsm-practice": Situation(
+        "make a small HSM, lose it, and recover it", inputs=_practice_inputs
+    ),
+    "mhsm-rehearsal": Situation("recover a living HSM into a copy", inputs=_rehearsal_inputs),
     "mhsm-standby-refresh": Situation(
-        "the standby of a living HSM gets its new keys", prepare=_with_standby, inputs=_refresh
+        "the standby of a living HSM gets its new keys",
+        prepare=_add_standby,
+        inputs=_refresh_inputs,
     ),
     "mhsm-backup-readiness": Situation(
-        "the daily check of backup and inventory", inputs=_of_living_hsm
+        "the daily check of backup and inventory", inputs=_backup_inputs
     ),
     "key-retirement": Situation(
-        "retire the old versions of a key", inputs=_old_versions, text=_live_logs
+        "retire the old versions of a key", inputs=_retirement_inputs, text=_transaction_log_report
     ),
     "keyvault-pair-clone": Situation(
         "copy the keys of one Key Vault into a second",
-        inputs=lambda _: dict(_PAIR),
+        inputs=lambda _: dict(_VAULT_PAIR_INPUTS),
         estate=_estate_of_vaults(is_copied=False),
     ),
     "keyvault-pair-rotate": Situation(
         "rotate the key that two Key Vaults hold",
-        inputs=lambda _: {**_PAIR, "new_key": "tde-2026"},
+        inputs=lambda _: {**_VAULT_PAIR_INPUTS, "new_key": "tde-2026"},
         estate=_estate_of_vaults(is_copied=True),
     ),
 }
@@ -385,4 +408,6 @@ SITUATIONS: Final[dict[str, Situation]] = {
 def list_drills() -> str:
     """Return a line for each drill, for the command's help."""
     width = max(map(len, SITUATIONS))
-    return "\n".join(f"  {name:{width}}  {each.about}" for name, each in SITUATIONS.items())
+    return "\n".join(
+        f"  {name:{width}}  {situation.about}" for name, situation in SITUATIONS.items()
+    )

@@ -1,4 +1,4 @@
-"""Keep the time of a lab whose clock stands still while programs work.
+"""Move the clock of a lab, which is stopped while programs work.
 
 Time passes while a run waits for a service, a person or its next poll. Each request takes a fixed
 time, and the engine's processor time is added. Waiting for a processor, the lab's own work and the
@@ -33,11 +33,11 @@ _LONGEST_TURN_SECONDS: Final = 0.1
 _PERSON_SPEED: Final = 10.0
 """The highest speed while the run waits for a real person."""
 _INBOX_SECONDS: Final = 10.0
-"""A run reads its inbox at least every two seconds. What stays longer is for a run that stopped."""
+"""A run reads its inbox at least every two seconds, so an older answer is for a stopped run."""
 
 
 class SteppedClock:
-    """The clock of a running lab, which stands still until it is moved.
+    """The clock of a running lab, which is stopped until it is moved.
 
     Parameters:
         lab: the lab's status document.
@@ -58,12 +58,12 @@ class SteppedClock:
             self._clock.set(speed=speed)
 
     def jobs(self) -> list[Job]:
-        """Return what the lab has yet to do, the earliest first."""
+        """Return the lab's pending jobs, the earliest first."""
         with reading(self._home / "lab.db", self.now_ms()) as tx:
             return tx.jobs()
 
     def next_due_ms(self) -> int | None:
-        """Return when the lab next does something by itself."""
+        """Return when the lab's next job is due; None if it has no job."""
         return min((job.due_ms for job in self.jobs()), default=None)
 
     def move(self, until_ms: int) -> None:
@@ -72,15 +72,15 @@ class SteppedClock:
         Raises:
             StepFailed: the lab doesn't finish a job.
         """
-        give_up = time.monotonic() + _LONGEST_JOB_SECONDS
+        deadline = time.monotonic() + _LONGEST_JOB_SECONDS
         while True:
             due_ms = self.next_due_ms()
             if due_ms is None or due_ms > until_ms:
                 break
             if due_ms > self.now_ms():
                 self._advance_to_job(due_ms)
-                give_up = time.monotonic() + _LONGEST_JOB_SECONDS
-            if time.monotonic() > give_up:
+                deadline = time.monotonic() + _LONGEST_JOB_SECONDS
+            if time.monotonic() > deadline:
                 raise StepFailed(f"the lab did no work for {_LONGEST_JOB_SECONDS:.0f} s")
             time.sleep(_JOB_POLL_SECONDS)
         if until_ms > self.now_ms():
@@ -131,7 +131,7 @@ class Timekeeper:
         self._engine.proceed()
 
     def do(self, *arguments: str, seconds: float) -> None:
-        """Carry out a command that needs no people, as fast as possible.
+        """Run a command that needs no people, skipping its waits.
 
         Raises:
             StepFailed: it did not end with exit code 0, or not in time.
@@ -146,8 +146,8 @@ class Timekeeper:
         Raises:
             StepFailed: it did not end in time.
         """
-        give_up = time.monotonic() + seconds
-        while time.monotonic() < give_up:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
             code = self._engine.code(_LONGEST_TURN_SECONDS)
             if code is not None:
                 return code
@@ -167,6 +167,12 @@ class Timekeeper:
     def _pass_time(
         self, view: RunView, people: PlayedPeople, wakes_ms: int | None, cpu_ms: int
     ) -> None:
+        """Let people answer; if no one did, move the clock toward the next event.
+
+        Parameters:
+            wakes_ms: when the run has something to do again; None if it waits only for people.
+            cpu_ms: the run's processor time, which is added to the clock first.
+        """
         self._clock.move(self._clock.now_ms() + cpu_ms)
         answers_before = people.answers
         _let_answer(view, people)
@@ -180,7 +186,8 @@ class Timekeeper:
             speed = min(speed, _PERSON_SPEED)
         now_ms = self._clock.now_ms()
         longest_ms = speed * _LONGEST_TURN_SECONDS * 1000
-        step_ms = round(max(min([longest_ms, *(at_ms - now_ms for at_ms in events_ms)]), 0))
+        distances_ms = [at_ms - now_ms for at_ms in events_ms]
+        step_ms = round(max(min([longest_ms, *distances_ms]), 0))
         time.sleep(step_ms / 1000 / speed)
         self._clock.move(now_ms + step_ms)
 
@@ -194,7 +201,7 @@ def _let_answer(view: RunView, people: PlayedPeople) -> None:
 
 
 def _waits_for_real_person(view: RunView, people: PlayedPeople) -> bool:
-    """Whether a request is open whose answer isn't due at any time of the lab."""
+    """Whether a step waits for an answer that no simulated person is working on."""
     return any(
         step.status.is_waiting and (run, step.id) not in people.pending
         for run, state in view.states.items()

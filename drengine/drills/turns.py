@@ -1,7 +1,7 @@
-"""Let a run take turns with a lab's clock, which stands still while the run works.
+"""Let a run take turns with a lab's clock, which is stopped while the run works.
 
-This is the side of the process that drives the run. Whenever the run can do nothing but wait, it
-hands over to `drengine.drills.timekeeper`, which moves the clock.
+This module is used in the process that drives the run. Whenever the run can only wait, it hands
+control to `drengine.drills.timekeeper`, which moves the clock.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Turns(Activity):
     """Finds the moments at which the run of one command only waits.
 
     Parameters:
-        hand_over: blocks until the run may continue; returns False if no one keeps the time now.
+        hand_over: blocks until the run may continue; returns False if the timekeeper is gone.
     """
 
     def __init__(self, clock: Clock, hand_over: Callable[[Wait], bool]) -> None:
@@ -99,6 +99,7 @@ class Turns(Activity):
             self._changed.set()
 
     def _only_waits(self) -> bool:
+        """Whether the run can make no progress until the clock is moved or people answer."""
         if self._open_requests:
             return False
         if self._delayed_responses:
@@ -106,6 +107,7 @@ class Turns(Activity):
         return self._waiting_runs > 0 and self._working_runs == 0
 
     async def _watch(self) -> None:
+        """Hand control to the timekeeper whenever the run only waits, then wake due sleepers."""
         cpu_seconds = time.process_time()
         while True:
             await self._until_only_waiting()

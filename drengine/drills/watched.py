@@ -33,16 +33,16 @@ _PATIENCE_SECONDS: Final = 8.0
 
 @dataclass(slots=True)
 class WatchedPeople(PlayedPeople):
-    """Decide after a while, unless someone takes the part.
+    """Simulated people who approve after a delay, unless a person takes over their role.
 
     Parameters:
-        parts: what people at the page do.
+        parts: the roles and decisions of the people on the drill's page.
     """
 
     parts: Parts = field(kw_only=True)
     _asked_at: dict[tuple[str, str, int], float] = field(default_factory=dict)
 
-    def _word(self, run: RunId, step: StepState) -> Word | None:
+    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
         if step.gate is None:
             return None
         seq = step.gate.seq
@@ -50,26 +50,31 @@ class WatchedPeople(PlayedPeople):
             return Word(part.decision, f"{part.by} on the page: {part.reason}".rstrip(": "))
         if role_of(step.gate.roles) in self.parts.taken():
             return None
-        since = self._asked_at.setdefault((run, step.id, seq), time.monotonic())
-        return PLAYED if time.monotonic() - since > _PATIENCE_SECONDS else None
+        asked_at = self._asked_at.setdefault((run, step.id, seq), time.monotonic())
+        return PLAYED if time.monotonic() - asked_at > _PATIENCE_SECONDS else None
 
 
 @contextmanager
 def served(
     lab: Path, environment: Mapping[str, str], say: Callable[[str], None]
 ) -> Iterator[Callable[[RunId], None]]:
-    """Serve the pages of the runs in a lab; give what opens the page of one."""
+    """Serve the pages of the runs in a lab, and yield a function that opens the page of a run.
+
+    Raises:
+        StepFailed: the server didn't start.
+    """
     home = lab / "drengine"
-    people, running = SignIns(home), home / "web" / "serving.json"
+    people = SignIns(home)
+    status_file = home / "web" / "serving.json"
     prefix = command("{} lab exec --home {} --", program(), lab)
     Parts(home).open()
     port = _free_port()
     log = home / "web" / "serve.log"
     arguments = ["serve", "--port", str(port)]
     with closing(Child(arguments, {**environment, VARIABLE: prefix}, log)) as server:
-        until = time.monotonic() + _START_SECONDS
-        while not (running.exists() and running.stat().st_size):
-            if server.has_ended_well() or time.monotonic() > until:
+        deadline = time.monotonic() + _START_SECONDS
+        while not (status_file.exists() and status_file.stat().st_size):
+            if server.has_ended_well() or time.monotonic() > deadline:
                 raise StepFailed(f"serving the drill's page did not begin; see {log}")
             time.sleep(0.05)
 
@@ -77,9 +82,10 @@ def served(
             link = f"http://localhost:{port}/in/{people.invite(user_name(), run, may_note=True)}"
             say(f"Page    {link}")
             # Without a desktop, Python would start a browser in this terminal.
-            if sys.platform == "darwin" or {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & {
-                *os.environ
-            }:
+            has_desktop = any(
+                name in os.environ for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
+            )
+            if sys.platform == "darwin" or has_desktop:
                 webbrowser.open(link)
 
         yield show

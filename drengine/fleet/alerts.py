@@ -25,11 +25,15 @@ def queue_alerts(
     *,
     is_lab: bool = False,
 ) -> None:
-    """Queue a message for each run that is stuck, each halted campaign and each hold."""
+    """Queue a notification for each stuck run, each hold and each halted campaign.
+
+    Each has a key that is the same on all workers, so that it is sent only once. Queued
+    notifications whose cause is gone are dropped.
+    """
     campaigns = fleet.campaigns.all()
     causes: set[tuple[str, str]] = set()
 
-    def addresses(name: str) -> Sequence[Address]:
+    def find_addresses(name: str) -> Sequence[Address]:
         try:
             if name not in campaigns:
                 return stored_addresses(store, RunId(name))
@@ -39,24 +43,31 @@ def queue_alerts(
             warn(f"No one can be notified about {name}: {error.message}")
             return ()
 
-    def queue(name: str, event: str, spell: object, title: str, *lines: str) -> None:
+    def queue(name: str, event: str, occurrence: object, title: str, *lines: str) -> None:
         causes.add((event, name))
-        if found := addresses(name):
-            run = RunId("" if name in campaigns else name)
-            key, title = f"{event}/{name}/{spell}", f"LAB: {title}" if is_lab else title
-            queue_event(store, found, event, key, title, lines, run=run, subject=name)
+        addresses = find_addresses(name)
+        if not addresses:
+            return
+        run = RunId("" if name in campaigns else name)
+        key = f"{event}/{name}/{occurrence}"
+        if is_lab:
+            title = f"LAB: {title}"
+        queue_event(store, addresses, event, key, title, lines, run=run, subject=name)
 
     for run, since, problem in fleet.stuck():
         title = f"No worker can continue run {run}"
         queue(run, "fleet.stuck", since, title, problem, "Next: drengine fleet status")
     for name, hold in open_holds(fleet, now_ms).items():
         title = f"{hold.kind.capitalize()} {name} is held until a person releases it"
-        then = command("drengine fleet release {} --reason TEXT", name)
-        queue(name, "fleet.held", hold.since_ms, title, f"Cause: {hold.why}.", ADVICE, then)
-    for each in open_campaigns(fleet, now_ms):
-        if each["state"] == "held back" and (started := campaigns.get(name := each["campaign"])):
-            spell = f"{started.campaign.number_at(now_ms)}/{len(started.history)}"
-            title = f"Campaign {name} has halted"
-            then = f"Next: {command('drengine fleet campaign report {}', name)}"
-            queue(name, "campaign.halted", spell, title, f"Cause: {each['why']}.", then)
+        next_step = command("drengine fleet release {} --reason TEXT", name)
+        queue(name, "fleet.held", hold.since_ms, title, f"Cause: {hold.why}.", ADVICE, next_step)
+    for progress in open_campaigns(fleet, now_ms):
+        name = progress["campaign"]
+        if progress["state"] != "held back" or name not in campaigns:
+            continue
+        started = campaigns[name]
+        occurrence = f"{started.campaign.number_at(now_ms)}/{len(started.history)}"
+        title = f"Campaign {name} has halted"
+        next_step = f"Next: {command('drengine fleet campaign report {}', name)}"
+        queue(name, "campaign.halted", occurrence, title, f"Cause: {progress['why']}.", next_step)
     drop_events(store, ("fleet.stuck", "fleet.held", "campaign.halted"), causes)

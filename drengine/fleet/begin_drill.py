@@ -19,7 +19,10 @@ from drengine.model.plan import Plan
 
 
 def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
-    """Start the one run of a drill; nothing happens if it has one."""
+    """Plan a drill of a campaign and submit its run.
+
+    Nothing happens if the run was submitted already, or another worker has taken the drill.
+    """
     home = worker.home
     taken = fleet.campaigns.take(name)
     if taken is None:
@@ -28,8 +31,9 @@ def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
     started = fleet.campaigns.all()[drill.campaign]
     campaign = started.campaign
     now_ms = home.clock().now_ms()
-    if not run and not (campaign.is_open(now_ms) and campaign.number_at(now_ms) == drill.number):
-        fleet.campaigns.forget(drill)  # no worker was free in its time
+    is_in_time = campaign.is_open(now_ms) and campaign.number_at(now_ms) == drill.number
+    if not run and not is_in_time:
+        fleet.campaigns.forget(drill)  # no worker was free while it was due
         return
     outputs = Outputs(notify=Path(campaign.notify) if campaign.notify else None)
     start = Start(
@@ -39,8 +43,8 @@ def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
     )
     try:
         with home.open() as store:
-            plan = stored_plan(store, run) if run else _plan(worker, campaign, drill)
-            # After a crash the next worker needs it, because the drill now belongs to this run.
+            plan = stored_plan(store, run) if run else _plan_drill(worker, campaign, drill)
+            # After a crash the next worker needs this plan, because the drill is tied to its run.
             store.put_document(plan.run_id, "plan", plan.to_json())
             if fleet.campaigns.planned(drill, plan.run_id):
                 sign_in = SignIn(worker.auth)
@@ -53,13 +57,20 @@ def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
 
 
 def submitters(history: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
-    """Return the account and database role of everyone who gave a campaign its file."""
-    names = (event.get(key) for event in history if "hsms" in event for key in ("by", "role"))
-    return tuple(sorted({f"submitter:{name.rpartition(':')[2]}" for name in names if name}))
+    """Return the account and database role of everyone who submitted a campaign's file."""
+    actors = set()
+    for event in history:
+        if "hsms" not in event:  # only the events that came with a file list HSMs
+            continue
+        for key in ("by", "role"):
+            name = event.get(key)
+            if name:
+                actors.add(f"submitter:{name.rpartition(':')[2]}")
+    return tuple(sorted(actors))
 
 
-def _plan(worker: WorkerSetup, campaign: Campaign, drill: Drill) -> Plan:
-    member = next((each for each in campaign.members if each.name == drill.hsm), None)
+def _plan_drill(worker: WorkerSetup, campaign: Campaign, drill: Drill) -> Plan:
+    member = next((hsm for hsm in campaign.members if hsm.name == drill.hsm), None)
     if member is None:
         raise InputError(f"{drill.hsm} is no longer in the campaign")
     purpose = f"campaign {campaign.name}; a worker began the run for the person who started it"

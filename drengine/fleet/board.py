@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Board:
-    """A fleet at one moment.
+    """The state of a fleet at one moment.
 
     Attributes:
         campaigns: as `open_campaigns` returns them.
-        submitted: the runs that are the workers'.
+        submitted: the runs that were submitted to the workers.
     """
 
     workers: Sequence[Worker] = ()
@@ -35,19 +35,19 @@ class Board:
     unreached: Sequence[Unreached] = ()
 
     def shown(self, run: Summary) -> Summary:
-        """Return a run as people read it here: one that the workers continue is not left alone."""
-        mine = self.submitted.get(run.run)
-        if run.owner:  # without its process's start and boot
+        """Return a run's summary with its status in the fleet, such as "waits for a worker"."""
+        fleet_run = self.submitted.get(run.run)
+        if run.owner:  # show the owner without the start time and boot id of its process
             return replace(run, owner=run.owner.partition(" (host ")[0])
         if run.run in self.holds:
             return replace(run, symbol="✗", word="held", colour="red")
-        if mine is None or run.is_over:
+        if fleet_run is None or run.is_over:
             return run
-        if mine.problem:
+        if fleet_run.problem:
             return replace(run, symbol="✗", word="no worker could continue it", colour="red")
-        if mine.is_due:
+        if fleet_run.is_due:
             return replace(run, symbol="⏳", word="waits for a worker", colour="cyan")
-        if mine.wakes:
+        if fleet_run.wakes:
             return replace(run, symbol="⏳", word="waits for Azure", colour="cyan")
         return run
 
@@ -60,37 +60,48 @@ def read_board(
     fleet: FleetDatabase, store: JournalStore, now_ms: int, folder: Path | None = None
 ) -> Board:
     """Return the fleet as it is now; `folder` is as in `open_holds`."""
-    campaigns, holds = open_campaigns(fleet, now_ms), open_holds(fleet, now_ms, folder)
-    for each in campaigns:
-        if each["campaign"] in holds and each["state"] in ("running", "waiting"):
-            each.update(state="held back", why="until a person releases it")
+    campaigns = open_campaigns(fleet, now_ms)
+    holds = open_holds(fleet, now_ms, folder)
+    for progress in campaigns:
+        if progress["campaign"] in holds and progress["state"] in ("running", "waiting"):
+            progress.update(state="held back", why="until a person releases it")
     return Board(fleet.workers(), campaigns, fleet.runs(now_ms), holds, unreached(store))
 
 
 def open_holds(fleet: FleetDatabase, now_ms: int, folder: Path | None = None) -> dict[str, Hold]:
-    """Return what is held, without the campaigns that have ended.
+    """Return the holds by name of run or campaign, without those of campaigns that have ended.
 
     Parameters:
-        folder: a home; also return what its next check for a restore will hold.
+        folder: a state directory; include the holds that its next check for a restore will add.
     """
-    held = (fleet.holds.pending(folder) if folder else {}) | fleet.holds.active()
-    names = [each["campaign"] for each in open_campaigns(fleet, now_ms)] if held else []
-    return {name: each for name, each in held.items() if each.kind == "run" or name in names}
+    pending = fleet.holds.pending(folder) if folder else {}
+    holds = pending | fleet.holds.active()
+    if not holds:
+        return {}
+    campaigns = [progress["campaign"] for progress in open_campaigns(fleet, now_ms)]
+    return {name: hold for name, hold in holds.items() if hold.kind == "run" or name in campaigns}
 
 
 def open_campaigns(fleet: FleetDatabase, now_ms: int) -> list[dict[str, Any]]:
-    """Return the campaigns that have not ended, with how many drills of this round are how."""
-    found = []
+    """Return the state of each campaign that hasn't ended, with the counts of its current round."""
+    campaigns = []
     for name, started in fleet.campaigns.all().items():
+        if now_ms >= started.campaign.until_ms:
+            continue
         number = started.campaign.number_at(now_ms)
-        if now_ms < started.campaign.until_ms:
-            drills = current(fleet.campaigns.held(name, number))
-            state, why = state_of(started, drills, now_ms)
-            drills = [each for each in drills if each.number == number]
-            counts = {
+        drills = current(fleet.campaigns.held(name, number))
+        state, why = state_of(started, drills, now_ms)
+        if state == "ended":
+            continue
+        in_round = [drill for drill in drills if drill.number == number]
+        campaigns.append(
+            {
+                "campaign": name,
+                "state": state,
+                "why": why,
                 "hsms": len(started.campaign.members),
-                "done": sum(each.has_ended and not each.has_failed for each in drills),
-                "failed": sum(each.has_failed for each in drills),
+                "done": sum(drill.has_ended and not drill.has_failed for drill in in_round),
+                "failed": sum(drill.has_failed for drill in in_round),
             }
-            found.append({"campaign": name, "state": state, "why": why, **counts})
-    return [each for each in found if each["state"] != "ended"]
+        )
+    return campaigns

@@ -18,16 +18,17 @@ from drengine.errors import InputError
 
 BROKER: Final = "DRENGINE_BROKER"
 PASSWORD: Final = "DRENGINE_BROKER_PASSWORD"  # noqa: S105 - the name of a variable
-AUTHORITY: Final = "DRENGINE_BROKER_CA"
+CA_FILE: Final = "DRENGINE_BROKER_CA"
 TASK: Final = "drengine.continue"
 """Fixed, because workers of different versions share a broker during an upgrade."""
 
-_PLAIN: Final = {"amqp": "amqps", "redis": "rediss"}
+_TLS_SCHEMES: Final = {"amqp": "amqps", "redis": "rediss"}
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
-_REDIS: Final = {
-    "visibility_timeout": 3600,  # then it repeats what is not acknowledged; a turn is shorter
-    # A server that falls silent must not hold the thread that offers runs.
+_REDIS_OPTIONS: Final = {
+    # After this time Redis redelivers an unacknowledged message; a turn is shorter.
+    "visibility_timeout": 3600,
+    # A server that stops responding must not block the thread that offers runs.
     "socket_timeout": 15,
     "socket_connect_timeout": 10,
     "socket_keepalive": True,
@@ -43,15 +44,15 @@ def make_app(queue: str, continue_run: Callable[[str], None]) -> Celery:
     Raises:
         InputError: `DRENGINE_BROKER` names no broker that can be used.
     """
-    url, tls = _address(os.environ.get(BROKER, ""))
+    url, tls = _read_broker_address(os.environ.get(BROKER, ""))
     for name in [name for name in os.environ if name.startswith("CELERY_")]:
-        del os.environ[name]  # those of another program would replace what was checked here
+        del os.environ[name]  # another program's variables would override the checked settings
     app = Celery("drengine", broker=url, set_as_current=False)
     app.conf.update(
         broker_use_ssl=tls,
-        broker_connection_max_retries=None,  # a broker may be away for long
+        broker_connection_max_retries=None,  # a broker's outage may be long
         broker_connection_retry_on_startup=True,
-        broker_transport_options=_REDIS if url.startswith("redis") else {},
+        broker_transport_options=_REDIS_OPTIONS if url.startswith("redis") else {},
         accept_content=["json"],
         task_serializer="json",
         task_ignore_result=True,
@@ -59,7 +60,7 @@ def make_app(queue: str, continue_run: Callable[[str], None]) -> Celery:
         task_reject_on_worker_lost=True,
         task_default_queue=queue,
         worker_prefetch_multiplier=1,
-        worker_enable_remote_control=False,  # who may write to the broker must not command workers
+        worker_enable_remote_control=False,  # write access to the broker must not control workers
         worker_hijack_root_logger=False,
         worker_redirect_stdouts=False,
     )
@@ -71,13 +72,16 @@ def refuse_cluster(app: Celery) -> None:
     """Refuse a Redis that spreads its keys over shards: Celery needs several in one command.
 
     Raises:
-        InputError: it does. One that cannot be reached now is accepted.
+        InputError: the broker is a Redis cluster. A broker that can't be reached is accepted.
     """
     if not app.conf.broker_url.startswith("redis"):
         return
     queue = app.conf.task_default_queue
-    briefly = {"socket_timeout": 2, "socket_connect_timeout": 2}  # due runs wait for this check
-    with app.connection_for_read(transport_options=briefly) as connection:
+    short_timeouts = {
+        "socket_timeout": 2,
+        "socket_connect_timeout": 2,
+    }  # due runs wait for this check
+    with app.connection_for_read(transport_options=short_timeouts) as connection:
         try:  # neither list exists, so nothing is moved
             connection.channel().client.rpoplpush(f"{queue}.first", f"{queue}.second")
         except (*connection.channel_errors, *connection.connection_errors) as error:
@@ -98,15 +102,21 @@ def offer(app: Celery, run: str) -> None:
     app.send_task(TASK, (run,), retry=False)
 
 
-def _address(text: str) -> tuple[str, dict[str, Any] | None]:
-    """Return the URL with its password, and how TLS verifies the server."""
+def _read_broker_address(text: str) -> tuple[str, dict[str, Any] | None]:
+    """Return the broker's URL with its password, and the TLS options; None without TLS.
+
+    Raises:
+        InputError: `text` is not the URL of a RabbitMQ or Redis, contains a password, or names
+            another host without TLS.
+    """
     example = f"export {BROKER}=amqps://fleet@HOST/   # or rediss://HOST/0"
     try:
         parts = urlsplit(text)
-        host, port = parts.hostname or "", parts.port
+        host = parts.hostname or ""
+        port = parts.port
     except ValueError:
         raise InputError(f"{BROKER} is not a URL", hint=example) from None
-    if parts.scheme not in (*_PLAIN, *_PLAIN.values()) or not host:
+    if parts.scheme not in (*_TLS_SCHEMES, *_TLS_SCHEMES.values()) or not host:
         raise InputError(
             f"{BROKER} names no RabbitMQ or Redis, through which workers hand runs to each other",
             hint=example,
@@ -116,28 +126,29 @@ def _address(text: str) -> tuple[str, dict[str, Any] | None]:
             f"{BROKER} contains a password, which other processes could read; nothing was sent",
             hint=f"export {PASSWORD}=file:PATH   # a file with the password, mode 0600",
         )
-    if parts.scheme in _PLAIN and host not in _LOOPBACK:
+    if parts.scheme in _TLS_SCHEMES and host not in _LOOPBACK:
         raise InputError(
             f"{BROKER} is on another host, without TLS: someone between could read its password",
-            hint=f"Write {_PLAIN[parts.scheme]}://, and name the certificate of its authority in"
-            f" {AUTHORITY}.",
+            hint=f"Write {_TLS_SCHEMES[parts.scheme]}://, and name the certificate of its authority"
+            f" in {CA_FILE}.",
         )
     password = ""
     if reference := os.environ.get(PASSWORD, ""):
         password = f":{quote(SecretResolver()(reference).reveal(), safe='')}"
     user = f"{quote(parts.username or '', safe='')}{password}"
-    at = f"[{host}]" if ":" in host else host
+    user_text = f"{user}@" if user else ""
+    host_text = f"[{host}]" if ":" in host else host
     port_text = f":{port}" if port else ""
-    url = f"{parts.scheme}://{user}{'@' if user else ''}{at}{port_text}{parts.path}"
-    return url, _tls(parts.scheme, host)
+    url = f"{parts.scheme}://{user_text}{host_text}{port_text}{parts.path}"
+    return url, _tls_options(parts.scheme, host)
 
 
-def _tls(scheme: str, host: str) -> dict[str, Any] | None:
-    authority = os.environ.get(AUTHORITY) or None
-    if scheme == "amqps":  # without the name of the server its certificate may be anyone's
+def _tls_options(scheme: str, host: str) -> dict[str, Any] | None:
+    ca_file = os.environ.get(CA_FILE) or None
+    if scheme == "amqps":  # without the server's name, any valid certificate would be accepted
         required = {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": host}
-        return {**required, "ca_certs": authority} if authority else required
+        return {**required, "ca_certs": ca_file} if ca_file else required
     if scheme == "rediss":
         required = {"ssl_cert_reqs": ssl.CERT_REQUIRED, "ssl_check_hostname": True}
-        return {**required, "ssl_ca_certs": authority} if authority else required
+        return {**required, "ssl_ca_certs": ca_file} if ca_file else required
     return None

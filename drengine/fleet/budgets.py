@@ -11,8 +11,8 @@ from drengine.clock import SystemClock
 from drengine.errors import StoreFailed
 from drengine.journal.postgres_database import PostgresDatabase
 
-# It fills by the database's clock, or by a lab's where that is faster.
-_TAKE: Final = """
+# A budget refills by the database's clock, or by a lab's clock if that is faster.
+_UPDATE_BUDGET: Final = """
   INSERT INTO fleet_budgets AS was VALUES (?, ?, clock_timestamp(), ?)
   ON CONFLICT (budget) DO UPDATE SET
     reads = least(?, was.reads + ? * greatest(
@@ -23,7 +23,10 @@ _TAKE: Final = """
 
 
 class SharedBudget(Budget):
-    """The budget of a subscription; this process's own while the database does not answer."""
+    """A subscription's rate limit for reads, which all workers share through the database.
+
+    While the database is unavailable, this process uses a budget of its own.
+    """
 
     def __init__(
         self,
@@ -38,20 +41,21 @@ class SharedBudget(Budget):
         self._lab_clock = lab_clock
 
     def take(self) -> float:
-        """Take one read, and return for how many seconds it has to wait."""
+        """Take one read from the budget, and return for how many seconds the request must wait."""
         try:
             return max(-self._change(most=BUCKET, taken=1) / PER_SECOND, 0.0)
         except StoreFailed:
             return super().take()
 
     def empty(self) -> None:
-        """Note that the service has none left: others use the same principal."""
+        """Empty the budget, because Azure reports none left: other programs use the principal."""
         super().empty()
         with suppress(StoreFailed):
             self._change(most=0, taken=0)
 
     def _change(self, *, most: int, taken: int) -> float:
+        """Refill the budget up to `most`, subtract `taken`, and return the balance."""
         lab_ms = self._lab_clock.now_ms() if self._lab_clock else 0
         values = self._name, most - taken, lab_ms, most, PER_SECOND, taken
         with self._database.reading("using the budget of reads") as db:
-            return float(db.execute(_TAKE, values).fetchall()[0][0])
+            return float(db.execute(_UPDATE_BUDGET, values).fetchall()[0][0])

@@ -26,7 +26,7 @@ from drengine.runbook.in_words import role_in_words
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase
 
-_TESTED: Final = (
+_TESTED_VERDICTS: Final = (
     *(Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED),
     *(Verdict.FINISHED, Verdict.FINISHED_LATE),
 )
@@ -37,62 +37,66 @@ _NO_RESULT: Final[Mapping[str, Any]] = {
     "signed": False,
     "findings": [],
 }
-_ENDS: Final = {R.RUN_CANCELLED: "cancelled", R.RUN_ROLLBACK: "ended early"}
+_EARLY_ENDS: Final = {R.RUN_CANCELLED: "cancelled", R.RUN_ROLLBACK: "ended early"}
 _MOST_FINDINGS: Final = 20
 
 
 def note_results(fleet: FleetDatabase, store: JournalStore) -> None:
-    """Note the result of each drill that has ended: the next ones depend on it."""
+    """Store the result of each drill that has ended, because later drills depend on it."""
     for run in fleet.campaigns.without_result():
-        fleet.campaigns.ended(run, _result(store, run))
+        fleet.campaigns.ended(run, _read_result(store, run))
 
 
-def _result(store: JournalStore, run: RunId) -> dict[str, Any]:
-    """Return what the journals of a run say; it has tested its HSM if its evidence shows that."""
+def _read_result(store: JournalStore, run: RunId) -> dict[str, Any]:
+    """Return a drill's result from its journals; `tested` is true only if the evidence shows it."""
     try:
         view = read_run(store, run)
         root = view.root
         ended = exit_of_evidence(store, view) if root.status is RunStatus.FINISHED else Ended(0)
     except StoreFailed:
         raise
-    except DrError as error:  # one damaged journal holds up no campaign
+    except DrError as error:  # one damaged journal must not block a campaign
         return {**_NO_RESULT, "verdict": "unreadable", "findings": [error.message]}
-    findings = [*ended.lines(), *_findings(store, view)]
+    findings = [*ended.lines(), *_list_findings(store, view)]
     if more := findings[_MOST_FINDINGS:]:
         findings[_MOST_FINDINGS:] = [f"and {len(more)} more: see the run"]
     gates = (step.gate for state in view.states.values() for step in state.steps.values())
     actors = {actor for gate in gates if gate for actor in gate.approvers}
     return {
-        "tested": ended.verdict in _TESTED,
+        "tested": ended.verdict in _TESTED_VERDICTS,
         "verdict": ended.verdict or None,
         "began": utc_text(root.created_ms),
         "ended": utc_text(root.finished_ms) if root.finished_ms else None,
         "head": root.head.sha256,
         "azure_hsm": hsm_names(root.first_record["inputs"]) or None,
-        "approved_by": sorted(map(_name, actors)),
+        "approved_by": sorted(map(_format_actor, actors)),
         "signed": bool(root.first_record.get("approvers")),
         "findings": findings,
     }
 
 
-def _findings(store: JournalStore, view: RunView) -> Iterator[str]:
+def _list_findings(store: JournalStore, view: RunView) -> Iterator[str]:
     """Yield what a check found, why a run did not finish, and whom it waits for."""
-    run, errors = view.root_run, [str(error.get("message", "")) for *_, error in stuck(view)]
+    run = view.root_run
+    errors = [str(error.get("message", "")) for *_, error in stuck(view)]
     if view.root.status is RunStatus.FINISHED:
         if is_check(store.read(run)):
-            yield from (each.message for each in read_check(store.read(run)).todo)
+            yield from (finding.message for finding in read_check(store.read(run)).todo)
         return
     yield from errors
     for record in store.read(run):
-        if record.type in _ENDS:
-            by = "" if record.actor == "engine" else f" by {_name(record.actor)}"
-            yield f"{_ENDS[record.type]}{by}: {record.body.get('reason') or 'no reason was given'}"
+        if record.type in _EARLY_ENDS:
+            by = "" if record.actor == "engine" else f" by {_format_actor(record.actor)}"
+            reason = record.body.get("reason") or "no reason was given"
+            yield f"{_EARLY_ENDS[record.type]}{by}: {reason}"
     if not errors:
         yield from (f"needs the {role_in_words(wait.who)}: {wait.title}" for wait in waits_of(view))
-    yield from filter(None, [copy_text(view)])
+    rehearsal_warning = copy_text(view)
+    if rehearsal_warning:
+        yield rehearsal_warning
 
 
-def _name(actor: str) -> str:
+def _format_actor(actor: str) -> str:
     name = actor.removeprefix("simulated:").partition(":")[2] or actor
     return f"{name} (simulated)" if actor.startswith("simulated:") else name
 
@@ -101,35 +105,40 @@ def report_of(
     store: JournalStore, started: Started, held: Sequence[Held], now_ms: int
 ) -> dict[str, Any]:
     """Return the report of a campaign, as `-o json` prints it."""
-    campaign, last = started.campaign, started.campaign.number_at(now_ms)
+    campaign = started.campaign
+    current_round = campaign.number_at(now_ms)
     state, why = state_of(started, current(held), now_ms)
-    drills = [_drill(store, each) for each in held]
-    # An HSM's later attempt in a round counts in place of its earlier one.
-    known = {
-        (one.drill.hsm, one.drill.number): (one, entry)
-        for one, entry in zip(held, drills, strict=True)
+    drills = [_describe_drill(store, attempt) for attempt in held]
+    # An HSM's later attempt in a round replaces its earlier attempt.
+    attempts = {
+        (attempt.drill.hsm, attempt.drill.number): (attempt, bool(drill["tested"]))
+        for attempt, drill in zip(held, drills, strict=True)
     }
-    members = [each.name for each in campaign.members]
-    hsms = {name: _hsm(name, is_removed=False) for name in members}
+    members = [member.name for member in campaign.members]
+    hsms = {name: _new_hsm_entry(name, is_removed=False) for name in members}
     missed = []
-    for number, name in _due(started, now_ms):
-        hsm = hsms.setdefault(name, _hsm(name, is_removed=True))
-        one, entry = known.get((name, number), (None, None))
-        may_begin = number == last and name in members and state not in ("ended", "stopped")
-        has_failed = one is not None and (one.drill.has_failed and not one.is_replaced)
-        is_tested = bool(entry and entry["tested"])
-        is_at_work = one is not None and one.drill.is_at_work and bool(one.status)
-        hsm["is_open"] = not is_tested and (is_at_work or (may_begin and not has_failed))
-        if not hsm["is_open"]:
-            hsm["due"] += 1
-            hsm["tested" if is_tested else "missed"] += 1
-            hsm["is_missed"] = not is_tested and (name in members or number == last)
-        if not (hsm["is_open"] or is_tested):
+    for number, name in _due_drills(started, now_ms):
+        hsm = hsms.setdefault(name, _new_hsm_entry(name, is_removed=True))
+        attempt, is_tested = attempts.get((name, number), (None, False))
+        may_begin = (
+            number == current_round and name in members and state not in ("ended", "stopped")
+        )
+        hsm["is_open"] = not is_tested and _can_still_be_tested(attempt, may_begin=may_begin)
+        if hsm["is_open"]:
+            continue
+        hsm["due"] += 1
+        if is_tested:
+            hsm["tested"] += 1
+            hsm["is_missed"] = False
+        else:
+            hsm["missed"] += 1
+            hsm["is_missed"] = name in members or number == current_round
             missed.append(
                 {"hsm": name, "number": number, "from": utc_text(campaign.begin_of(number))}
             )
-    for entry in drills:
-        hsms.setdefault(entry["hsm"], _hsm(entry["hsm"], is_removed=True))["last"] = entry
+    for drill in drills:
+        hsm = hsms.setdefault(drill["hsm"], _new_hsm_entry(drill["hsm"], is_removed=True))
+        hsm["last"] = drill
     return {
         "campaign": campaign.name,
         "runbook": campaign.runbook,
@@ -139,29 +148,48 @@ def report_of(
         "at": utc_text(now_ms),
         "state": state,
         "why": why or None,
-        "summary": _summary([*hsms.values()], str(campaign.run_class)),
-        "history": [*_history(started)],
+        "summary": _format_summary([*hsms.values()], str(campaign.run_class)),
+        "history": [*_describe_history(started)],
         "hsms": [*hsms.values()],
         "drills": drills,
         "missed": missed,
     }
 
 
-def _hsm(name: str, *, is_removed: bool) -> dict[str, Any]:
-    """Return the line of an HSM before its rounds are counted; `is_missed` is of the latest."""
+def _can_still_be_tested(attempt: Held | None, *, may_begin: bool) -> bool:
+    """Return whether an HSM that isn't tested in a round yet still can be.
+
+    Parameters:
+        attempt: its latest attempt in that round; None if there is none.
+        may_begin: whether a new drill for it can still begin in that round.
+    """
+    if attempt is None:
+        return may_begin
+    if attempt.drill.is_at_work and attempt.status:  # its run exists and is in progress
+        return True
+    if attempt.drill.has_failed and not attempt.is_replaced:  # it gets no other attempt
+        return False
+    return may_begin
+
+
+def _new_hsm_entry(name: str, *, is_removed: bool) -> dict[str, Any]:
+    """Return an HSM's report entry with zero counts; `is_missed` is for its latest round."""
     counts = {"due": 0, "tested": 0, "missed": 0, "last": None}
     return {"hsm": name, **counts, "is_open": False, "is_missed": False, "is_removed": is_removed}
 
 
-def _due(started: Started, now_ms: int) -> Iterator[tuple[int, str]]:
-    """Yield each round so far with each HSM that a file named while that round was open."""
+def _due_drills(started: Started, now_ms: int) -> Iterator[tuple[int, str]]:
+    """Yield the round number and HSM name of each drill that was due so far.
+
+    An HSM is due in a round if the campaign's file named it at any time while the round was open.
+    """
     campaign = started.campaign
-    files = [(typed_ms(each["at"]), each["hsms"]) for each in started.history if "hsms" in each]
+    files = [(typed_ms(event["at"]), event["hsms"]) for event in started.history if "hsms" in event]
     if now_ms < campaign.from_ms:
         return
     for number in range(campaign.number_at(files[0][0]), campaign.number_at(now_ms) + 1):
         begin_ms = campaign.begin_of(number)
-        before = [hsms for at_ms, hsms in files if at_ms <= begin_ms][-1:]
+        at_begin = [hsms for at_ms, hsms in files if at_ms <= begin_ms][-1:]
         during = [
             hsms
             for at_ms, hsms in files
@@ -170,48 +198,59 @@ def _due(started: Started, now_ms: int) -> Iterator[tuple[int, str]]:
             and campaign.has_time(number, at_ms)
         ]
         if campaign.has_time(number, begin_ms):
-            names = dict.fromkeys(name for hsms in (*before, *during) for name in hsms)
+            names = dict.fromkeys(name for hsms in (*at_begin, *during) for name in hsms)
             yield from ((number, name) for name in names)
 
 
-def _history(started: Started) -> Iterator[dict[str, Any]]:
-    """Yield who did what with a campaign, and which HSMs a new file added or took out."""
-    before: Sequence[str] | None = None
-    for each in started.history:
-        hsms = each.get("hsms", before)
-        added = [name for name in hsms if before is not None and name not in before]
-        removed = [name for name in before or () if name not in hsms]
-        entry = {"what": each["what"], "by": _name(each["by"]), "at": each["at"]}
-        yield {**entry, "reason": each.get("reason"), "added": added, "removed": removed}
-        before = hsms
+def _describe_history(started: Started) -> Iterator[dict[str, Any]]:
+    """Yield who started, stopped or continued a campaign, and the HSMs a file added or removed."""
+    previous_hsms: Sequence[str] | None = None
+    for event in started.history:
+        hsms = event.get("hsms", previous_hsms)
+        added, removed = [], []
+        if previous_hsms is not None:
+            added = [name for name in hsms if name not in previous_hsms]
+            removed = [name for name in previous_hsms if name not in hsms]
+        yield {
+            "what": event["what"],
+            "by": _format_actor(event["by"]),
+            "at": event["at"],
+            "reason": event.get("reason"),
+            "added": added,
+            "removed": removed,
+        }
+        previous_hsms = hsms
 
 
-def _summary(hsms: Sequence[Mapping[str, Any]], run_class: str) -> str:
-    tested, missed, left = (
-        sum(each[name] for each in hsms) for name in ("tested", "missed", "is_open")
-    )
-    what = {"tabletop": "Tabletops", "routine": "Routine runs"}.get(run_class, "Drills")
-    return f"{what}: {tested:,} done, {left:,} open, {missed:,} missed"
+def _format_summary(hsms: Sequence[Mapping[str, Any]], run_class: str) -> str:
+    tested = sum(hsm["tested"] for hsm in hsms)
+    missed = sum(hsm["missed"] for hsm in hsms)
+    still_open = sum(hsm["is_open"] for hsm in hsms)
+    label = {"tabletop": "Tabletops", "routine": "Routine runs"}.get(run_class, "Drills")
+    return f"{label}: {tested:,} done, {still_open:,} open, {missed:,} missed"
 
 
 def state_of(started: Started, drills: Sequence[Drill], now_ms: int) -> tuple[str, str]:
-    """Return in a word whether drills of a campaign begin now, and why they do not."""
+    """Return a campaign's state, and the reason if it is stopped, waiting or held back.
+
+    The state is `running`, `waiting`, `held back`, `stopped` or `ended`.
+    """
     campaign = started.campaign
     number = campaign.number_at(now_ms)
-    ours = [each for each in drills if each.number == number]
-    done = {each.hsm for each in ours if each.has_ended and not each.has_failed}
+    in_round = [drill for drill in drills if drill.number == number]
+    done = {drill.hsm for drill in in_round if drill.has_ended and not drill.has_failed}
     is_complete = all(member.name in done for member in campaign.members)
-    rested = {each.hsm for each in ours if not each.is_at_work}
+    not_at_work = {drill.hsm for drill in in_round if not drill.is_at_work}
     if started.is_stopped:
         stop = started.history[-1]
-        return "stopped", f"by {_name(stop['by'])}: {stop['reason']}"
+        return "stopped", f"by {_format_actor(stop['by'])}: {stop['reason']}"
     if now_ms >= campaign.until_ms or (is_complete and not campaign.every_ms):
         return "ended", ""
     if is_complete:
         return "waiting", f"the next round begins {utc(campaign.begin_of(number + 1))}"
     if why := campaign.held_back(drills, now_ms):
         return "held back", why
-    if all(member.name in rested for member in campaign.members):
+    if all(member.name in not_at_work for member in campaign.members):
         return "held back", "only drills that have failed are left"
     if now_ms < campaign.from_ms:
         return "waiting", f"it begins {utc(campaign.from_ms)}"
@@ -220,16 +259,33 @@ def state_of(started: Started, drills: Sequence[Drill], now_ms: int) -> tuple[st
     return "running", ""
 
 
-def _drill(store: JournalStore, held: Held) -> dict[str, Any]:
-    result = held.result or (_result(store, held.run) if held.status else _NO_RESULT)
-    unplanned = "could not begin" if held.drill.has_ended else "not planned yet"
-    return {
-        "drill": held.drill.id,
-        "hsm": held.drill.hsm,
-        "number": held.drill.number,
-        "run": held.run if held.status else None,
-        "status": "running" if held.status == "created" else held.status or unplanned,
-        "replaced": held.is_replaced,
+def _describe_drill(store: JournalStore, attempt: Held) -> dict[str, Any]:
+    """Return a drill's entry in the report."""
+    if attempt.result:
+        result = attempt.result
+    elif attempt.status:  # it has a run, whose result isn't stored yet
+        result = _read_result(store, attempt.run)
+    else:
+        result = _NO_RESULT
+    drill = {
+        "drill": attempt.drill.id,
+        "hsm": attempt.drill.hsm,
+        "number": attempt.drill.number,
+        "run": attempt.run if attempt.status else None,
+        "status": _drill_status(attempt),
+        "replaced": attempt.is_replaced,
         **result,
-        **({"findings": [held.problem]} if held.problem and not held.status else {}),
     }
+    if attempt.problem and not attempt.status:
+        drill["findings"] = [attempt.problem]
+    return drill
+
+
+def _drill_status(attempt: Held) -> str:
+    if attempt.status == "created":
+        return "running"
+    if attempt.status:
+        return attempt.status
+    if attempt.drill.has_ended:
+        return "could not begin"
+    return "not planned yet"

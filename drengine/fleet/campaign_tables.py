@@ -1,4 +1,4 @@
-"""Keep campaigns and their drills in the database: several schedulers start a drill once."""
+"""Store campaigns and their drills in the database, so that each drill starts only once."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _PLANNING_SECONDS: Final = 600
 """A drill that no worker has planned after that time is given to another one."""
 
 TRIES: Final = 4
-"""So often a drill is planned, a minute apart: it may be one worker that cannot do it."""
+"""How often planning a drill is tried, a minute apart: the problem may be that of one worker."""
 
 _DRILLS: Final = """
   SELECT campaign, hsm, fleet_drills.number, fleet_drills.run, problem, coalesce(status, ''),
@@ -39,8 +39,8 @@ _TAKE: Final = f"""
   UPDATE fleet_drills SET taken = now() FROM fleet_campaigns WHERE drill = ? AND {_IS_FREE}
   RETURNING campaign, hsm, number, run
 """
-# A `taken` of long ago tells a drill that was offered again from one that waits after a failure.
-_LOST: Final = f"""
+# Setting `taken` to long ago distinguishes a re-offered drill from one that waits after a failure.
+_OFFER_AGAIN: Final = f"""
   UPDATE fleet_drills SET offered = now(), taken = 'epoch' FROM fleet_campaigns
   WHERE offered < now() - interval '1 minute' AND {_IS_FREE} RETURNING drill
 """
@@ -49,11 +49,11 @@ _UNDELIVERED: Final = f"""
   WHERE offered <= now() - make_interval(secs => ?) AND (tries = 0 OR taken IS NOT NULL)
     AND NOT name = ANY(?) AND {_IS_FREE} ORDER BY offered
 """
-_PLANNED: Final = """
+_SET_RUN: Final = """
   UPDATE fleet_drills SET run = ?, problem = '' FROM fleet_campaigns
   WHERE drill = ? AND name = campaign AND NOT is_stopped AND NOT is_over AND run IN ('', ?)
 """
-_FAILED: Final = """
+_RECORD_FAILURE: Final = """
   UPDATE fleet_drills SET problem = ?, tries = tries + 1, is_over = tries + 1 >= ?, taken = NULL,
     offered = now() WHERE drill = ?
 """
@@ -74,8 +74,8 @@ class Held:
     Attributes:
         run: empty until its plan is made.
         problem: why the last try to plan it failed.
-        status: that of the run; empty while there is none.
-        result: what its journals say; None until a worker has read those of the ended run.
+        status: the status of its run; empty while there is no run.
+        result: None until the run has ended and a worker has read its journals.
         is_replaced: whether it failed, and the HSM was given another attempt in this round.
     """
 
@@ -92,8 +92,8 @@ class Started:
     """A campaign that was started.
 
     Attributes:
-        history: who started, stopped and continued it: `what`, `by`, `at` and `reason` of each,
-            and the `hsms` of each file.
+        history: an event for each start, stop and continuation, with `what`, `by`, `at` and
+            `reason`. An event that came with a file also has that file's `hsms`.
     """
 
     campaign: Campaign
@@ -109,7 +109,7 @@ class CampaignTables:
         self._database = database
 
     def start(self, name: str, document: str, event: Mapping[str, Any]) -> bool:
-        """Start a campaign; return False if there is one of its name."""
+        """Start a campaign; return False if a campaign of that name exists."""
         sql = (
             "INSERT INTO fleet_campaigns (name, document, started_by, history)"
             " VALUES (?, ?, ?, ?::text::jsonb) ON CONFLICT DO NOTHING"
@@ -118,7 +118,7 @@ class CampaignTables:
             return db.execute(sql, (name, document, event["by"], json.dumps([event]))).rowcount > 0
 
     def again(self, name: str, document: str, number: int, event: Mapping[str, Any]) -> list[str]:
-        """Continue a campaign by a new file; return the HSMs that get another attempt."""
+        """Continue a campaign with a new file; return the HSMs that get another attempt."""
         sql = (
             "UPDATE fleet_campaigns SET document = ?, is_stopped = false,"
             " history = history || ?::text::jsonb WHERE name = ?"
@@ -128,7 +128,7 @@ class CampaignTables:
             return sorted(hsm for (hsm,) in db.execute(_REPLACE, (name, number)).fetchall())
 
     def stop(self, names: Sequence[str], event: Mapping[str, Any]) -> None:
-        """Let no further drill of some campaigns begin."""
+        """Stop the named campaigns, so that no more of their drills begin."""
         sql = (
             "UPDATE fleet_campaigns SET is_stopped = true, history = history || ?::text::jsonb"
             " WHERE name = ANY(?) AND NOT is_stopped"
@@ -139,49 +139,54 @@ class CampaignTables:
     def all(self) -> Mapping[str, Started]:
         """Return the campaigns by name."""
         with self._database.reading("listing the campaigns") as db:
-            return _campaigns(db)
+            return _read_campaigns(db)
 
     def held(self, name: str, first: int = 0) -> Sequence[Held]:
-        """Return the drills of a campaign from a round on, and older ones that have not ended."""
+        """Return a campaign's drills from round `first` on, and older drills that haven't ended."""
         with self._database.reading(f"listing the drills of {name}") as db:
-            return _held(db, name, first)
+            return _read_attempts(db, name, first)
 
     def begin(self, now_ms: int, on_hold: Sequence[str] = ()) -> Sequence[str]:
-        """Begin the drills that are due; return their ids, and those that no worker took."""
+        """Begin the drills that are due; return their ids, and the ids of drills to offer again."""
         begun = []
-        with self._database.writing("beginning drills") as db:  # one scheduler after the other
-            for name, started in _campaigns(db).items():
+        with self._database.writing("beginning drills") as db:  # one scheduler at a time
+            for name, started in _read_campaigns(db).items():
                 campaign = started.campaign
                 if started.is_stopped or name in on_hold or not campaign.is_open(now_ms):
                     continue
-                known = current(_held(db, name, campaign.number_at(now_ms)))
-                for drill in campaign.next_drills(known, now_ms):
+                drills = current(_read_attempts(db, name, campaign.number_at(now_ms)))
+                for drill in campaign.next_drills(drills, now_ms):
                     db.execute(_BEGIN, (drill.id, drill.campaign, drill.hsm, drill.number))
                     begun.append(drill.id)
-            begun += [drill for (drill,) in db.execute(_LOST, (_PLANNING_SECONDS,)).fetchall()]
+            begun += [
+                drill for (drill,) in db.execute(_OFFER_AGAIN, (_PLANNING_SECONDS,)).fetchall()
+            ]
         return begun
 
     def undelivered(self, seconds: int, on_hold: Sequence[str]) -> Sequence[str]:
-        """Return the drills that were offered that long ago, and that no worker has taken."""
+        """Return the drills that were offered `seconds` ago or more, and that no worker took."""
         with self._database.reading("finding drills that wait for a worker") as db:
             rows = db.execute(_UNDELIVERED, (seconds, [*on_hold], _PLANNING_SECONDS)).fetchall()
         return [drill for (drill,) in rows]
 
     def take(self, drill: str) -> tuple[Drill, RunId] | None:
-        """Take a drill to plan it; None if it is planned, or its campaign was stopped."""
+        """Take a drill to plan it; return it with its run, which is empty if it has no plan yet.
+
+        Return None if the drill is submitted, over or taken already, or its campaign is stopped.
+        """
         with self._database.reading(f"taking the drill {drill}") as db:
             rows = db.execute(_TAKE, (drill, _PLANNING_SECONDS)).fetchall()
         return (Drill(*rows[0][:3]), RunId(rows[0][3])) if rows else None
 
     def planned(self, drill: Drill, run: RunId) -> bool:
-        """Note the run of a drill; return False if it has another one, or must not begin."""
+        """Store the run of a drill; return False if it has another run, or must not begin."""
         with self._database.reading(f"noting the run of {drill.id}") as db:
-            return db.execute(_PLANNED, (run, drill.id, run)).rowcount > 0
+            return db.execute(_SET_RUN, (run, drill.id, run)).rowcount > 0
 
     def failed(self, drill: Drill, problem: str) -> None:
-        """Note why a drill has no run."""
+        """Store why planning a drill failed. After `TRIES` failures the drill is over."""
         with self._database.reading(f"noting the problem of {drill.id}") as db:
-            db.execute(_FAILED, (problem, TRIES, drill.id))
+            db.execute(_RECORD_FAILURE, (problem, TRIES, drill.id))
 
     def forget(self, drill: Drill) -> None:
         """Forget a drill without a run: it begins again when it is due."""
@@ -189,7 +194,7 @@ class CampaignTables:
             db.execute("DELETE FROM fleet_drills WHERE drill = ? AND run = ''", (drill.id,))
 
     def without_result(self) -> Sequence[RunId]:
-        """Return the runs of drills that have ended, and whose result is not noted."""
+        """Return the runs of drills that have ended, and whose result isn't stored yet."""
         sql = (
             "SELECT run FROM fleet_drills JOIN runs USING (run)"
             " WHERE NOT is_over AND status = ANY(?)"
@@ -198,7 +203,7 @@ class CampaignTables:
             return [run for (run,) in db.execute(sql, (OVER,)).fetchall()]
 
     def ended(self, run: RunId, result: Mapping[str, Any]) -> None:
-        """Note what the journals of a drill's run say."""
+        """Store the result of a drill's run, and mark the drill as over."""
         sql = "UPDATE fleet_drills SET result = ?, is_over = true WHERE run = ?"
         with self._database.reading(f"noting the result of run {run}") as db:
             db.execute(sql, (json.dumps(result), run))
@@ -213,29 +218,36 @@ class CampaignTables:
             return bool(db.execute(sql, (run,)).fetchall())
 
 
-def current(held: Sequence[Held]) -> list[Drill]:
+def current(attempts: Sequence[Held]) -> list[Drill]:
     """Return the drills without the attempts that were replaced."""
-    return [each.drill for each in held if not each.is_replaced]
+    return [attempt.drill for attempt in attempts if not attempt.is_replaced]
 
 
-_read: Final = lru_cache(maxsize=256)(read_campaign)
+_read_campaign_cached: Final = lru_cache(maxsize=256)(read_campaign)
 
 
-def _campaigns(db: Connection) -> Mapping[str, Started]:
+def _read_campaigns(db: Connection) -> Mapping[str, Started]:
     sql = (
         "SELECT name, document, started_by, is_stopped, history FROM fleet_campaigns"
         " ORDER BY started"
     )
     rows = db.execute(sql).fetchall()
-    return {name: Started(_read(text, name), *more) for name, text, *more in rows}
+    return {
+        name: Started(_read_campaign_cached(text, name), *columns) for name, text, *columns in rows
+    }
 
 
-def _held(db: Connection, name: str, first: int) -> Sequence[Held]:
-    found = []
+def _read_attempts(db: Connection, name: str, first: int) -> Sequence[Held]:
+    attempts = []
     for row in db.execute(_DRILLS, (name, first)).fetchall():
-        campaign, hsm, number, run, problem, status, text, is_over, is_replaced = row
-        result = json.loads(text) if text else None
-        has_failed = not result["tested"] if result else is_over or status == "stopped"
+        campaign, hsm, number, run, problem, status, result_json, is_over, is_replaced = row
+        result = json.loads(result_json) if result_json else None
+        if result:
+            has_failed = not result["tested"]
+        elif is_over:  # over without a result: it could not be planned
+            has_failed = True
+        else:
+            has_failed = status == "stopped"
         drill = Drill(campaign, hsm, number, is_over, has_failed)
-        found.append(Held(drill, run, problem, status, result, is_replaced))
-    return found
+        attempts.append(Held(drill, run, problem, status, result, is_replaced))
+    return attempts

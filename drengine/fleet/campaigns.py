@@ -51,40 +51,47 @@ def start_campaign(
     from drengine.fleet.submit_plans import warn_of_addresses  # noqa: PLC0415 - as above
 
     text = with_absolute_paths(read_text(file, "the campaign", max_bytes=_MAX_BYTES), file)
-    campaign, now_ms = read_campaign(text, str(file)), home.clock().now_ms()
+    campaign = read_campaign(text, str(file))
+    now_ms = home.clock().now_ms()
     check_campaign(campaign, now_ms, lab=home.lab is not None)
     warn_of_addresses(Path(campaign.notify) if campaign.notify else None, reporter)
-    name, number = campaign.name, campaign.number_at(now_ms)
-    hsms = [each.name for each in campaign.members]
-    result = CampaignStart(campaign)
+    name = campaign.name
+    number = campaign.number_at(now_ms)
+    hsms = [member.name for member in campaign.members]
     with open_fleet(home) as fleet:
         fleet.holds.detect(home.folder)
-        facts = {"hsms": hsms, "role": fleet.database.role}
-        if not fleet.campaigns.start(name, text, _event(home, "started", **facts)):
-            _check_again(fleet.campaigns.all()[name].campaign, campaign, file, again=again)
-            new = fleet.campaigns.again(name, text, number, _event(home, "continued", **facts))
-            result = CampaignStart(
+        details = {"hsms": hsms, "role": fleet.database.role}
+        if fleet.campaigns.start(name, text, _history_event(home, "started", **details)):
+            start = CampaignStart(campaign)
+        else:
+            _check_can_continue(fleet.campaigns.all()[name].campaign, campaign, file, again=again)
+            event = _history_event(home, "continued", **details)
+            retried = fleet.campaigns.again(name, text, number, event)
+            attempts = fleet.campaigns.held(name, number)
+            start = CampaignStart(
                 campaign,
-                [hsm for hsm in new if hsm in hsms],
-                [each for each in fleet.campaigns.held(name, number) if each.status == "stopped"],
+                retried=[hsm for hsm in retried if hsm in hsms],
+                stopped=[attempt for attempt in attempts if attempt.status == "stopped"],
             )
         warn_without_workers(fleet, reporter)
-    return result
+    return start
 
 
 def stop_campaigns(home: Home, name: str | None, reason: str) -> list[str]:
-    """Start no more drills of one campaign, or of all; return those that were stopped now.
+    """Stop the named campaign, or all if `name` is None; return the names of those stopped now.
 
     Raises:
         InputError: there is no campaign of that name.
     """
     now_ms = home.clock().now_ms()
     with open_fleet(home) as fleet:
-        known = fleet.campaigns.all()
-        chosen = {name: _find(known, name)} if name else known
-        states = {each["campaign"]: each["state"] for each in open_campaigns(fleet, now_ms)}
+        campaigns = fleet.campaigns.all()
+        chosen = {name: _find_campaign(campaigns, name)} if name else campaigns
+        states = {
+            progress["campaign"]: progress["state"] for progress in open_campaigns(fleet, now_ms)
+        }
         names = [name for name in chosen if states.get(name, "stopped") != "stopped"]
-        fleet.campaigns.stop(names, _event(home, "stopped", reason=reason))
+        fleet.campaigns.stop(names, _history_event(home, "stopped", reason=reason))
     return names
 
 
@@ -95,16 +102,19 @@ def read_report(home: Home, name: str) -> dict[str, Any]:
         InputError: there is no campaign of that name.
     """
     with open_fleet(home) as fleet, home.open(only_reads=True) as store:
-        started, held = _find(fleet.campaigns.all(), name), fleet.campaigns.held(name)
-        report = report_of(store, started, held, home.clock().now_ms())
+        started = _find_campaign(fleet.campaigns.all(), name)
+        attempts = fleet.campaigns.held(name)
+        report = report_of(store, started, attempts, home.clock().now_ms())
     return {**report, "lab": home.lab is not None}
 
 
-def _check_again(known: Campaign, new: Campaign, file: Path, *, again: bool) -> None:
-    def kept(it: Campaign) -> tuple[object, ...]:
-        return it.runbook, it.run_class, it.from_ms, it.every_ms
+def _check_can_continue(existing: Campaign, new: Campaign, file: Path, *, again: bool) -> None:
+    """Refuse to continue a campaign without `again`, or with a file that redefines it."""
 
-    if kept(known) != kept(new):
+    def fixed_settings(campaign: Campaign) -> tuple[object, ...]:
+        return campaign.runbook, campaign.run_class, campaign.from_ms, campaign.every_ms
+
+    if fixed_settings(existing) != fixed_settings(new):
         raise InputError(
             f"there is a campaign {new.name} with another runbook, class, from or every; nothing"
             " was started",
@@ -117,16 +127,16 @@ def _check_again(known: Campaign, new: Campaign, file: Path, *, again: bool) -> 
         )
 
 
-def _event(home: Home, what: str, **more: object) -> dict[str, object]:
+def _history_event(home: Home, what: str, **details: object) -> dict[str, object]:
     return {
         "what": what,
         "by": f"operator:{home.user}",
         "at": utc_text(home.clock().now_ms()),
-        **more,
+        **details,
     }
 
 
-def _find(known: Mapping[str, Started], name: str) -> Started:
-    if name not in known:
-        raise InputError(f"there is no campaign {name}; known: {', '.join(known) or 'none'}")
-    return known[name]
+def _find_campaign(campaigns: Mapping[str, Started], name: str) -> Started:
+    if name not in campaigns:
+        raise InputError(f"there is no campaign {name}; known: {', '.join(campaigns) or 'none'}")
+    return campaigns[name]

@@ -25,13 +25,15 @@ from drengine.fleet.worker_setup import WorkerSetup
 
 
 def serve(setup: WorkerSetup, slots: int) -> int:
-    """Work until this process is asked to end.
+    """Run a worker until it is asked to end, and return its exit code.
 
     Raises:
         InputError, JournalError: database or broker cannot be used; the message says why.
     """
-    home, name = setup.home, setup.home.worker
-    if setup.heartbeat and (problem := heartbeat_problem(setup.heartbeat)):
+    home = setup.home
+    name = home.worker
+    problem = heartbeat_problem(setup.heartbeat) if setup.heartbeat else ""
+    if problem:
         raise InputError(
             f"starting a worker: {problem}",
             hint="Give --heartbeat an https:// URL, or env:NAME or file:PATH that contains one.",
@@ -39,23 +41,24 @@ def serve(setup: WorkerSetup, slots: int) -> int:
 
     def on_message(run_or_drill: str) -> None:
         if run_or_drill != PROBE:
-            shared.run(run_or_drill)
+            shared_slots.run(run_or_drill)
 
     with open_fleet(home) as fleet:  # refuses before anything is started
         app = make_app(home.schema(), on_message)
         refuse_cluster(app)
-        if any(each.name == name for each in fleet.workers()):
+        if any(other.name == name for other in fleet.workers()):
             raise InputError(
                 f"a worker {name} was seen within the last {ALIVE_SECONDS} seconds",
                 hint="Give this one another --name; if that one was killed, try again after that.",
             )
-        fleet.gone(name)  # its predecessor may have been killed while it was drained
+        fleet.gone(name)  # an earlier worker of this name may have been killed while draining
         fleet.holds.detect(home.folder)
-    warnings.filterwarnings("ignore", category=SecurityWarning)  # names an option that we lack
+    # Celery's warning about running as root names an option that drengine doesn't have.
+    warnings.filterwarnings("ignore", category=SecurityWarning)
     if os.geteuid() == 0:
         setup.reporter.notice("⚠ This worker runs as root. Give it a user of its own.")
-    shared = Slots(slots, partial(continue_run, setup))
-    watch = Watch(setup, shared, partial(offer, app))
+    shared_slots = Slots(slots, partial(continue_run, setup))
+    threads = Watch(setup, shared_slots, partial(offer, app))
 
     class BeginWatch(bootsteps.StartStopStep):  # type: ignore[misc]
         """Starts the threads after Celery has forked, and before it waits for the broker."""
@@ -63,10 +66,10 @@ def serve(setup: WorkerSetup, slots: int) -> int:
         requires = ("celery.worker.components:Pool",)
 
         def start(self, _worker: object) -> None:
-            watch.begin()
+            threads.begin()
 
     app.steps["worker"].add(BeginWatch)
-    signals.worker_shutting_down.connect(shared.close, weak=False)
+    signals.worker_shutting_down.connect(shared_slots.close, weak=False)
     try:
         worker: Any = app.Worker(
             hostname=name,
@@ -79,6 +82,6 @@ def serve(setup: WorkerSetup, slots: int) -> int:
         )
         worker.start()
     finally:
-        shared.join()
-        watch.end()
+        shared_slots.join()
+        threads.end()
     return int(worker.exitcode or 0)

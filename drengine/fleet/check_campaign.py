@@ -1,4 +1,4 @@
-"""Find what would keep the drills of a campaign from beginning, before it is started."""
+"""Check a campaign before it starts, for anything that would keep its drills from beginning."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from drengine.runbook.production import listed_changes, production_changes
 from drengine.runbook.yaml import parse_yaml
 from drengine.trust.register import read_trust
 
-_LARGEST: Final = 256 * 1024 * 1024
+_MAX_INPUT_BYTES: Final = 256 * 1024 * 1024
 
 
 def with_absolute_paths(text: str, file: Path) -> str:
-    """Return the text of a campaign for the workers, which don't know where its file was.
+    """Return a campaign's text with absolute paths: workers don't know where its file was.
 
     Raises:
         DrError: the campaign or its runbook is invalid, or a path is ambiguous.
@@ -38,10 +38,11 @@ def with_absolute_paths(text: str, file: Path) -> str:
         doc["runbook"] = locate(campaign.runbook, file, may_be_absent=True)
     doc |= {key: locate(doc[key], file) for key in ("approvers", "notify") if key in doc}
     runbook = Library(catalogue()).load(find_document(doc["runbook"]))
-    for index, part in enumerate((doc, *doc["hsms"])):
+    parts: list[tuple[tuple[str | int, ...], Any]] = [((), doc)]
+    parts += [(("hsms", index), hsm) for index, hsm in enumerate(doc["hsms"])]
+    for position, part in parts:
         if "inputs" in part:
-            at = ("hsms", index - 1) if index else ()
-            refuse_ambiguous(part["inputs"], runbook, tree, *at, "inputs")
+            refuse_ambiguous(part["inputs"], runbook, tree, *position, "inputs")
             part["inputs"] = with_paths(part["inputs"], file, runbook, for_workers=True)
     return text if canonical(doc) == before else json.dumps(doc, indent=2, ensure_ascii=False)
 
@@ -50,7 +51,7 @@ def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> Non
     """Check runbook, inputs and files of a campaign, as this host has them.
 
     Raises:
-        InputError: names the first thing that is wrong.
+        InputError: names the first problem.
     """
     if campaign.until_ms <= now_ms:
         raise InputError(f"the campaign ended {utc_text(campaign.until_ms)}; nothing was started")
@@ -62,16 +63,17 @@ def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> Non
     check_class(campaign.run_class, runbook, library.by_name)
     if campaign.run_class is not RunClass.TABLETOP:
         _refuse_changes(library, runbook)
-    for path, read in ((campaign.approvers, read_trust), (campaign.notify, read_addresses)):
-        if path:
-            read(_require_absolute(path))
-    seen: dict[bytes, str] = {}
+    if campaign.approvers:
+        read_trust(_require_absolute(campaign.approvers))
+    if campaign.notify:
+        read_addresses(_require_absolute(campaign.notify))
+    hsm_by_inputs: dict[bytes, str] = {}
     for member in campaign.members:
         try:
             inputs = resolve_inputs(
                 runbook,
                 with_own_names(runbook, {**campaign.inputs, **member.inputs}),
-                read_file=_described,
+                read_file=_describe_file,
                 now=utc_text(now_ms),
                 allow_lab_names=lab,
             )
@@ -80,7 +82,8 @@ def check_campaign(campaign: Campaign, now_ms: int, *, lab: bool = False) -> Non
                 f"HSM {member.name} of the campaign: {error.message}",
                 hint="Correct its inputs in the campaign's file; nothing was started.",
             ) from None
-        if (other := seen.setdefault(canonical(inputs), member.name)) != member.name:
+        other = hsm_by_inputs.setdefault(canonical(inputs), member.name)
+        if other != member.name:
             raise InputError(
                 f"{other} and {member.name} have the same inputs, so one HSM would be tested twice",
                 hint="Give each the input that names its HSM; nothing was started.",
@@ -102,13 +105,14 @@ def _refuse_changes(library: Library, runbook: Runbook) -> None:
         )
 
 
-def _described(path: str) -> JsonObject:
-    data = read_input_file(_require_absolute(path), "input file", max_bytes=_LARGEST)
+def _describe_file(path: str) -> JsonObject:
+    data = read_input_file(_require_absolute(path), "input file", max_bytes=_MAX_INPUT_BYTES)
     return {"path": path, "sha256": sha256_hex(data), "size": len(data)}
 
 
 def _require_absolute(text: str) -> Path:
-    if not (path := Path(text)).is_absolute():
+    path = Path(text)
+    if not path.is_absolute():
         raise InputError(
             f"workers read {text} on their own hosts: write its whole path, such as"
             f" {path.absolute()}"

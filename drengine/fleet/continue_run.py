@@ -30,14 +30,17 @@ from drengine.model.plan import Plan
 from drengine.model.runbook import RunClass
 
 IDLE_MS: Final = 10_000
-"""A worker leaves a run in which nothing is due for this long, to drive another one."""
+"""If nothing in a run is due for this long, a worker leaves it to drive another run."""
 
 TURN_SECONDS: Final = 240.0
 """After that time a worker leaves any run, as soon as none of its requests is in flight."""
 
 
 def continue_run(worker: WorkerSetup, name: str) -> None:
-    """Drive a run that is due, or plan a drill; a message for another one does nothing."""
+    """Handle a message: drive the run, or plan the drill, that it names.
+
+    Nothing happens if that run or drill is held or isn't due.
+    """
     home = worker.home
     try:
         lab_clock = home.clock() if home.lab else None
@@ -48,31 +51,41 @@ def continue_run(worker: WorkerSetup, name: str) -> None:
             fleet.holds.detect(home.folder)  # the message may be older than a restore
             if name.partition("/")[0] in fleet.holds.active():
                 return
-            (begin_drill if "/" in name else _continue)(worker, fleet, RunId(name))
+            if "/" in name:  # a drill's id is CAMPAIGN/HSM/NUMBER
+                begin_drill(worker, fleet, name)
+            else:
+                _take_turn(worker, fleet, RunId(name))
     except DrError as error:
         worker.reporter.notice(f"{name} is tried again when the database answers: {error.message}")
 
 
-def _continue(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
-    home, owner = worker.home, worker.home.process_name()
+def _take_turn(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
+    """Drive a due run for one turn, and record whether that worked.
+
+    A run that hasn't begun is cancelled instead if its campaign was stopped.
+    """
+    home = worker.home
+    owner = home.process_name()
     taken = fleet.take(run, home.clock().now_ms())
     if taken is None:
         return
     try:
         with home.open() as store:
             if store.head(run).seq == 0 and fleet.campaigns.is_stopped(run):
-                why, approvers = "its campaign was stopped", judge_at_cancel(store, run)
+                why = "its campaign was stopped"
+                approvers = judge_at_cancel(store, run)
                 cancel(store, run, owner, ENGINE, why, home.clock(), approvers=approvers)
                 plan = None
             else:
                 plan = stored_plan(store, run)
         if plan is not None:  # `drive` opens its own connection
-            _drive(worker, plan, taken.options)
+            _drive_run(worker, plan, taken.options)
     except DrError as error:
         if isinstance(error, Locked) and not error.holder:
             return  # another process was faster
-        # The store's advice is for a terminal: a worker opens it again by itself.
-        problem = f"{error.message}\n{'' if isinstance(error, StoreFailed) else error.hint}".strip()
+        # The store's hint is meant for a terminal: a worker opens the store again by itself.
+        hint = "" if isinstance(error, StoreFailed) else error.hint
+        problem = f"{error.message}\n{hint}".strip()
         worker.reporter.notice(
             f"Run {run} cannot be continued now; a worker tries again: {problem}"
         )
@@ -86,18 +99,20 @@ def _continue(worker: WorkerSetup, fleet: FleetDatabase, run: RunId) -> None:
         fleet.continued(run, taken)
 
 
-def _turn(run_class: RunClass) -> Turn:
-    """Return when this process leaves the run; an incident keeps it while Azure works."""
+def _turn_limits(run_class: RunClass) -> Turn:
+    """Return when this process must leave a run. It doesn't leave an incident for being idle."""
     idle_ms = sys.maxsize if run_class is RunClass.INCIDENT else IDLE_MS
     return Turn(idle_ms, time.monotonic() + TURN_SECONDS)
 
 
-def _drive(worker: WorkerSetup, plan: Plan, stored: Mapping[str, Any]) -> None:
-    copy_to = Path(stored["copy_to"]) if stored.get("copy_to") else None
-    outputs = Outputs(copy_to, bool(stored.get("no_copy")), stored.get("tsa"))
+def _drive_run(worker: WorkerSetup, plan: Plan, options: Mapping[str, Any]) -> None:
+    copy_to = Path(options["copy_to"]) if options.get("copy_to") else None
+    outputs = Outputs(copy_to, bool(options.get("no_copy")), options.get("tsa"))
     # Workers serve every subscription that their account may use.
     sign_in = SignIn(worker.auth, plan.cloud.subscription)
-    run, turn, reporter = plan.run_id, _turn(plan.run_class), worker.reporter
+    run = plan.run_id
+    turn = _turn_limits(plan.run_class)
+    reporter = worker.reporter
     with worker.new_stop() as stop:
         result = drive(worker.home, run, sign_in, outputs, turn=turn, stop=stop, reporter=reporter)
     if result.stopped is None:

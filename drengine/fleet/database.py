@@ -1,7 +1,7 @@
-"""Keep what the workers of a fleet share in the database of the journals.
+"""Store the state that a fleet's workers share, in the database of the journals.
 
-A journal says what happened in a run. These tables only say who works, which runs the workers may
-continue, and when a run was offered to them last: losing them loses no evidence.
+A journal records what happened in a run. These tables only record which workers exist, which runs
+they may continue, and when each run was last offered to them. Losing them loses no evidence.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ OFFERED_SECONDS: Final = 20
 """A run that no worker took is offered again after that time: its message may be lost."""
 
 ALIVE_SECONDS: Final = 30
-"""A worker that was not seen for so long is counted as gone."""
+"""A worker that wasn't seen for this long counts as gone."""
 
 _TEXT: Final = "text NOT NULL DEFAULT ''"
 _NOW: Final = "timestamptz NOT NULL DEFAULT now()"
@@ -56,7 +56,7 @@ _TABLES: Final = (
 _HAS_TABLES: Final = (
     "SELECT 1 FROM pg_tables WHERE schemaname = current_schema AND tablename = 'fleet_budgets'"
 )
-# The first release lacks these. They get the owner of the others, whoever opens the fleet first.
+# The first release lacks these tables. They get the same owner as the others, whoever adds them.
 _ADDED_TABLES: Final = (
     """SELECT set_config('role', tableowner, true) FROM pg_tables WHERE schemaname = current_schema
        AND tablename = 'fleet_runs' AND pg_has_role(tableowner, 'MEMBER')""",
@@ -73,9 +73,12 @@ _NEWEST_SIGNAL: Final = """(
   SELECT coalesce(max(arrival), 0) FROM signals WHERE signals.run = runs.run
     OR signals.run > runs.run || '/' AND signals.run < runs.run || '0')"""
 _IS_HELD: Final = "coalesce(session IN (SELECT session FROM living), false)"
-# `again`: how often it was submitted, or could not be continued, since a worker drove it. A session
-# that is not living: its process died. `heard`: a signal that a worker had to leave, such as for
-# the child of a paused run, does not make the run due once more.
+# A run is due in any of these cases:
+# - `again` > 0: it was submitted, or could not be continued, since a worker last drove it.
+# - It has a session that is not living: its process died.
+# - Its wake-up time has come.
+# - It has a signal newer than `heard`. So a signal that a worker had to leave unread, such as for
+#   the child of a paused run, does not make the run due once more.
 _IS_DUE: Final = f"""
   NOT status = ANY(?) AND not_before <= now() AND NOT {_IS_HELD}
   AND (again > 0 OR session IS NOT NULL OR wake_at_ms <= ? OR {_NEWEST_SIGNAL} > heard)
@@ -104,21 +107,21 @@ _SUBMIT: Final = """
   SET options = (fleet_runs.options::jsonb || excluded.options::jsonb)::text,
     again = fleet_runs.again + 1, problem = '', failures = 0, not_before = now()
 """
-_CONTINUED: Final = """
+_RECORD_TURN: Final = """
   UPDATE fleet_runs SET again = greatest(again - ?, 0), heard = ?, offered = NULL, problem = '',
     failures = 0 WHERE run = ?
 """
 # A hold that began during the turn has set `not_before` to infinity, which must stay.
-_FAILED: Final = """
+_RECORD_FAILURE: Final = """
   UPDATE fleet_runs SET problem = ?, failures = failures + 1, again = again + 1, offered = NULL,
     not_before = greatest(not_before, now() + make_interval(secs => CASE run_class
       WHEN 'incident' THEN 5 ELSE least(10 * 2 ^ least(failures, 10), 900) END))
   FROM runs WHERE runs.run = fleet_runs.run AND runs.run = ?
 """
-_NEW_SPELL: Final = """
+_FORGET_OLD_FAILURES: Final = """
   DELETE FROM fleet_failures WHERE run = (SELECT run FROM fleet_runs WHERE run = ? AND failures = 0)
 """
-_FAILED_AT: Final = """
+_RECORD_FAILED_WORKER: Final = """
   INSERT INTO fleet_failures (run, workers) VALUES (?, jsonb_build_object(?::text, true))
   ON CONFLICT (run) DO UPDATE SET workers = fleet_failures.workers || excluded.workers
 """
@@ -127,7 +130,7 @@ _STUCK: Final = f"""
   WHERE failures >= 3 AND NOT status = ANY(?) AND NOT {_IS_HELD} AND since < now() - CASE
     WHEN jsonb_exists_all(workers, ?::text[]) THEN interval '1 minute' ELSE interval '5 minutes' END
 """
-_SEEN: Final = """
+_MARK_ALIVE: Final = """
   INSERT INTO fleet_workers (worker, slots, version, problem) VALUES (?, ?, ?, ?)
   ON CONFLICT (worker) DO UPDATE SET seen = now(), problem = excluded.problem RETURNING drains
 """
@@ -139,7 +142,8 @@ class FleetRun:
 
     Attributes:
         problem: why the last worker that took it could not continue it; empty if it could.
-        is_due: whether it waits for a worker; wakes: whether it will, at a time that is set.
+        is_due: whether it waits for a worker.
+        wakes: whether it will become due at a set time.
     """
 
     run: RunId
@@ -166,8 +170,13 @@ class Worker:
     problem: str
 
 
-class Taken(NamedTuple):
-    """How a run is to be driven, and which of its submits and signals that answers."""
+class TakenRun(NamedTuple):
+    """A due run's options, with the counters to pass to `continued` after the turn.
+
+    Attributes:
+        again: how many submits and failures the turn will answer.
+        heard: the arrival number of the newest signal when the run was taken.
+    """
 
     options: Mapping[str, Any]
     again: int
@@ -178,20 +187,21 @@ class FleetDatabase:
     """The tables of a fleet; use it as a context manager.
 
     Parameters:
-        schema: that of the journals.
+        schema: the database schema of the journals.
     """
 
     def __init__(self, url: str, schema: str, token: Callable[[], str] | None = None) -> None:
         self.database: Final = PostgresDatabase(url, schema, token)
         self.campaigns: Final = CampaignTables(self.database)
-        if not self._ask("finding the tables of the fleet", _HAS_TABLES):
+        if not self._query("finding the tables of the fleet", _HAS_TABLES):
             with self.database.writing("creating the tables of the fleet") as db:
                 for statement in _TABLES:
                     db.execute(statement)
-        if self._ask("finding the tables of the fleet", _MUST_ADD):
+        if self._query("finding the tables of the fleet", _MUST_ADD):
             with self.database.writing("adding tables to the fleet") as db:
-                for statement in _ADDED_TABLES if db.execute(_MUST_ADD).fetchall() else ():
-                    db.execute(statement)
+                if db.execute(_MUST_ADD).fetchall():  # another process may have added them by now
+                    for statement in _ADDED_TABLES:
+                        db.execute(statement)
         self.holds: Final = holds.Holds(self.database)
 
     def __enter__(self) -> Self:
@@ -201,73 +211,82 @@ class FleetDatabase:
         self.database.close()
 
     def submit(self, run: RunId, by: str, options: Mapping[str, Any]) -> None:
-        """Let the workers continue a run at once; it keeps the options that are not given."""
-        self._do(f"submitting run {run}", _SUBMIT, run, by, json.dumps(options))
+        """Make a run due at once. If it was submitted before, `options` update the stored ones."""
+        self._execute(f"submitting run {run}", _SUBMIT, run, by, json.dumps(options))
 
     def runs(self, now_ms: int) -> Mapping[RunId, FleetRun]:
         """Return all runs that were submitted."""
-        rows = self._ask("listing the runs of the fleet", _LIST, OVER, now_ms)
+        rows = self._query("listing the runs of the fleet", _LIST, OVER, now_ms)
         return {row[0]: FleetRun(*row) for row in rows}
 
     def offer(self, now_ms: int) -> Sequence[RunId]:
-        """Return the runs that are now to be offered to the workers; no one else offers them.
+        """Mark due runs as offered and return them; no other worker offers them meanwhile.
 
         Drills are offered only as workers become free, and one more for each. So the queue stays
-        short, and an incident, which is offered at once, has few runs before it.
+        short, and an incident, which is offered at once, has few runs ahead of it.
         """
-        room = sum(each.slots + 1 for each in self.workers() if not each.drains)
+        room = sum(worker.slots + 1 for worker in self.workers() if not worker.drains)
         with self.database.writing("offering runs to the workers") as db:
             room -= db.execute(_BUSY, (OFFERED_SECONDS,)).fetchall()[0][0]
             due = db.execute(_DUE, (OVER, now_ms, OFFERED_SECONDS)).fetchall()
-            chosen = [run for at, (run, is_incident) in enumerate(due) if is_incident or at < room]
+            chosen = [
+                run
+                for position, (run, is_incident) in enumerate(due)
+                if is_incident or position < room
+            ]
             if chosen:
                 db.execute("UPDATE fleet_runs SET offered = now() WHERE run = ANY(?)", (chosen,))
         return chosen
 
     def claim(self, now_ms: int, most: int, seconds: int, *, also_new: bool) -> Sequence[RunId]:
-        """Return due runs that were offered `seconds` ago, for the caller to drive itself.
+        """Return up to `most` due runs that were offered `seconds` ago, for the caller to drive.
 
         Parameters:
-            also_new: include those that were not offered yet.
+            also_new: include runs that were not offered yet.
         """
         with self.database.writing("taking runs without the broker") as db:
             rows = db.execute(_CLAIM, (OVER, now_ms, seconds, also_new, most)).fetchall()
         return [run for (run,) in rows]
 
-    def take(self, run: RunId, now_ms: int) -> Taken | None:
-        """Return how a run is to be driven; None if it is not the fleet's, or not due."""
-        rows = self._ask(f"reading the options of run {run}", _TAKE, run, OVER, now_ms)
-        return Taken(json.loads(rows[0][0]), *rows[0][1:]) if rows else None
+    def take(self, run: RunId, now_ms: int) -> TakenRun | None:
+        """Return the options and counters of a run; None if it wasn't submitted or isn't due."""
+        rows = self._query(f"reading the options of run {run}", _TAKE, run, OVER, now_ms)
+        return TakenRun(json.loads(rows[0][0]), *rows[0][1:]) if rows else None
 
-    def continued(self, run: RunId, taken: Taken) -> None:
-        """Note that a worker has driven a run until it rested."""
-        self._do(f"leaving run {run}", _CONTINUED, taken.again, taken.heard, run)
+    def continued(self, run: RunId, taken: TakenRun) -> None:
+        """Record that a worker has finished a turn of a run without a problem."""
+        self._execute(f"leaving run {run}", _RECORD_TURN, taken.again, taken.heard, run)
 
     def failed(self, run: RunId, problem: str, worker: str = "") -> None:
-        """Note why a worker could not continue a run; a drill is offered again later and later."""
+        """Record why a worker could not continue a run.
+
+        An incident is offered again after five seconds, any other run after a growing delay.
+        """
         doing = f"noting the problem of run {run}"
         if self.holds.is_writable:  # its tables were added together with this one
-            self._do(doing, _NEW_SPELL, run)
-            self._do(doing, _FAILED_AT, run, worker)
-        self._do(doing, _FAILED, problem, run)
+            self._execute(doing, _FORGET_OLD_FAILURES, run)
+            self._execute(doing, _RECORD_FAILED_WORKER, run, worker)
+        self._execute(doing, _RECORD_FAILURE, problem, run)
 
     def stuck(self) -> Sequence[tuple[RunId, str, str]]:
-        """Return the runs that keep failing: each with the start of that spell, and its problem."""
+        """Return the runs that keep failing, each with when its failures began and its problem."""
         if not self.holds.is_readable:
             return ()
-        workers = [each.name for each in self.workers() if not each.drains]
-        return self._ask("finding runs that no worker can continue", _STUCK, OVER, workers)
+        workers = [worker.name for worker in self.workers() if not worker.drains]
+        return self._query("finding runs that no worker can continue", _STUCK, OVER, workers)
 
     # workers
 
     def seen(self, worker: str, slots: int, version: str, problem: str = "") -> bool:
-        """Note that a worker lives; return whether it was asked to end."""
-        rows = self._ask("noting that this worker lives", _SEEN, worker, slots, version, problem)
+        """Record that a worker is alive; return whether it was asked to end."""
+        rows = self._query(
+            "noting that this worker lives", _MARK_ALIVE, worker, slots, version, problem
+        )
         return bool(rows[0][0])
 
     def gone(self, worker: str) -> None:
-        """Forget a worker, and that it was asked to end."""
-        self._do("forgetting a worker", "DELETE FROM fleet_workers WHERE worker = ?", worker)
+        """Remove a worker's row, including any request for it to end."""
+        self._execute("forgetting a worker", "DELETE FROM fleet_workers WHERE worker = ?", worker)
 
     def workers(self) -> Sequence[Worker]:
         """Return the workers that were seen lately."""
@@ -275,18 +294,18 @@ class FleetDatabase:
             "SELECT worker, slots, version, drains, problem FROM fleet_workers"
             " WHERE seen > now() - make_interval(secs => ?) ORDER BY worker"
         )
-        return [Worker(*row) for row in self._ask("listing the workers", sql, ALIVE_SECONDS)]
+        return [Worker(*row) for row in self._query("listing the workers", sql, ALIVE_SECONDS)]
 
     def drain(self, workers: Sequence[str]) -> None:
         """Tell workers to end."""
         sql = "UPDATE fleet_workers SET drains = true WHERE worker = ANY(?)"
-        self._do("draining workers", sql, [*workers])
+        self._execute("draining workers", sql, [*workers])
 
-    def _ask(self, doing: str, sql: str, *values: object) -> Sequence[Any]:
+    def _query(self, doing: str, sql: str, *values: object) -> Sequence[Any]:
         with self.database.reading(doing) as db:
             return db.execute(sql, values).fetchall()
 
-    def _do(self, doing: str, sql: str, *values: object) -> None:
-        """Execute a statement, which is a commit of its own."""
+    def _execute(self, doing: str, sql: str, *values: object) -> None:
+        """Execute a statement in a transaction of its own."""
         with self.database.reading(doing) as db:
             db.execute(sql, values)

@@ -1,4 +1,4 @@
-"""Open the fleet's tables in the home's database, and check or drain its workers."""
+"""Open the fleet's tables in the database of the journals, and check or drain its workers."""
 
 from __future__ import annotations
 
@@ -50,15 +50,15 @@ def drain(home: Home, workers: Sequence[str] | None) -> list[str]:
         workers: None for all.
 
     Raises:
-        InputError: one of them is not running; none was drained.
+        InputError: a named worker is not running; none was drained.
     """
     with open_fleet(home) as fleet:
-        known = [worker.name for worker in fleet.workers()]
-        if unknown := [name for name in workers or () if name not in known]:
+        running = [worker.name for worker in fleet.workers()]
+        if unknown := [name for name in workers or () if name not in running]:
             raise InputError(
                 f"there is no worker {unknown[0]}; none was drained",
                 hint="drengine fleet status   # lists them",
             )
-        drained = known if workers is None else [*workers]
+        drained = running if workers is None else [*workers]
         fleet.drain(drained)
     return drained

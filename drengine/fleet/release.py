@@ -1,4 +1,4 @@
-"""Hold and release the runs and campaigns of a fleet on a person's word."""
+"""Hold and release the runs and campaigns of a fleet at a person's request."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def hold_all(home: Home, reason: str) -> list[str]:
     """Hold all open runs and campaigns; return their names."""
     with open_fleet(home) as fleet:
         fleet.holds.detect(home.folder)
-        fleet.holds.hold(f"requested by {home.user}: {_checked(reason)}")
+        fleet.holds.hold(f"requested by {home.user}: {_require_reason(reason)}")
         return [*open_holds(fleet, home.clock().now_ms())]
 
 
@@ -23,16 +23,16 @@ def release(home: Home, names: Sequence[str], by: str, reason: str) -> list[str]
     """Release the named runs and campaigns, or all if none is named; return their names.
 
     Raises:
-        InputError: one of them is not held, or the reason is empty.
-        GuardError: the hold began only now, so the caller may not have seen what it covers.
+        InputError: a named run or campaign is not held, or the reason is empty.
+        GuardError: a hold began during this call, so the caller may not have seen what it covers.
     """
     with open_fleet(home) as fleet:
         before = fleet.holds.active()
-        fleet.holds.detect(home.folder)  # or the first worker would hold them again
+        fleet.holds.detect(home.folder)  # otherwise the first worker would hold them again
         held = fleet.holds.active()
-        if new := [hold for name, hold in held.items() if hold != before.get(name)]:
+        if new_holds := [hold for name, hold in held.items() if hold != before.get(name)]:
             raise GuardError(
-                f"a new hold was just recorded ({new[0].why}); nothing was released",
+                f"a new hold was just recorded ({new_holds[0].why}); nothing was released",
                 hint=f"{ADVICE}\ndrengine fleet status   # check the list, then release again",
             )
         chosen = [name.strip().lower() for name in names] or [*held]
@@ -43,11 +43,11 @@ def release(home: Home, names: Sequence[str], by: str, reason: str) -> list[str]
             )
         account = f"operator:{home.user}"
         who = f"{by.strip()} ({account})" if by.strip() else account
-        fleet.holds.release(chosen, who, _checked(reason))
+        fleet.holds.release(chosen, who, _require_reason(reason))
     return chosen
 
 
-def _checked(reason: str) -> str:
+def _require_reason(reason: str) -> str:
     if not reason.strip():
         raise InputError("--reason is empty; nothing was changed", hint="Say why, for the record.")
     return reason.strip()

@@ -1,7 +1,7 @@
 """Read a campaign, and decide which of its drills begin now.
 
-A campaign holds the same drill for many HSMs, in waves. Each drill has an id of its own, so that
-several schedulers start it once.
+A campaign runs the same drill for many HSMs, in waves. Each drill has a unique id, so that it is
+started only once, even with several schedulers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from drengine.runbook.yaml import Path, parse_yaml
 
 MOST_HSMS: Final = 1000
 _LONGEST_NAME: Final = 60
-_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _KEYS: Final[Mapping[str, type]] = {
     "apiVersion": str,
     "kind": str,
@@ -40,26 +40,28 @@ _KEYS: Final[Mapping[str, type]] = {
     "inputs": dict,
     "hsms": list,
 }
-_NEEDED: Final = ("apiVersion", "kind", "name", "runbook", "class", "from", "until", "hsms")
+_REQUIRED_KEYS: Final = ("apiVersion", "kind", "name", "runbook", "class", "from", "until", "hsms")
 _HSM_KEYS: Final[Mapping[str, type]] = {
     "name": str,
     "wave": int,
     "subscription": str,
     "inputs": dict,
 }
-_KINDS: Final[Mapping[type, str]] = {
+_TYPE_NAMES: Final[Mapping[type, str]] = {
     str: "a text: put it in quotes",
     int: "a whole number",
     dict: "names with values",
     list: "a list",
 }
-_FORMAT: Final = "drengine explain fleet   # shows a campaign; plans go to 'drengine fleet submit'"
+_FORMAT_HINT: Final = (
+    "drengine explain fleet   # shows a campaign; plans go to 'drengine fleet submit'"
+)
 _CLASSES: Final = (str(RunClass.DRILL), str(RunClass.ROUTINE), str(RunClass.TABLETOP))
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
-    """An HSM of a campaign, with inputs of its own; without a subscription it has the workers'."""
+class CampaignHsm:
+    """An HSM of a campaign, with its own inputs. Without a subscription, the workers' is used."""
 
     name: str
     wave: int
@@ -72,7 +74,7 @@ class Drill:
     """One drill of a campaign.
 
     Attributes:
-        number: counts from 0 where a drill is repeated.
+        number: the round, from 0; a campaign with `every` has several.
         has_ended: whether it needs no more work.
         has_failed: whether it could not begin, has stopped, or ended without doing its job.
     """
@@ -85,25 +87,25 @@ class Drill:
 
     @property
     def id(self) -> str:
-        """What all schedulers call it."""
+        """The id of the drill, which is the same for all schedulers."""
         return f"{self.campaign}/{self.hsm}/{self.number}"
 
     @property
     def is_at_work(self) -> bool:
-        """Whether it continues without a repair: others wait for such a drill."""
+        """Whether the drill is in progress and needs no repair. Later drills wait for it."""
         return not (self.has_ended or self.has_failed)
 
 
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """A campaign as its file says it.
+    """A campaign, as its file describes it.
 
     Attributes:
-        hours: the first hour of a day, in UTC, in which drills begin, and the first one in which
-            they no longer do; the second may be that of the next day.
-        every_ms: after that time each drill is due again; 0 to hold it once.
-        canary: so many drills begin alone, and must end well before the others begin.
-        approvers, notify: what `run` takes with these options; empty for none.
+        hours: the hour of the day (UTC) from which drills begin, and the hour from which they no
+            longer do; the second may be on the next day.
+        every_ms: the time after which each drill is due again; 0 to run it once.
+        canary: how many drills begin first; they must succeed before the others begin.
+        approvers, notify: as the options of `run` with these names; empty for none.
     """
 
     name: str
@@ -111,7 +113,7 @@ class Campaign:
     run_class: RunClass
     from_ms: int
     until_ms: int
-    members: Sequence[Member]
+    members: Sequence[CampaignHsm]
     hours: tuple[int, int] = (0, 24)
     every_ms: int = 0
     at_once: int = 1
@@ -123,13 +125,16 @@ class Campaign:
 
     def is_open(self, now_ms: int) -> bool:
         """Whether drills may begin now."""
+        if not self.from_ms <= now_ms < self.until_ms:
+            return False
         hour = now_ms % DAY_MS // HOUR_MS
         first, end = self.hours
-        is_time = first <= hour < end if first < end else not end <= hour < first
-        return self.from_ms <= now_ms < self.until_ms and is_time
+        if first < end:
+            return first <= hour < end
+        return hour >= first or hour < end  # the hours span midnight
 
     def number_at(self, now_ms: int) -> int:
-        """Return the number of the round at a time; after the end that of the last one."""
+        """Return the number of the round at a time; after the campaign's end, of its last round."""
         passed_ms = max(min(now_ms, self.until_ms - 1) - self.from_ms, 0)
         return passed_ms // self.every_ms if self.every_ms else 0
 
@@ -140,17 +145,22 @@ class Campaign:
     def has_time(self, number: int, since_ms: int) -> bool:
         """Whether drills of a round could begin at any time from `since_ms` on."""
         begin_ms = max(self.begin_of(number), since_ms)
-        end_ms = min(self.begin_of(number + 1) if self.every_ms else self.until_ms, self.until_ms)
-        first_ms = begin_ms - begin_ms % HOUR_MS + HOUR_MS
-        hours = range(first_ms, min(end_ms, first_ms + DAY_MS), HOUR_MS)
-        return begin_ms < end_ms and any(map(self.is_open, (begin_ms, *hours)))
+        end_ms = self.until_ms
+        if self.every_ms:
+            end_ms = min(self.begin_of(number + 1), end_ms)
+        if begin_ms >= end_ms:
+            return False
+        next_hour_ms = begin_ms - begin_ms % HOUR_MS + HOUR_MS
+        full_hours = range(next_hour_ms, min(end_ms, next_hour_ms + DAY_MS), HOUR_MS)
+        return any(map(self.is_open, (begin_ms, *full_hours)))
 
     def held_back(self, begun: Sequence[Drill], now_ms: int) -> str:
-        """Return which failures keep the other drills of this round from beginning, if any do."""
+        """Return which failures block the other drills of this round; empty if none do."""
         number = self.number_at(now_ms)
-        failed = [each.hsm for each in begun if each.number == number and each.has_failed]
-        if canaries := [each.name for each in self._order[: self.canary] if each.name in failed]:
-            return f"{canaries[0]}, which goes first, has failed"
+        failed = [drill.hsm for drill in begun if drill.number == number and drill.has_failed]
+        for canary in self._members_by_wave[: self.canary]:
+            if canary.name in failed:
+                return f"{canary.name}, which goes first, has failed"
         if len(failed) >= self.stop_after_failures:
             return f"{', '.join(failed)} failed (stop_after_failures: {self.stop_after_failures})"
         return ""
@@ -159,23 +169,28 @@ class Campaign:
         """Return the drills that begin now.
 
         Parameters:
-            begun: those of this round, and those of earlier ones that have not ended.
+            begun: the drills of this round, and those of earlier rounds that have not ended.
         """
         if not self.is_open(now_ms) or self.held_back(begun, now_ms):
             return []
         number = self.number_at(now_ms)
-        known = {drill.hsm for drill in begun if drill.number == number}
+        in_round = {drill.hsm for drill in begun if drill.number == number}
         at_work = [drill.hsm for drill in begun if drill.is_at_work]
-        left = [each for each in self._order if each.name not in known or each.name in at_work]
-        left = [each for each in left if each in self._order[: self.canary]] or left
-        return [
-            Drill(self.name, each.name, number)
-            for each in left
-            if each.wave == left[0].wave and each.name not in at_work
-        ][: max(self.at_once - len(at_work), 0)]
+        unfinished = [
+            hsm for hsm in self._members_by_wave if hsm.name not in in_round or hsm.name in at_work
+        ]
+        if not unfinished:
+            return []
+        # The canaries finish before any other HSM begins, and each wave before the next.
+        canaries = self._members_by_wave[: self.canary]
+        candidates = [hsm for hsm in unfinished if hsm in canaries] or unfinished
+        wave = candidates[0].wave
+        ready = [hsm for hsm in candidates if hsm.wave == wave and hsm.name not in at_work]
+        room = max(self.at_once - len(at_work), 0)
+        return [Drill(self.name, hsm.name, number) for hsm in ready[:room]]
 
     @property
-    def _order(self) -> list[Member]:
+    def _members_by_wave(self) -> list[CampaignHsm]:
         return sorted(self.members, key=lambda member: member.wave)
 
 
@@ -183,31 +198,31 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
     """Return the campaign that a file describes.
 
     Raises:
-        RunbookError: the first problem from the top.
+        RunbookError: the file is invalid; the error is the first problem in it.
     """
     problems = Problems(parse_yaml(text, file))
     doc: Any = problems.tree.value
     if not isinstance(doc, dict):
         problems.add((), "expected a campaign: names with values")
     else:
-        _check(problems, doc)
+        _check_campaign(problems, doc)
     for error in problems.in_order():
         raise error
-    hours = _hours(doc)
+    hours = _read_hours(doc)
     campaign = Campaign(
         name=doc["name"],
         runbook=doc["runbook"],
         run_class=RunClass(doc["class"].lower()),
-        from_ms=_time_ms(doc, "from"),
-        until_ms=_time_ms(doc, "until"),
+        from_ms=_read_time_ms(doc, "from"),
+        until_ms=_read_time_ms(doc, "until"),
         members=[
-            Member(
-                each["name"],
-                each.get("wave", 1),
-                each.get("inputs", {}),
-                each.get("subscription", "").strip().lower(),
+            CampaignHsm(
+                hsm["name"],
+                hsm.get("wave", 1),
+                hsm.get("inputs", {}),
+                hsm.get("subscription", "").strip().lower(),
             )
-            for each in doc["hsms"]
+            for hsm in doc["hsms"]
         ],
         hours=(hours[0], hours[1]),
         every_ms=parse_duration(doc["every"]) if "every" in doc else 0,
@@ -225,24 +240,26 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
     return campaign
 
 
-def _hours(doc: Mapping[str, Any]) -> list[Any]:
-    """Return the hours as numbers; YAML takes 06 for a text."""
-    given = doc.get("hours", [0, 24])
-    return [int(each) if isinstance(each, str) and each.isdecimal() else each for each in given]
+def _read_hours(doc: Mapping[str, Any]) -> list[Any]:
+    """Return the hours, with strings of digits converted: YAML reads 06 as a string."""
+    hours = doc.get("hours", [0, 24])
+    return [int(hour) if isinstance(hour, str) and hour.isdecimal() else hour for hour in hours]
 
 
-def _time_ms(doc: Mapping[str, Any], name: str) -> int:
-    """Return the time of `from` or `until`; a day alone is part of the campaign, in UTC."""
-    if _DAY.fullmatch(text := doc[name].strip()):
-        return typed_ms(f"{text}T00:00:00Z") + (DAY_MS if name == "until" else 0)
+def _read_time_ms(doc: Mapping[str, Any], name: str) -> int:
+    """Return the time of `from` or `until`. A date without a time includes that whole UTC day."""
+    text = doc[name].strip()
+    if _DATE.fullmatch(text):
+        midnight_ms = typed_ms(f"{text}T00:00:00Z")
+        return midnight_ms + DAY_MS if name == "until" else midnight_ms
     return typed_ms(text)
 
 
-def _check(problems: Problems, doc: Mapping[str, Any]) -> None:
+def _check_campaign(problems: Problems, doc: Mapping[str, Any]) -> None:
     if doc.get("kind") != "Campaign":
-        problems.add((), "not a campaign: it has no 'kind: Campaign'", hint=_FORMAT)
+        problems.add((), "not a campaign: it has no 'kind: Campaign'", hint=_FORMAT_HINT)
         return
-    _check_keys(problems, (), doc, _KEYS, _NEEDED)
+    _check_keys(problems, (), doc, _KEYS, _REQUIRED_KEYS)
     if problems:
         return
     if doc["apiVersion"] != "drengine/v1":
@@ -250,10 +267,10 @@ def _check(problems: Problems, doc: Mapping[str, Any]) -> None:
     if not STEP_ID.fullmatch(doc["name"]):
         problems.add(("name",), "expected a short name of small letters, digits and hyphens")
     if doc["class"].lower() not in _CLASSES:
-        found = shown(doc["class"])
+        quoted = shown(doc["class"])
         problems.add(
             ("class",),
-            f"a campaign starts drills and tabletops or routine runs, but not the class {found}",
+            f"a campaign starts drills and tabletops or routine runs, but not the class {quoted}",
         )
     _check_times(problems, doc)
     _check_hsms(problems, doc["hsms"])
@@ -263,59 +280,67 @@ def _check_hsms(problems: Problems, hsms: Sequence[Any]) -> None:
     if not 0 < len(hsms) <= MOST_HSMS:
         problems.add(("hsms",), f"a campaign has 1 to {MOST_HSMS} HSMs")
         return
-    seen: dict[tuple[str, object], str] = {}
-    for index, each in enumerate(hsms):
+    listed_by: dict[tuple[str, str], str] = {}
+    for index, hsm in enumerate(hsms):
         path = ("hsms", index)
-        if not isinstance(each, dict):
+        if not isinstance(hsm, dict):
             problems.add(path, "expected an HSM: name, and its own inputs")
             continue
-        _check_keys(problems, path, each, _HSM_KEYS, ("name",))
-        name, inputs = str(each.get("name")), each.get("inputs")
+        _check_keys(problems, path, hsm, _HSM_KEYS, ("name",))
+        name = str(hsm.get("name"))
         if not (name.strip() and name.isprintable() and len(name) <= _LONGEST_NAME):
             problems.add((*path, "name"), f"expected one line of 1 to {_LONGEST_NAME} characters")
-        if "subscription" in each and not GUID.fullmatch(str(each["subscription"]).strip()):
+        if "subscription" in hsm and not GUID.fullmatch(str(hsm["subscription"]).strip()):
             problems.add((*path, "subscription"), "expected its id: az account show --query id")
-        inputs = inputs if isinstance(inputs, dict) else {}
-        own = {"name": name, **{key: inputs.get(key) for key in ("source_hsm", "target_hsm")}}
-        for key, value in own.items():
-            if value and (other := seen.get((key, str(value).casefold()))):
+        inputs = hsm.get("inputs")
+        if not isinstance(inputs, dict):
+            inputs = {}
+        must_be_unique = {
+            "name": name,
+            "source_hsm": inputs.get("source_hsm"),
+            "target_hsm": inputs.get("target_hsm"),
+        }
+        for key, value in must_be_unique.items():
+            identity = (key, str(value).casefold())
+            other = listed_by.get(identity)
+            if value and other:
                 problems.add(path, f"{shown(str(value))} is listed twice: see {other}")
-            seen[key, str(value).casefold()] = shown(name)
+            listed_by[identity] = shown(name)
 
 
 def _check_keys(
     problems: Problems,
     path: Path,
     doc: Mapping[str, Any],
-    known: Mapping[str, type],
-    needed: Sequence[str],
+    key_types: Mapping[str, type],
+    required: Sequence[str],
 ) -> None:
-    for name in needed:
+    for name in required:
         if name not in doc:
             problems.add(path, f"'{name}' is missing")
     for name, value in doc.items():
-        kind = known.get(name)
+        kind = key_types.get(name)
         if kind is None:
-            why = f"unknown key {shown(name)}{did_you_mean(name, known)}"
+            why = f"unknown key {shown(name)}{did_you_mean(name, key_types)}"
             problems.add((*path, name), why, at_key=True)
         elif type(value) is not kind:
-            problems.add((*path, name), f"'{name}' must be {_KINDS[kind]}")
-        elif isinstance(value, int) and value < (least := int(name != "canary")):
-            problems.add((*path, name), f"'{name}' must be {_KINDS[kind]} from {least}")
+            problems.add((*path, name), f"'{name}' must be {_TYPE_NAMES[kind]}")
+        elif isinstance(value, int):
+            least = 0 if name == "canary" else 1
+            if value < least:
+                problems.add((*path, name), f"'{name}' must be {_TYPE_NAMES[kind]} from {least}")
 
 
 def _check_times(problems: Problems, doc: Mapping[str, Any]) -> None:
     times = []
     for name in ("from", "until"):
         try:
-            times.append(_time_ms(doc, name))
+            times.append(_read_time_ms(doc, name))
         except ValueError as error:
             problems.add((name,), f"{error}")
     if len(times) == len(("from", "until")) and times[0] >= times[1]:
         problems.add(("until",), "the campaign ends before it begins")
-    hours = _hours(doc)
-    fits = len(hours) == len((0, 24)) and all(type(each) is int for each in hours)
-    if not fits or hours[0] not in range(24) or hours[1] not in range(25) or hours[0] == hours[1]:
+    if not _is_hour_range(_read_hours(doc)):
         problems.add(("hours",), "expected two hours of a day in UTC, such as [6, 18] or [22, 4]")
     if "every" in doc:
         try:
@@ -323,3 +348,10 @@ def _check_times(problems: Problems, doc: Mapping[str, Any]) -> None:
                 problems.add(("every",), "a drill is repeated after an hour at the earliest")
         except ValueError:
             problems.add(("every",), "expected a duration such as 12h, 1d or 90d")
+
+
+def _is_hour_range(hours: Sequence[Any]) -> bool:
+    if [type(hour) for hour in hours] != [int, int]:
+        return False
+    first, end = hours
+    return first in range(24) and end in range(25) and first != end

@@ -25,7 +25,8 @@ class Slots:
     """
 
     def __init__(self, count: int, work: Callable[[str], None]) -> None:
-        self.count, self._work = count, work
+        self.count = count
+        self._work = work
         self._locks = tempfile.TemporaryFile()  # noqa: SIM115 - open as long as the worker lives
         self._is_closed = mmap.mmap(-1, 1)
         self._names, self._sender = billiard.Pipe(duplex=False)
@@ -35,7 +36,7 @@ class Slots:
     def run(self, name: str) -> None:
         """Wait for a slot, and work on a run or drill in this process."""
         while not self.is_closed():
-            if any(map(self._lock, range(self.count))):
+            if any(map(self._try_lock, range(self.count))):
                 try:
                     self._work(name)
                 finally:
@@ -48,12 +49,12 @@ class Slots:
         self._sender.send(name)
 
     def can_start(self) -> bool:
-        """Whether `start` works."""
+        """Whether the worker isn't shutting down, and the process behind `start` is alive."""
         return not self.is_closed() and bool(self._starter.is_alive())
 
     def free(self) -> int:
         """Return how many slots `start` can use now."""
-        free = sum(map(self._lock, range(self.count)))
+        free = sum(map(self._try_lock, range(self.count)))
         fcntl.lockf(self._locks, fcntl.LOCK_UN)
         return free if self.can_start() else 0
 
@@ -62,7 +63,7 @@ class Slots:
         return bool(self._is_closed[0])
 
     def close(self, **_: object) -> None:
-        """Start nothing more, and ask processes to leave their runs; idle ones ignore it."""
+        """Start no more work, and ask child processes to leave their runs; idle ones ignore it."""
         self._is_closed[0] = 1
         for process in billiard.active_children():
             with suppress(ProcessLookupError):
@@ -73,17 +74,18 @@ class Slots:
         self._is_closed[0] = 1
         self._starter.join()
 
-    def _lock(self, slot: int) -> bool:
+    def _try_lock(self, slot: int) -> bool:
         try:
             fcntl.lockf(self._locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, slot)
         except (BlockingIOError, PermissionError):
             return False
         return True
 
-    def _serve(self, worker: int) -> None:
+    def _serve(self, worker_pid: int) -> None:
+        """Fork a process for each name from `start`, until the worker shuts down or dies."""
         signal.signal(signal.SIGINT, signal.SIG_IGN)
-        while not self.is_closed() and os.getppid() == worker:
-            billiard.active_children()  # collects those that have ended
+        while not self.is_closed() and os.getppid() == worker_pid:
+            billiard.active_children()  # reaps the children that have exited
             if self._names.poll(_POLL_SECONDS):
                 billiard.Process(target=self.run, args=(self._names.recv(),)).start()
         self.close()

@@ -53,10 +53,13 @@ def submit(
     with open_fleet(home) as fleet, home.open() as store:
         plans = []
         for argument in arguments:
-            plans.append(plan := _plan_of(store, argument, find))
+            plan = _load_plan(store, argument, find)
+            plans.append(plan)
             fleet.holds.refuse(home.folder, plan.run_id, reporter)
             check_plan(home, store, plan, reporter)
-        _warn([plan for plan in plans if not store.exists(plan.run_id)], outputs, reporter)
+        _warn_about_hosts(
+            [plan for plan in plans if not store.exists(plan.run_id)], outputs, reporter
+        )
         for plan in plans:
             state = fold(store.read(plan.run_id)) if store.exists(plan.run_id) else None
             if state and state.status.is_over:
@@ -80,27 +83,31 @@ def warn_of_addresses(file: Path | None, reporter: Reporter) -> None:
         reporter.notice(f"⚠ {problem.rstrip('.')}. Check this on the workers' hosts, too.")
 
 
-def _warn(new: Sequence[Plan], outputs: Outputs, reporter: Reporter) -> None:
+def _warn_about_hosts(new_plans: Sequence[Plan], outputs: Outputs, reporter: Reporter) -> None:
     """Warn of what may not work on the workers' hosts; none of it stops a submit."""
     warn_of_addresses(outputs.notify, reporter)
     if any(
         plan.run_class is RunClass.INCIDENT and not plan.root.inputs.get("admins", True)
-        for plan in new
+        for plan in new_plans
     ):
         reporter.notice(
             "⚠ Without the input admins, the workers are the new HSM's only initial administrator."
         )
-    if new:
+    if new_plans:
         reporter.notice(
             "Workers act as their own Azure principal. Planning checked the planner's permissions."
         )
-    listed = (plan.root.inputs.get("operator_addresses") for plan in new)
-    for text in sorted({", ".join(one) for one in listed if one and isinstance(one, list)}):
+    address_lists = set()
+    for plan in new_plans:
+        addresses = plan.root.inputs.get("operator_addresses")
+        if addresses and isinstance(addresses, list):
+            address_lists.add(", ".join(addresses))
+    for text in sorted(address_lists):
         reporter.notice(f"⚠ The new HSM's firewall allows {text}. This must include every worker.")
 
 
-def _plan_of(store: JournalStore, argument: str, find: FindRun) -> Plan:
-    """Return the plan in a file, or the plan of a run."""
+def _load_plan(store: JournalStore, argument: str, find: FindRun) -> Plan:
+    """Return the plan in a file, or the stored plan of a run; a child run is refused."""
     if not Path(argument).exists() and argument.startswith(("r-", "@")):
         run = find(store, argument)
         if "/" in run:
@@ -134,9 +141,11 @@ def submit_plan(
     )
     run = create(home, store, plan, sign_in, outputs, replace(start, begun_by=names), reporter)
     add_starters(store, run, names)
-    stored: dict[str, Any] = {"tsa": outputs.tsa} if outputs.tsa else {}
+    options: dict[str, Any] = {}
+    if outputs.tsa:
+        options["tsa"] = outputs.tsa
     if outputs.copy_to or outputs.no_copy:
-        copy_to = outputs.copy_to and str(outputs.copy_to.absolute())
-        stored |= {"copy_to": copy_to, "no_copy": outputs.no_copy}
+        options["copy_to"] = str(outputs.copy_to.absolute()) if outputs.copy_to else None
+        options["no_copy"] = outputs.no_copy
     store.put_document(run, WORKERS, {})
-    fleet.submit(run, start.initiator or f"operator:{home.user}", stored)
+    fleet.submit(run, start.initiator or f"operator:{home.user}", options)

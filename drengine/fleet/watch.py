@@ -1,6 +1,6 @@
-"""The threads of a worker: find due runs, publish them, notify, and send the heartbeat.
+"""Run a worker's threads, which offer due runs, queue and send alerts, and send the heartbeat.
 
-Each has a thread of its own, so that a broker or receiver that hangs delays nothing else.
+Each job has a thread of its own, so that a broker or receiver that hangs delays nothing else.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CHECK_SECONDS: Final = 2.0
 """How often a worker checks for runs that are due."""
 
 _UNDELIVERED_SECONDS: Final = 15
-"""An idle worker then takes an offered run itself, before a busy one offers it again."""
+"""After this time an idle worker takes an offered run itself, before it is offered again."""
 
 _REPEAT_SECONDS: Final = 3600
 PROBE: Final = "r-none"
@@ -47,39 +47,44 @@ PROBE: Final = "r-none"
 
 
 class Watch:
-    """What a worker does besides driving runs.
+    """The threads that do a worker's jobs other than driving runs.
 
     Parameters:
         publish: sends the id of a run or drill to the broker.
     """
 
     def __init__(self, setup: WorkerSetup, slots: Slots, publish: Callable[[str], None]) -> None:
-        self._setup, self._home, self._slots, self._send = setup, setup.home, slots, publish
+        self._setup = setup
+        self._home = setup.home
+        self._slots = slots
+        self._send = publish
         self._outgoing: SimpleQueue[str] = SimpleQueue()
         self._broker_problem = ""
         self._was_free = 0
         self._checked_at = -math.inf
         self._warned_at: dict[str, float] = {}
-        self._has_checked, self._ending = threading.Event(), threading.Event()
+        self._has_checked = threading.Event()
+        self._ending = threading.Event()
 
     def begin(self) -> None:
         """Start the threads."""
-        name, count = self._home.worker, self._slots.count
+        name = self._home.worker
+        count = self._slots.count
         self._setup.reporter.notice(f"Worker {name} drives up to {count} runs at once.")
         jobs = [
-            (self._watch, 10, "No runs are offered now"),
+            (self._poll_database, 10, "No runs are offered now"),
             (self._publish, 5, "The broker can't be reached, so runs are driven without it"),
             (self._notify, 5, "No notifications are sent now"),
         ]
         if self._setup.heartbeat:
-            jobs.append((self._beat, 60, "No heartbeat was sent"))
+            jobs.append((self._send_heartbeat, 60, "No heartbeat was sent"))
         if candidate_kits(self._home, KitOptions()):
-            jobs.append((self._watch_check, 900, "The daily check isn't watched now"))
+            jobs.append((self._warn_of_overdue_checks, 900, "The daily check isn't watched now"))
         for job in jobs:
             threading.Thread(target=self._repeat, args=job, name="fleet", daemon=True).start()
 
     def end(self) -> None:
-        """Stop, and note that this worker has ended."""
+        """Stop the threads, and remove this worker from the fleet's table."""
         self._ending.set()
         with suppress(DrError), open_fleet(self._home) as fleet:
             fleet.gone(self._home.worker)
@@ -93,18 +98,20 @@ class Watch:
             self._ending.wait(seconds)
 
     def _warn(self, text: str, repeat_seconds: float = _REPEAT_SECONDS) -> None:
+        """Log a warning, unless the same text was logged within `repeat_seconds`."""
         if time.monotonic() - self._warned_at.get(text, -math.inf) > repeat_seconds:
             self._warned_at[text] = time.monotonic()
             self._setup.reporter.notice(text)
 
-    def _watch(self) -> None:
+    def _poll_database(self) -> None:
+        """Report that this worker is alive and hand out due work, until it ends or is drained."""
         home = self._home
         with open_fleet(home) as fleet, home.open() as store:
             while not self._ending.is_set():
-                if limit := fleet.holds.detect(home.folder):
-                    limit = f"A restore of the database may go unnoticed: {limit}."
-                    self._warn(limit)
-                problem = self._broker_problem or limit
+                if limitation := fleet.holds.detect(home.folder):
+                    limitation = f"A restore of the database may go unnoticed: {limitation}."
+                    self._warn(limitation)
+                problem = self._broker_problem or limitation
                 if fleet.seen(home.worker, self._slots.count, __version__, problem):
                     os.kill(os.getpid(), signal.SIGTERM)
                     return
@@ -112,29 +119,34 @@ class Watch:
                 note_results(fleet, store)
                 self._checked_at = time.monotonic()
                 self._has_checked.set()
-                # Not all workers at the same time.
+                # The jitter keeps the workers from all polling at the same time.
                 self._ending.wait(CHECK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - no secret
 
     def _hand_out(self, fleet: FleetDatabase) -> None:
-        now_ms, is_down = self._home.clock().now_ms(), bool(self._broker_problem)
+        """Begin the due drills, fill this worker's idle slots, and offer the rest to the broker."""
+        now_ms = self._home.clock().now_ms()
+        is_broker_down = bool(self._broker_problem)
         held = open_holds(fleet, now_ms)
-        for why in {each.why for each in held.values()}:
+        for why in {hold.why for hold in held.values()}:
             self._warn(f"Runs and campaigns are held ({why}). Next: drengine fleet status")
         drills = fleet.campaigns.begin(now_ms, [*held])
         # A slot that is free only between two messages is not idle.
         free = self._slots.free()
-        idle, self._was_free = min(free, self._was_free), free
+        idle = min(free, self._was_free)
+        self._was_free = free
         if idle:
-            runs = fleet.claim(now_ms, idle, _UNDELIVERED_SECONDS, also_new=is_down)
-            waiting = fleet.campaigns.undelivered(0 if is_down else _UNDELIVERED_SECONDS, [*held])
-            for name in [*runs, *waiting][:idle]:
+            runs = fleet.claim(now_ms, idle, _UNDELIVERED_SECONDS, also_new=is_broker_down)
+            seconds = 0 if is_broker_down else _UNDELIVERED_SECONDS
+            waiting_drills = fleet.campaigns.undelivered(seconds, [*held])
+            for name in [*runs, *waiting_drills][:idle]:
                 self._slots.start(name)
                 self._was_free -= 1
-        if not is_down:
+        if not is_broker_down:
             for name in (*fleet.offer(now_ms), *drills):
                 self._outgoing.put(name)
 
     def _publish(self) -> None:
+        """Send the offered ids to the broker until it fails, and then remember the problem."""
         try:
             self._send(PROBE)
             self._broker_problem = ""
@@ -155,11 +167,12 @@ class Watch:
                 finally:
                     send_due(home, store, self._setup.reporter)
 
-    def _watch_check(self) -> None:
+    def _warn_of_overdue_checks(self) -> None:
         for line in estate_status(self._home, KitOptions(), only_queues=True).overdue_checks:
             self._warn(line)
 
-    def _beat(self) -> None:
+    def _send_heartbeat(self) -> None:
+        """Send the heartbeat if this worker can do its job; raise DrError if it can't."""
         self._has_checked.wait(ALIVE_SECONDS)
         run_in_loop(self._sign_in())  # an idle worker wouldn't notice an expired credential
         if time.monotonic() - self._checked_at > ALIVE_SECONDS:

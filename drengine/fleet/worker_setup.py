@@ -17,11 +17,11 @@ class WorkerSetup:
     """The settings of a worker, which its processes inherit.
 
     Parameters:
-        home: its `worker` is the worker's name.
-        auth: how this host signs in; None for the way in which each run was submitted.
+        home: the state directory; its `worker` is the worker's name.
+        auth: how this host signs in; None to sign in as each run was submitted.
         reporter: writes the worker's log.
         new_stop: yields the `Stop` for one turn. A worker that shuts down sends SIGINT to its
-            processes, and this turns that signal into a request.
+            processes, and the `Stop` turns that signal into a request to leave the run.
         heartbeat: the URL to call each minute, or a reference to it; empty for none.
     """
 

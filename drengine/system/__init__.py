@@ -1,4 +1,7 @@
-"""What differs between Linux and Windows: opening, locking and protecting files, and input."""
+"""Hide the differences between Linux and Windows in opening, locking and protecting files.
+
+The same goes for standard input and for the setup of a process.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ FOLDER_MODE: Final = 0o777 if IS_WINDOWS else 0o700
 """On Windows a folder inherits its ACL: with 0o700, one elevated run would lock the user out."""
 
 CARRIED_MODE: Final = 0o644 if IS_WINDOWS else 0o600
-"""For a file that is handed over: an owner-only ACL would follow it to a share or an NTFS stick."""
+"""For a file that is passed on: an owner-only ACL would follow it to a share or an NTFS stick."""
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
 _FAT: Final = ("vfat", "msdos", "exfat")
@@ -49,20 +52,20 @@ _NO_PERMISSIONS: Final = Exposure(
     "Move it to a drive that stores permissions.",
     has_permissions=False,
 )
-_RENEW: Final = "   # if others could read it, make a new one"
+_RENEW_COMMENT: Final = "   # if others could read it, make a new one"
 
 
 def exposure(descriptor: int, path: Path) -> Exposure | None:
-    """Check the permissions of an open file; None if only its owner and administrators have any."""
+    """Return why others can read an open file; None if only its owner and administrators can."""
     if IS_WINDOWS:
         return _acl_exposure(descriptor, path)
-    found = os.fstat(descriptor)
-    if not found.st_mode & 0o077:
+    status = os.fstat(descriptor)
+    if not status.st_mode & 0o077:
         return None
-    if _is_fat(found.st_dev):
+    if _is_fat(status.st_dev):
         return _NO_PERMISSIONS
-    reason = f"mode {stat.S_IMODE(found.st_mode):04o}, expected 0600"
-    return Exposure(reason, command("chmod 600 {}", path) + _RENEW)
+    reason = f"mode {stat.S_IMODE(status.st_mode):04o}, expected 0600"
+    return Exposure(reason, command("chmod 600 {}", path) + _RENEW_COMMENT)
 
 
 def _acl_exposure(descriptor: int, path: Path) -> Exposure | None:
@@ -71,7 +74,7 @@ def _acl_exposure(descriptor: int, path: Path) -> Exposure | None:
     user = windows.user_sid()
     # /reset removes the entries that were added, /inheritance:r those of the folder.
     grant = command("icacls {} /inheritance:r /grant:r {}", path, f"*{user}:F")
-    remedy = and_then(command("icacls {} /reset", path), grant) + _RENEW
+    remedy = and_then(command("icacls {} /reset", path), grant) + _RENEW_COMMENT
     try:
         others = windows.others_in(windows.acl_of(descriptor), user)
     except OSError as error:
@@ -88,7 +91,7 @@ def _is_fat(device: int) -> bool:
 
 
 def stays_below(name: str) -> bool:
-    """Return whether a relative name with slashes can only mean a file below its folder."""
+    """Return whether a relative path with slashes stays inside its folder on this system."""
     return ".." not in name.split("/") and not (IS_WINDOWS and ("\\" in name or ":" in name))
 
 
@@ -125,7 +128,7 @@ def try_lock(descriptor: int, *, shared: bool = False) -> bool:
 
 
 def has_input(seconds: float) -> bool:
-    """Wait at most so long for standard input to have something to read, or to end."""
+    """Wait up to `seconds`; return whether standard input has data or has ended."""
     if IS_WINDOWS:
         return windows.has_input(seconds)
     return bool(select.select([sys.stdin], [], [], seconds)[0])
@@ -145,8 +148,12 @@ def discard_input() -> None:
 
 def with_home_expanded(arguments: Sequence[str]) -> list[str]:
     """Expand `~` at the start of a path, which the shells of Windows leave to the program."""
-    starts = ("~/", "~\\") if IS_WINDOWS else ()
-    return [str(Path.home() / one[2:]) if one.startswith(starts) else one for one in arguments]
+    if not IS_WINDOWS:
+        return list(arguments)
+    return [
+        str(Path.home() / argument[2:]) if argument.startswith(("~/", "~\\")) else argument
+        for argument in arguments
+    ]
 
 
 def user_id() -> str:
@@ -155,7 +162,7 @@ def user_id() -> str:
 
 
 def prepare_process() -> None:
-    """Set up the process of a command."""
+    """Set up the process of a command: no core dumps, or on Windows the console and PATH search."""
     if IS_WINDOWS:
         windows.prepare_process()
         return

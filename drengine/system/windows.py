@@ -30,8 +30,13 @@ _PROCESS_TOKEN: Final = c_void_p(-4)
 
 # The system and administrators can read any file, as root can. OW and CO stand for the owner, and
 # an entry for an app container (AC, S-1-15) gives nothing to a user who has none.
-_HARMLESS: Final = re.compile(r"SY|BA|LA|OW|CO|AC|S-1-15-.*")
-_NAMES: Final = {"WD": "Everyone", "BU": "Users", "AU": "Authenticated Users", "DU": "Domain Users"}
+_HARMLESS_SID: Final = re.compile(r"SY|BA|LA|OW|CO|AC|S-1-15-.*")
+_GROUP_NAMES: Final = {
+    "WD": "Everyone",
+    "BU": "Users",
+    "AU": "Authenticated Users",
+    "DU": "Domain Users",
+}
 
 
 class _SecurityAttributes(ctypes.Structure):
@@ -41,30 +46,34 @@ class _SecurityAttributes(ctypes.Structure):
 def others_in(sddl: str, user: str) -> list[str]:
     """Name the other users and groups that own a file or have access, from its SDDL text."""
     if "D:" not in sddl or "NO_ACCESS_CONTROL" in sddl:
-        return [_NAMES["WD"]]
+        return [_GROUP_NAMES["WD"]]
     sids = re.findall(r"^O:(S-[\d-]+|\w\w)", sddl)
     sids += re.findall(r"\([OXZ]?A;(?:[^;]*;){4}([^;)]+)", sddl)
-    others = {sid for sid in sids if sid != user and not _HARMLESS.fullmatch(sid)}
-    return sorted(_NAMES.get(sid, sid) for sid in others)
+    others = {sid for sid in sids if sid != user and not _HARMLESS_SID.fullmatch(sid)}
+    return sorted(_GROUP_NAMES.get(sid, sid) for sid in others)
 
 
 def user_sid() -> str:
     """Return the security identifier of this process's user."""
-    user, text = (c_void_p * 32)(), c_wchar_p()
+    user = (c_void_p * 32)()
+    text = c_wchar_p()
     size = c_ulong(ctypes.sizeof(user))
     _check(_advapi.GetTokenInformation(_PROCESS_TOKEN, _TOKEN_USER, user, size, byref(size)))
     _check(_advapi.ConvertSidToStringSidW(c_void_p(user[0]), byref(text)))
-    return _take(text)
+    return _read_and_free(text)
 
 
 def create_private(path: Path) -> int:
     """Create a file that grants access only to this user from its first moment."""
-    security, sddl = c_void_p(), f"D:P(A;;FA;;;{user_sid()})"
+    security = c_void_p()
+    sddl = f"D:P(A;;FA;;;{user_sid()})"
     parse = _advapi.ConvertStringSecurityDescriptorToSecurityDescriptorW
     _check(parse(sddl, _SDDL_REVISION, byref(security), None))
     try:
-        given = byref(_SecurityAttributes(ctypes.sizeof(_SecurityAttributes), security, 0))
-        handle = _kernel.CreateFileW(str(path), _GENERIC_READ_WRITE, 0, given, _CREATE_NEW, 0, None)
+        attributes = byref(_SecurityAttributes(ctypes.sizeof(_SecurityAttributes), security, 0))
+        handle = _kernel.CreateFileW(
+            str(path), _GENERIC_READ_WRITE, 0, attributes, _CREATE_NEW, 0, None
+        )
         _check(handle != -1)
     finally:
         _kernel.LocalFree(security)
@@ -73,14 +82,16 @@ def create_private(path: Path) -> int:
 
 def lacks_acls(descriptor: int) -> bool:
     """Return whether an open file's drive reports that it stores no permissions."""
-    flags, read = c_ulong(), _kernel.GetVolumeInformationByHandleW
-    is_known = read(_handle(descriptor), None, 0, None, None, byref(flags), None, 0)
+    flags = c_ulong()
+    read_volume = _kernel.GetVolumeInformationByHandleW
+    is_known = read_volume(_handle(descriptor), None, 0, None, None, byref(flags), None, 0)
     return bool(is_known) and not flags.value & _PERSISTENT_ACLS
 
 
 def acl_of(descriptor: int) -> str:
     """Return the owner and the access control list of an open file, in SDDL."""
-    security, text = c_void_p(), c_wchar_p()
+    security = c_void_p()
+    text = c_wchar_p()
     code = _advapi.GetSecurityInfo(
         _handle(descriptor), _FILE_OBJECT, _OWNER_AND_DACL, None, None, None, None, byref(security)
     )
@@ -90,7 +101,7 @@ def acl_of(descriptor: int) -> str:
         _check(write(security, _SDDL_REVISION, _OWNER_AND_DACL, byref(text), None))
     finally:
         _kernel.LocalFree(security)
-    return _take(text)
+    return _read_and_free(text)
 
 
 def try_lock(descriptor: int) -> bool:
@@ -100,7 +111,8 @@ def try_lock(descriptor: int) -> bool:
 
 def has_input(seconds: float) -> bool:
     """Poll standard input, because `select` takes only sockets here."""
-    end, waiting = time.monotonic() + seconds, c_ulong()
+    deadline = time.monotonic() + seconds
+    waiting = c_ulong()
     while True:
         if os.isatty(0):
             # Wine starts to collect input only at the first such call.
@@ -108,7 +120,7 @@ def has_input(seconds: float) -> bool:
             waiting.value = msvcrt.kbhit()
         elif not _kernel.PeekNamedPipe(_handle(0), None, 0, None, byref(waiting), None):
             return True  # a file or a closed pipe: reading doesn't block
-        if waiting.value or time.monotonic() >= end:
+        if waiting.value or time.monotonic() >= deadline:
             return bool(waiting.value)
         time.sleep(0.05)
 
@@ -138,12 +150,14 @@ def _handle(descriptor: int) -> c_void_p:
     return c_void_p(msvcrt.get_osfhandle(descriptor))
 
 
-def _take(text: c_wchar_p) -> str:
+def _read_and_free(text: c_wchar_p) -> str:
+    """Return a string that Windows allocated, and free its memory."""
     value = text.value or ""
     _kernel.LocalFree(text)
     return value
 
 
 def _check(succeeded: object, code: int = 0) -> None:
+    """Raise the Windows error `code`, or else the last one, unless a call has succeeded."""
     if sys.platform == "win32" and not succeeded:
         raise ctypes.WinError(code or ctypes.get_last_error())

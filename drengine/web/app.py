@@ -37,19 +37,19 @@ _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-_TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-_OPEN: Final = ("/in/", "/files/")
-_MOST_A_MINUTE: Final = 300
-"""The rate limit for one browser; all that are not signed in share one limit."""
-_MOST_OPEN: Final = 10
+_MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_PUBLIC_PATHS: Final = ("/in/", "/files/")
+_MAX_REQUESTS_PER_MINUTE: Final = 300
+"""The rate limit for one browser; all browsers that are not signed in share one limit."""
+_MAX_STREAMS: Final = 10
 """How many update streams a browser can have open; only visible tabs have one."""
-_WHY: Final = {404: "There is no such page.", 413: "A file can have at most 16 MiB."}
-_LARGEST: Final = MAX_FILE_BYTES + (1 << 20)
+_STATUS_MESSAGES: Final = {404: "There is no such page.", 413: "A file can have at most 16 MiB."}
+_MAX_REQUEST_BYTES: Final = MAX_FILE_BYTES + (1 << 20)
 """The size limit of a request: a file, and the rest of its form."""
 
 
 def create_app(site: Site) -> ASGIApp:
-    """Return the application for one home."""
+    """Return the web application for one state directory."""
     desk = Desk(site)
     pages = Pages(site, desk)
     routes = [
@@ -63,28 +63,31 @@ def create_app(site: Site) -> ASGIApp:
         Route("/runs/{run}/part", pages.part, methods=["POST"]),
         Route("/in/{secret}", pages.link),
         Route("/in/{secret}", pages.sign_in, methods=["POST"]),
-        Route("/files/{name}", _file),
+        Route("/files/{name}", _static_file),
         *desk.routes(),
     ]
 
-    def show(request: Request, error: Exception) -> Response:
+    def show_error(request: Request, error: Exception) -> Response:
         if isinstance(error, DrError):
             return site.refuse(request, 400, error.message, error.hint, title="Not possible")
-        status, why = 500, f"drengine could not make this page: {error!r}."
         if isinstance(error, HTTPException):
-            status, why = error.status_code, _WHY.get(error.status_code, error.detail)
+            status = error.status_code
+            why = _STATUS_MESSAGES.get(status, error.detail)
+        else:
+            status = 500
+            why = f"drengine could not make this page: {error!r}."
         return site.refuse(request, status, why, title="Not possible")
 
-    handlers = {DrError: show, HTTPException: show, Exception: show}
+    handlers = {DrError: show_error, HTTPException: show_error, Exception: show_error}
     return _Guard(Starlette(routes=routes, exception_handlers=handlers), site)
 
 
-def _file(request: Request) -> Response:
+def _static_file(request: Request) -> Response:
     """Return a style sheet, script or image of the templates."""
     for folder in ("web", "report"):
         file = template_folder() / folder / request.path_params["name"]
-        if file.suffix in _TYPES and file.is_file():
-            return Response(file.read_bytes(), media_type=_TYPES[file.suffix])
+        if file.suffix in _MEDIA_TYPES and file.is_file():
+            return Response(file.read_bytes(), media_type=_MEDIA_TYPES[file.suffix])
     return PlainTextResponse("There is no such file.", 404)
 
 
@@ -92,7 +95,8 @@ class _Guard:
     """Checks the host, origin and sign-in of each request, and adds headers to each response."""
 
     def __init__(self, app: ASGIApp, site: Site) -> None:
-        self._app, self._site = app, site
+        self._app = app
+        self._site = site
         self._minute = 0
         self._requests = Counter[str]()
         self._open = Counter[str]()
@@ -103,7 +107,7 @@ class _Guard:
             await self._app(scope, receive, send)
             return
 
-        async def with_headers(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
                 for name, value in _HEADERS.items():
@@ -112,49 +116,64 @@ class _Guard:
 
         size = 0
 
-        async def limited() -> Message:
+        async def receive_within_limit() -> Message:
             nonlocal size
             message = await receive()
             size += len(message.get("body", b""))
-            if size > _LARGEST:
+            if size > _MAX_REQUEST_BYTES:
                 raise HTTPException(413)
             return message
 
         request = Request(scope)
-        refusal = await run_in_threadpool(self._refusal, request)
-        if refusal or not request.url.path.endswith("/changes"):
-            await (refusal or self._app)(scope, limited, with_headers)
+        refusal = await run_in_threadpool(self._check_request, request)
+        if refusal:
+            await refusal(scope, receive_within_limit, send_with_headers)
             return
+        if not request.url.path.endswith("/changes"):
+            await self._app(scope, receive_within_limit, send_with_headers)
+            return
+        # A stream of updates stays open, so each browser may only have a few.
         cookie = request.cookies.get(self._site.cookie, "")
-        if self._open[cookie] >= _MOST_OPEN:
-            why = f"This browser follows {_MOST_OPEN} pages already."
-            refusal = self._site.refuse(request, 429, why, "Close one of them.")
+        handler: ASGIApp = self._app
+        if self._open[cookie] >= _MAX_STREAMS:
+            why = f"This browser follows {_MAX_STREAMS} pages already."
+            handler = self._site.refuse(request, 429, why, "Close one of them.")
         self._open[cookie] += 1
         try:
-            await (refusal or self._app)(scope, limited, with_headers)
+            await handler(scope, receive_within_limit, send_with_headers)
         finally:
             self._open[cookie] -= 1
 
-    def _refusal(self, request: Request) -> Response | None:
+    def _check_request(self, request: Request) -> Response | None:
+        """Return the response that refuses a request, or None if it may proceed.
+
+        This also stores the signed-in person in `request.state`.
+        """
         site = self._site
         request.state.person = None
         scheme = urlsplit(site.address).scheme
         if as_browsers_write(f"{scheme}://{request.headers.get('host', '')}") != site.address:
             return site.refuse(request, 421, f"These pages are at {site.address} only.")
         origin = request.headers.get("origin")
-        if origin != site.address and (origin or request.method not in ("GET", "HEAD")):
+        is_foreign = bool(origin) and origin != site.address
+        writes_without_origin = not origin and request.method not in ("GET", "HEAD")
+        if is_foreign or writes_without_origin:
             why = f"The request came from a page of {origin or 'an unknown address'}."
             return site.refuse(request, 403, why, f"Only pages of {site.address} may send it.")
         cookie = request.cookies.get(site.cookie, "")
         person = request.state.person = site.people.signed_in(cookie)
         if self._is_rate_limited(cookie if person else ""):
             return PlainTextResponse("Too many requests. Try again in a minute.", 429)
-        if person or request.url.path.startswith(_OPEN):
+        if person or request.url.path.startswith(_PUBLIC_PATHS):
             return None
         hint = "Open the link that you were sent. It works once, in one browser."
         return site.refuse(request, 401, "You are not signed in here.", hint, "Sign in")
 
     def _is_rate_limited(self, cookie: str) -> bool:
+        """Count a request, and return whether its browser has exceeded this minute's limit.
+
+        The first request of each minute also removes the expired links and sign-ins.
+        """
         minute = int(time.monotonic() // 60)
         if minute != self._minute:
             self._minute = minute
@@ -162,4 +181,4 @@ class _Guard:
             with suppress(DrError), self._site.store() as store:  # the page says what is wrong
                 self._site.people.end_old(store)
         self._requests[cookie] += 1
-        return self._requests[cookie] > _MOST_A_MINUTE
+        return self._requests[cookie] > _MAX_REQUESTS_PER_MINUTE

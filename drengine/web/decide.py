@@ -77,48 +77,52 @@ class Desk:
     def ask(self, request: Request) -> Response:
         """Show the request of a gate or delivery, with the form that answers it."""
         with self._site.store() as store:
-            question = _question(self._site.home, store, request.query_params)
+            question = _open_question(self._site.home, store, request.query_params)
             view, run, step, state = question.view, question.run, question.step, question.state
-            able = passkeys.who_can_answer(store, question)
+            eligible_people = passkeys.who_can_answer(store, question)
             why_not = passkeys.why_no_passkeys(store, view.root_run, self._site.address)
-            asked = passkeys.subject_of(store, question)
+            subject = passkeys.subject_of(store, question)
             needs_words = bool(passkeys.blob_to_confirm(store, question))
             downloads = [*self._request_files(store, question)]
             has_kit = kit_link(store, view.root_run) is not None
-        shown = question.request
+        step_request = question.request
         commands = shown_commands(answering(view, run, state.steps[step]))
-        findings = shown.get("findings", ())
-        prose = describe_request(question.digested, asked) if question.gate else None
-        facts = {name: shown[name] for name in ("expects", "context") if name in shown}
+        prose = describe_request(question.digested, subject) if question.gate else None
+        notable = [*prose.failed_checks, *prose.warnings] if prose else []
+        findings = step_request.get("findings", ())
+        passed_checks = [finding for finding in findings if finding["severity"] == "ok"]
+        other_facts = {
+            name: step_request[name] for name in ("expects", "context") if name in step_request
+        }
         return self._site.page(
             "decide.html.j2",
             request,
             run=run,
             step=step,
-            asked=asked,
+            asked=subject,
             hsm=self._site.hsm_of(run),
             title=view.title(state, step),
-            ask=shown.get("ask") or shown.get("kind"),
+            ask=step_request.get("ask") or step_request.get("kind"),
             prose=prose,
             needs_words=needs_words,
-            notable=[*prose.failed_checks, *prose.warnings] if prose else [],
-            checked=_lines({"findings": [each for each in findings if each["severity"] == "ok"]}),
-            facts=[*facts_of(shown.get("facts", {})), *facts_of(facts)],
+            notable=notable,
+            checked=_visible_lines({"findings": passed_checks}),
+            facts=[*facts_of(step_request.get("facts", {})), *facts_of(other_facts)],
             me=name_in_trust(request),
-            file_kind=shown.get("kind", ""),
-            people=able,
-            roles=shown.get("roles", ()),
+            file_kind=step_request.get("kind", ""),
+            people=eligible_people,
+            roles=step_request.get("roles", ()),
             takes_any_role=passkeys.takes_any_role(question),
-            break_glass=shown.get("break_glass") is True,
+            break_glass=step_request.get("break_glass") is True,
             ends=question.rejection_ends_run,
-            why_not=why_not if able else "",
+            why_not=why_not if eligible_people else "",
             commands=commands,
             has_kit=has_kit,
             downloads=downloads,
         )
 
     def _request_files(self, store: JournalStore, question: Question) -> dict[str, bytes]:
-        """Return the public files that people need on their own machine; never the domain."""
+        """Return the public files that people need on their machines; never the security domain."""
         files = {}
         with suppress(OSError):  # only a run with a kit has it
             folder = exchange_folder(self._site.home.folder, question.view.root_run)
@@ -131,8 +135,9 @@ class Desk:
     def request_file(self, request: Request) -> Response:
         """Return a file of the request that a step waits on."""
         with self._site.store() as store:
-            question = _question(self._site.home, store, request.query_params)
-            files, name = self._request_files(store, question), request.path_params["name"]
+            question = _open_question(self._site.home, store, request.query_params)
+            files = self._request_files(store, question)
+        name = request.path_params["name"]
         if name not in files:
             return self._site.refuse(request, 404, "This request has no such file.")
         return attached(files[name], name)
@@ -142,26 +147,27 @@ class Desk:
         async with request.form(max_files=1, max_fields=10) as form:
             file = form.get("file")
             data = await uploaded(file) if isinstance(file, UploadFile) else b""
-            typed = {name: str(value) for name, value in form.items() if value is not file}
-        return await run_in_threadpool(self._prepare, typed, data)
+            fields = {name: str(value) for name, value in form.items() if value is not file}
+        return await run_in_threadpool(self._prepare, fields, data)
 
-    def _prepare(self, typed: Mapping[str, str], file: bytes) -> Response:
-        home, name = self._site.home, typed.get("by", "")
-        reason = typed.get("reason", "").replace("\r\n", "\n").strip()
+    def _prepare(self, fields: Mapping[str, str], file: bytes) -> Response:
+        home = self._site.home
+        name = fields.get("by", "")
+        reason = fields.get("reason", "").replace("\r\n", "\n").strip()
         with self._site.store() as store:
-            question = _question(self._site.home, store, typed)
-            if "kind" in question.request:
-                file = file or typed.get("text", "").replace("\r\n", "\n").encode()
-                details = _ceremony_details(typed)
+            question = _open_question(self._site.home, store, fields)
+            if "kind" in question.request:  # a delivery; a gate's request has no kind
+                file = file or fields.get("text", "").replace("\r\n", "\n").encode()
+                details = _ceremony_details(fields)
                 pending = passkeys.prepare_delivery(
                     home, store, question, name, reason, file, details
                 )
             else:
-                kind, glass = typed.get("decision", ""), "break_glass" in typed
-                answer = Answer(kind, Person(name), reason, glass)
-                words = typed.get("words", "")
+                break_glass = "break_glass" in fields
+                answer = Answer(fields.get("decision", ""), Person(name), reason, break_glass)
+                words = fields.get("words", "")
                 pending = passkeys.prepare_decision(home, store, question, answer, words)
-        return self._offer(pending)
+        return self._offer_for_signing(pending)
 
     def prepare_note(
         self, run: RunId, name: str, text: str, file: tuple[str, bytes] | None
@@ -173,12 +179,15 @@ class Desk:
         """
         with self._site.store() as store:
             pending = passkeys.prepare_note(self._site.home, store, run, name, text, file)
-        return self._offer(pending)
+        return self._offer_for_signing(pending)
 
-    def _offer(self, pending: Pending) -> Response:
+    def _offer_for_signing(self, pending: Pending) -> Response:
+        """Keep a statement until it is signed, and redirect to the page that signs it."""
         nonce = pending.shown.approval.nonce
-        _keep(self._pending, nonce, pending)
-        while sum(len(each.file) for each in [*self._pending.values()]) > _MAX_PENDING_BYTES:
+        _store_bounded(self._pending, nonce, pending)
+        while (
+            sum(len(statement.file) for statement in [*self._pending.values()]) > _MAX_PENDING_BYTES
+        ):
             self._pending.popitem(last=False)
         return RedirectResponse(f"/decide/{nonce}", 303)
 
@@ -186,9 +195,10 @@ class Desk:
         """Show exactly what a person is about to sign, or that it is submitted."""
         pending = self._pending.get(request.path_params["nonce"])
         if pending is None:
-            return self._not_pending(request)
+            return self._refuse_not_pending(request)
         shown = pending.shown
-        approval, run = shown.approval, shown.approval.asked.run
+        approval = shown.approval
+        run = approval.asked.run
         if shown.envelope is None:
             is_gate = approval.decision in ("approve", "reject")
             return self._site.page(
@@ -216,24 +226,24 @@ class Desk:
             follow="" if view.owner else prefixed(after_signal(view)),
         )
 
-    def _not_pending(self, request: Request) -> Response:
+    def _refuse_not_pending(self, request: Request) -> Response:
         hint = "Open the page of the run, and decide again."
         return self._site.refuse(request, 403, "No such decision waits for a signature.", hint)
 
     async def sign(self, request: Request) -> Response:
         """Submit what a passkey has signed."""
         async with request.form(max_files=0, max_fields=8) as form:
-            typed = {name: str(value) for name, value in form.items()}
-        return await run_in_threadpool(self._sign, request, typed)
+            fields = {name: str(value) for name, value in form.items()}
+        return await run_in_threadpool(self._sign, request, fields)
 
-    def _sign(self, request: Request, typed: Mapping[str, str]) -> Response:
+    def _sign(self, request: Request, fields: Mapping[str, str]) -> Response:
         nonce = request.path_params["nonce"]
         pending = self._pending.get(nonce)
         if pending is None:
-            return self._not_pending(request)
-        credential = typed.get("credential", "")
+            return self._refuse_not_pending(request)
+        credential = fields.get("credential", "")
         parts = ("authenticatorData", "clientDataJSON", "signature")
-        assertion = Assertion(*(_decoded(typed.get(name, "")) for name in parts))
+        assertion = Assertion(*(_decode_base64(fields.get(name, "")) for name in parts))
         with self._site.store(only_reads=False) as store:
             imported, envelope = passkeys.submit_assertion(
                 self._site.home, store, pending, credential, assertion, self._site.reporter
@@ -243,8 +253,8 @@ class Desk:
             hint = "The journal of the run records every attempt."
             run = root_of(imported.run)
             return self._site.refuse(request, 409, f"It does not count: {why}.", hint, run=run)
-        signed_now = replace(pending.shown, envelope=envelope)
-        _keep(self._pending, nonce, replace(pending, shown=signed_now, file=b""))
+        signed = replace(pending.shown, envelope=envelope)
+        _store_bounded(self._pending, nonce, replace(pending, shown=signed, file=b""))
         return RedirectResponse(f"/decide/{nonce}", 303)
 
     def file(self, request: Request) -> Response:
@@ -263,28 +273,33 @@ class Desk:
     async def enrol(self, request: Request) -> Response:
         """Show the code of a new passkey, and offer its file."""
         async with request.form(max_files=0, max_fields=4) as form:
-            typed = {name: str(value) for name, value in form.items()}
-        return await run_in_threadpool(self._enrol, request, typed)
+            fields = {name: str(value) for name, value in form.items()}
+        return await run_in_threadpool(self._enrol, request, fields)
 
-    def _enrol(self, request: Request, typed: Mapping[str, str]) -> Response:
+    def _enrol(self, request: Request, fields: Mapping[str, str]) -> Response:
         try:
-            made = new_passkey(*(_decoded(typed.get(x, "")) for x in ("id", "public", "device")))
+            passkey = new_passkey(
+                *(_decode_base64(fields.get(part, "")) for part in ("id", "public", "device"))
+            )
         except ValueError as error:
             return self._site.refuse(request, 400, f"{error}.")
-        name, code = name_in_trust(request), short_code(made.der)
-        _keep(self._new_passkeys, code.replace(" ", ""), made)
-        return self._site.page("decide.passkey.html.j2", request, made=made, code=code, name=name)
+        name = name_in_trust(request)
+        code = short_code(passkey.der)
+        _store_bounded(self._new_passkeys, code.replace(" ", ""), passkey)
+        return self._site.page(
+            "decide.passkey.html.j2", request, made=passkey, code=code, name=name
+        )
 
     def passkey_file(self, request: Request) -> Response:
         """Return a new passkey as a file, for the trust folder."""
-        made = self._new_passkeys.get(request.path_params["name"])
-        if made is None:
+        passkey = self._new_passkeys.get(request.path_params["name"])
+        if passkey is None:
             return self._site.refuse(request, 404, "This passkey is no longer kept here.")
-        return attached(made.to_text().encode(), f"{name_in_trust(request)}.passkey")
+        return attached(passkey.to_text().encode(), f"{name_in_trust(request)}.passkey")
 
 
-def _question(home: Home, store: JournalStore, given: Mapping[str, str]) -> Question:
-    return passkeys.open_question(home, store, given.get("run", ""), given.get("step", ""))
+def _open_question(home: Home, store: JournalStore, fields: Mapping[str, str]) -> Question:
+    return passkeys.open_question(home, store, fields.get("run", ""), fields.get("step", ""))
 
 
 def name_in_trust(request: Request) -> str:
@@ -292,31 +307,37 @@ def name_in_trust(request: Request) -> str:
     person = person_of(request)
     name = unicodedata.normalize("NFKD", person.name if person else "").casefold()
     latin = re.sub(r"[^a-z0-9@_-]+", ".", name.encode("ascii", "ignore").decode()).strip("._@-")
-    if latin and not any(each.isalpha() and not each.isascii() for each in name):
+    has_lost_letters = any(character.isalpha() and not character.isascii() for character in name)
+    if latin and not has_lost_letters:
         return latin[:60]
     # Two people whose names differ only in non-ASCII letters must not share an entry.
     return f"{latin[:50] or 'person'}.{sha256_hex(name.encode())[:6]}"
 
 
-def _ceremony_details(typed: Mapping[str, str]) -> JsonObject:
+def _ceremony_details(fields: Mapping[str, str]) -> JsonObject:
     """Return the values that `drengine deliver` takes as --ceremony and --custodian."""
-    names = [each.strip() for each in typed.get("custodians", "").split(",") if each.strip()]
-    details = {"ceremony": "combine" if "combined" in typed else "", "opened_by": names}
+    names = [
+        custodian.strip()
+        for custodian in fields.get("custodians", "").split(",")
+        if custodian.strip()
+    ]
+    details = {"ceremony": "combine" if "combined" in fields else "", "opened_by": names}
     return {name: value for name, value in details.items() if value}
 
 
-def _lines(request: JsonObject) -> list[str]:
+def _visible_lines(request: JsonObject) -> list[str]:
     return [visible(line) for line in request_lines(request) if line]
 
 
-def _decoded(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
         raise InputError("the browser sent something that is not base64") from None
 
 
-def _keep(kept: OrderedDict[str, Any], name: str, value: object) -> None:
+def _store_bounded(kept: OrderedDict[str, Any], name: str, value: object) -> None:
+    """Store a value, and drop the oldest values beyond `_MAX_PENDING`."""
     kept[name] = value
     while len(kept) > _MAX_PENDING:
         kept.popitem(last=False)

@@ -37,10 +37,12 @@ _REPORT_POLICY: Final = (
 )
 """The report has inline styles, and no script."""
 
-_ENDED: Final = 50
+_MAX_ENDED_RUNS: Final = 50
 """How many finished runs are listed."""
 
-_USED: Final = "This link was used already, was withdrawn, is more than a day old or is incomplete."
+_LINK_USED: Final = (
+    "This link was used already, was withdrawn, is more than a day old or is incomplete."
+)
 _NEW_LINK: Final = "Ask the person who sent it for a new one: drengine serve --invite NAME"
 
 _ONLY_READS: Final = "Your link lets you read. A note needs a passkey."
@@ -57,7 +59,8 @@ class Pages:
     """The pages of a site."""
 
     def __init__(self, site: Site, desk: Desk) -> None:
-        self._site, self._desk = site, desk
+        self._site = site
+        self._desk = desk
         self._feed = Feed(site.home)
         self._overview = Overview(site.home.clock())
         self._reading = threading.Lock()
@@ -65,9 +68,10 @@ class Pages:
     def runs(self, request: Request) -> Response:
         """List the runs and who they are waiting for; in a fleet also workers and campaigns."""
         home = self._site.home
-        now_ms, board = home.clock().now_ms(), None
+        now_ms = home.clock().now_ms()
+        board = None
         with self._reading, self._site.store() as store:
-            runs, more = self._overview.read(store, ended=_ENDED, with_routine=False)
+            runs, more = self._overview.read(store, ended=_MAX_ENDED_RUNS, with_routine=False)
             routine = store.roots(routine=True)
         if home.database:
             # A read-only database server, such as a standby, still shows the runs.
@@ -88,15 +92,16 @@ class Pages:
 
     async def run(self, request: Request) -> Response:
         """Show a run."""
-        shown = await self._feed.page(_run_of(request))
+        rendered = await self._feed.page(_run_of(request))
         return await run_in_threadpool(
-            self._with_note_form, "run.html.j2", request, shown=shown, head=shown.head
+            self._page_with_note_form, "run.html.j2", request, shown=rendered, head=rendered.head
         )
 
-    def _with_note_form(self, template: str, request: Request, **values: Any) -> Response:
+    def _page_with_note_form(self, template: str, request: Request, **values: Any) -> Response:
         run = _run_of(request)
         with self._site.store() as store:
-            signers, is_sealed = self._desk.who_can_sign(store, run), SEALED in store.documents(run)
+            signers = self._desk.who_can_sign(store, run)
+            is_sealed = SEALED in store.documents(run)
             values["has_kit"] = bool(kit_of_run(store, run).id)
         values |= {"run": run, "signers": signers, "is_sealed": is_sealed}
         values["hsm"] = self._site.hsm_of(run)
@@ -105,8 +110,8 @@ class Pages:
     async def changes(self, request: Request) -> Response:
         """Stream the updates of the page of a run."""
         await self._feed.require(_run_of(request))
-        known = request.headers.get("last-event-id") or request.query_params.get("after", "")
-        events = self._while_signed_in(request, self._feed.changes(_run_of(request), known))
+        version = request.headers.get("last-event-id") or request.query_params.get("after", "")
+        events = self._while_signed_in(request, self._feed.changes(_run_of(request), version))
         return StreamingResponse(events, media_type="text/event-stream")
 
     async def _while_signed_in(
@@ -130,9 +135,12 @@ class Pages:
         sha256 = request.path_params["sha256"]
         with self._site.store() as store:
             view = read_run(store, _run_of(request))
-            lists = (each for asked in view.requests.values() for each in documents_of(asked))
-            names = {each: f"{each}.json" for each in lists}
-            names |= {str(it.body.get("sha256")): str(it.body.get("file")) for it in view.notes}
+            names = {}
+            for step_request in view.requests.values():
+                for digest in documents_of(step_request):
+                    names[digest] = f"{digest}.json"
+            for note in view.notes:
+                names[str(note.body.get("sha256"))] = str(note.body.get("file"))
             if sha256 not in names:
                 return self._site.refuse(request, 404, "This run has no such file.")
             return attached(store.get_object(sha256), names[sha256] or sha256)
@@ -140,39 +148,42 @@ class Pages:
     def work(self, request: Request) -> Response:
         """Show the form that marks a manual task of a run as done."""
         name = request.path_params["work"]
-        text = self._work(_run_of(request), name)
-        return self._with_note_form("work.html.j2", request, work=name, text=text)
+        text = self._find_task(_run_of(request), name)
+        return self._page_with_note_form("work.html.j2", request, work=name, text=text)
 
-    def _work(self, run: RunId, name: str) -> str:
+    def _find_task(self, run: RunId, name: str) -> str:
+        """Return the text of the manual task with the id `name`, or raise InputError."""
         with self._site.store() as store:
-            left = {work_id(each): each for each in read_run(store, run).work_left}
-        if name not in left:
+            tasks = {work_id(task): task for task in read_run(store, run).work_left}
+        if name not in tasks:
             raise InputError(f"{run} has no such manual task; nothing was recorded")
-        return left[name]
+        return tasks[name]
 
     async def note(self, request: Request) -> Response:
         """Add a note, or show it for signing. A note about a manual task marks it as done."""
         async with request.form(max_files=1, max_fields=5) as form:
-            given = form.get("file")
+            upload = form.get("file")
             file = None
-            if isinstance(given, UploadFile) and given.filename:
+            if isinstance(upload, UploadFile) and upload.filename:
                 # Browsers write a quotation mark in a file's name as %22, and escape no %.
-                file = given.filename.replace("%22", '"'), await uploaded(given)
-            typed = {name: str(value) for name, value in form.items() if value is not given}
-        return await run_in_threadpool(self._note, request, typed, file)
+                file = upload.filename.replace("%22", '"'), await uploaded(upload)
+            fields = {name: str(value) for name, value in form.items() if value is not upload}
+        return await run_in_threadpool(self._add_note, request, fields, file)
 
-    def _note(
-        self, request: Request, typed: dict[str, str], file: tuple[str, bytes] | None
+    def _add_note(
+        self, request: Request, fields: dict[str, str], file: tuple[str, bytes] | None
     ) -> Response:
-        person, run, text = person_of(request), _run_of(request), typed.get("text", "")
-        if "work" in typed:
-            text = done_text(self._work(run, typed["work"]), text)
-        if "sign" in typed:
-            return self._desk.prepare_note(run, typed.get("by", ""), text, file)
+        person = person_of(request)
+        run = _run_of(request)
+        text = fields.get("text", "")
+        if "work" in fields:
+            text = done_text(self._find_task(run, fields["work"]), text)
+        if "sign" in fields:
+            return self._desk.prepare_note(run, fields.get("by", ""), text, file)
         if person is None or not person.may_note:
             return self._site.refuse(request, 403, _ONLY_READS, _MAY_NOTE)
         with self._site.store(only_reads=False) as store:
-            if "work" in typed and kit_of_run(store, run).id:
+            if "work" in fields and kit_of_run(store, run).id:
                 return self._site.refuse(request, 403, _NEEDS_OPERATOR, _HOW_TO_CLOSE)
             add_note(
                 self._site.home,
@@ -183,7 +194,8 @@ class Pages:
                 file,
                 self._site.reporter,
             )
-        return RedirectResponse(f"/runs/{run}#{'work' if 'work' in typed else 'notes'}", 303)
+        section = "work" if "work" in fields else "notes"
+        return RedirectResponse(f"/runs/{run}#{section}", 303)
 
     async def part(self, request: Request) -> Response:
         """Let people decide in a drill, in place of a simulated approver."""
@@ -194,8 +206,9 @@ class Pages:
             role, decision, reason, run, step, seq = (
                 str(form.get(name, "")) for name in Part._fields[1:]
             )
-        is_decided = decision in ("approve", "reject") and run and step and seq.isdecimal()
-        if not role or not (is_decided or decision + seq == ""):
+        is_decision = decision in ("approve", "reject") and run and step and seq.isdecimal()
+        only_takes_role = not decision and not seq
+        if not role or not (is_decision or only_takes_role):
             raise InputError("the form names no part or no decision; nothing was sent")
         person = person_of(request)
         name = person.name if person else ""
@@ -206,7 +219,7 @@ class Pages:
         """Ask before signing in, so that a link preview in a chat does not use up the link."""
         person = self._site.people.invited(request.path_params["secret"])
         if person is None:
-            return self._used(request)
+            return self._refuse_used_link(request)
         return self._site.page("sign-in.html.j2", request, name=person.name)
 
     def sign_in(self, request: Request) -> Response:
@@ -214,7 +227,7 @@ class Pages:
         site = self._site
         cookie = site.people.accept(request.path_params["secret"])
         if cookie is None:
-            return self._used(request)
+            return self._refuse_used_link(request)
         person = site.people.signed_in(cookie)
         run = person.run if person else ""
         response = RedirectResponse(f"/runs/{run}" if run else "/", 303)
@@ -229,11 +242,11 @@ class Pages:
         )
         return response
 
-    def _used(self, request: Request) -> Response:
+    def _refuse_used_link(self, request: Request) -> Response:
         """Refuse a used link, unless the browser is signed in: people often open theirs again."""
         if person_of(request):
             return RedirectResponse("/", 303)
-        return self._site.refuse(request, 403, _USED, _NEW_LINK)
+        return self._site.refuse(request, 403, _LINK_USED, _NEW_LINK)
 
 
 def _run_of(request: Request) -> RunId:

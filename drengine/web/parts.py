@@ -39,7 +39,7 @@ class Parts:
 
     @property
     def are_open(self) -> bool:
-        """Whether this is the home of a drill in which people may take over roles."""
+        """Whether people may take over roles, which only a drill with a page allows."""
         return self._file.exists()
 
     def add(self, part: Part) -> None:
@@ -52,10 +52,11 @@ class Parts:
         return {part.role: part.by for part in self._read()}
 
     def decision(self, run: RunId, step: str, seq: int) -> Part | None:
-        """Return what someone decided on a request."""
-        asked = run, step, seq
-        found = (part for part in self._read() if (part.run, part.step, part.seq) == asked)
-        return next(found, None)
+        """Return the first decision that someone made on a request; None if there is none."""
+        for part in self._read():
+            if (part.run, part.step, part.seq) == (run, step, seq):
+                return part
+        return None
 
     def _read(self) -> Iterator[Part]:
         lines = self._file.read_text(encoding="utf-8").splitlines() if self.are_open else ()

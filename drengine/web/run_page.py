@@ -1,7 +1,8 @@
 """Compute what the page of a run shows: the same run and time give the same page.
 
-Each part has a name, so that an open page is sent only those that have changed. Parts have times,
-not durations: the browser computes those.
+Each part of the page has a name, so that an open page is sent only the parts that have changed.
+Parts contain points in time; the browser computes durations from them. The templates read the
+fields of these classes by name.
 """
 
 from __future__ import annotations
@@ -45,8 +46,9 @@ from drengine.shell import NextCommand
 from drengine.web.parts import role_of
 
 TONES: Final = {"green": "good", "yellow": "care", "red": "bad", "cyan": "calm"}
-_OF_A_STEP: Final = 20
-_NEWEST: Final = 100
+_MAX_STEP_EVENTS: Final = 20
+"""How many events the row of a step shows."""
+_MAX_EVENTS: Final = 100
 """How many events the page shows, besides people's actions; the report has them all."""
 
 
@@ -55,11 +57,11 @@ class Known:
     """What the page shows of a run besides its states.
 
     Attributes:
-        planned: what the plan says of a step.
+        planned: returns the plan's details of a step.
         events: the timeline, oldest first.
         of_people: the indexes of the events that people caused.
-        ended: what the evidence says; None until the run is over.
-        ended_why: the reason with which it was cancelled or rolled back.
+        ended: the result according to the evidence; None until the run is over.
+        ended_why: the reason with which the run was cancelled or rolled back.
         parts: role -> the person who took it over in a drill; None if that is not allowed.
     """
 
@@ -109,14 +111,14 @@ class Clocks(NamedTuple):
     heal: Heal | None
 
 
-class Command(NamedTuple):
+class PageCommand(NamedTuple):
     """A command to paste, with its comment."""
 
     text: str
     comment: str
 
 
-class Need(NamedTuple):
+class PageRequest(NamedTuple):
     """Something that people must decide, deliver or repair now.
 
     Attributes:
@@ -129,12 +131,12 @@ class Need(NamedTuple):
     name: str
     who: str
     against: tuple[str, ...]
-    commands: tuple[Command, ...]
+    commands: tuple[PageCommand, ...]
     role: str
     played_by: str
 
 
-class AtWork(NamedTuple):
+class RunningOperation(NamedTuple):
     """An operation that runs in Azure."""
 
     name: str
@@ -144,7 +146,7 @@ class AtWork(NamedTuple):
     expected_ms: int | None
 
 
-class Trouble(NamedTuple):
+class StuckStep(NamedTuple):
     """A step that cannot continue."""
 
     name: str
@@ -154,7 +156,7 @@ class Trouble(NamedTuple):
     code: str
 
 
-class Now(NamedTuple):
+class CurrentNeeds(NamedTuple):
     """What the run needs to continue: people, problems to fix, and commands.
 
     Attributes:
@@ -162,10 +164,10 @@ class Now(NamedTuple):
     """
 
     idle: str
-    needs: tuple[Need, ...]
-    troubles: tuple[Trouble, ...]
+    needs: tuple[PageRequest, ...]
+    troubles: tuple[StuckStep, ...]
     notices: tuple[str, ...]
-    commands: tuple[Command, ...]
+    commands: tuple[PageCommand, ...]
 
 
 class Axis(NamedTuple):
@@ -180,7 +182,7 @@ class Axis(NamedTuple):
         return round(100 * min(max(share, 0), 1), 2)
 
 
-class Row(NamedTuple):
+class StepRow(NamedTuple):
     """A step or child run.
 
     Attributes:
@@ -197,7 +199,7 @@ class Row(NamedTuple):
 
 
 class Fold(NamedTuple):
-    """A phase. It only names the parts of its rows, so that each is still updated alone."""
+    """A phase. It has only the part names of its rows, so that each row is updated separately."""
 
     phase: Phase
     symbol: str
@@ -220,7 +222,7 @@ class Note(NamedTuple):
     link: str
 
 
-class Work(NamedTuple):
+class PageTask(NamedTuple):
     """A manual task that the run leaves for people.
 
     Attributes:
@@ -251,78 +253,111 @@ class Evidence(NamedTuple):
 
 
 Parts = dict[str, object]
-"""Name of a part -> what it shows; the name before a colon is that of its list."""
+"""Name of a part -> its content. A name such as `step:ID` belongs to the list `step`."""
 
 
-def parts_of(view: RunView, now_ms: int, known: Known) -> Parts:
+def parts_of(view: RunView, now_ms: int, context: Known) -> Parts:
     """Return all parts of the page, in their order."""
-    done, closed = view.done_notes, closed_tasks(view)
-    work = {
-        f"work:{work_id(text)}": _work(view, text, done.get(text), closed.get(text))
+    done_notes = view.done_notes
+    closed = closed_tasks(view)
+    tasks = {
+        f"work:{work_id(text)}": _build_task(view, text, done_notes.get(text), closed.get(text))
         for text in view.work_left
     }
     for task in view.open_tasks:
         if view.root_run not in task.runs:  # it can be marked as done only on its own run's page
-            work[f"work:{work_id(task.text)}"] = Work(*split_task(task.text), link="", done=None)
-    older = len(known.events) - _NEWEST
+            tasks[f"work:{work_id(task.text)}"] = PageTask(
+                *split_task(task.text), link="", done=None
+            )
+    first_shown = len(context.events) - _MAX_EVENTS
     events = {
         f"event:{number}": event
-        for number, event in reversed([*enumerate(known.events)])
-        if number >= older or number in known.of_people
+        for number, event in reversed([*enumerate(context.events)])
+        if number >= first_shown or number in context.of_people
     }
-    rows = {f"step:{_name(row.line)}": row for row in _rows(view, now_ms, known)}
+    rows = {f"step:{_row_id(row.line)}": row for row in _build_rows(view, now_ms, context)}
     return {
-        "head": _head(view, known),
-        "clocks": _clocks(view, now_ms, known.ended),
-        "now": _now(view, now_ms, known),
-        "azure": tuple(_in_azure(view, known.planned)),
+        "head": _build_header(view, context),
+        "clocks": _build_clocks(view, now_ms, context.ended),
+        "now": _build_current_needs(view, now_ms, context),
+        "azure": tuple(_running_operations(view, context.planned)),
         **rows,
-        **{f"phase:{fold.phase.id}": fold for fold in _folds(view, rows)},
-        "evidence": _evidence(view, known),
-        **work,
-        **{f"note:{each.run}/{each.seq}": _note(view, each) for each in reversed(view.notes)},
+        **{f"phase:{group.phase.id}": group for group in _group_by_phase(view, rows)},
+        "evidence": _build_evidence(view, context),
+        **tasks,
+        **{f"note:{note.run}/{note.seq}": _build_note(view, note) for note in reversed(view.notes)},
         **events,
-        "older": len(known.events) - len(events),
+        "older": len(context.events) - len(events),
     }
 
 
-def _head(view: RunView, known: Known) -> Head:
+def _build_header(view: RunView, context: Known) -> Head:
     root = view.root
-    symbol, word, colour = run_word(view, known.ended)
-    run_class, title = str(root.run_class), str(root.first_record["title"])
-    ended = known.ended
-    why = tuple(ended.with_results([*ended.outcome, *ended.reasons])) if ended else ()
-    why = why_check_failed(view) or ((known.ended_why,) if known.ended_why else why)
-    tone, hsm = _tone(colour), hsm_names(root.first_record["inputs"])
-    return Head(root.run, title, run_class, view.lab, symbol, word, tone, view.owner, why, hsm)
+    symbol, word, colour = run_word(view, context.ended)
+    return Head(
+        run=root.run,
+        title=str(root.first_record["title"]),
+        run_class=str(root.run_class),
+        lab=view.lab,
+        symbol=symbol,
+        word=word,
+        tone=_tone(colour),
+        owner=view.owner,
+        why=_header_reasons(view, context),
+        hsm=hsm_names(root.first_record["inputs"]),
+    )
+
+
+def _header_reasons(view: RunView, context: Known) -> tuple[str, ...]:
+    """Return why a check failed, else why the run was ended early, else its outcome."""
+    check_failure = why_check_failed(view)
+    if check_failure:
+        return check_failure
+    if context.ended_why:
+        return (context.ended_why,)
+    ended = context.ended
+    if ended:
+        return tuple(ended.with_results([*ended.outcome, *ended.reasons]))
+    return ()
 
 
 def _tone(colour: str) -> str:
     return TONES.get(colour, "")
 
 
-def _clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
+def _build_clocks(view: RunView, now_ms: int, ended: Ended | None) -> Clocks:
     root = view.root
     has_objective = root.run_class is not RunClass.TABLETOP and not is_abandoned(view)
     recovery_ms = ended.recovery_ms if ended else None
     if ended is not None and ended.code and not ended.missed:  # it did not recover
-        has_objective, recovery_ms = False, None
+        has_objective = False
+        recovery_ms = None
     rto_ms = root.first_record["objectives"].get("rto_ms") if has_objective else None
     heal = None
-    if (back := expected(view, now_ms)) is not None:
-        people = tuple(f"{who} ({path.rpartition('/')[2]})" for path, _, who in back.legs if who)
-        back_ms = back.at_ms // MINUTE_MS * MINUTE_MS
-        heal = Heal(back.ends_ms, back_ms, now_ms < back.ends_ms, people, back.is_stopped)
+    estimate = expected(view, now_ms)
+    if estimate is not None:
+        people = tuple(
+            f"{who} ({path.rpartition('/')[2]})" for path, _, who in estimate.legs if who
+        )
+        heal = Heal(
+            ends_ms=estimate.ends_ms,
+            back_ms=estimate.at_ms // MINUTE_MS * MINUTE_MS,
+            is_open=now_ms < estimate.ends_ms,
+            people=people,
+            is_stopped=estimate.is_stopped,
+        )
     return Clocks(view.started_ms(), root.finished_ms, rto_ms, recovery_ms, heal)
 
 
-def _now(view: RunView, now_ms: int, known: Known) -> Now:
-    # A step that has failed is shown as a trouble, with its error.
+def _build_current_needs(view: RunView, now_ms: int, context: Known) -> CurrentNeeds:
+    # A step that has failed is shown under `troubles`, with its error.
     waits = [wait for wait in waits_of(view) if wait.kind not in ("correction", "scripts")]
-    answers = {command for wait in waits for command in wait.commands}
-    others = shown_commands(command for command in next_commands(view) if command not in answers)
+    wait_commands = {command for wait in waits for command in wait.commands}
+    other_commands = shown_commands(
+        command for command in next_commands(view) if command not in wait_commands
+    )
     troubles = tuple(
-        Trouble(
+        StuckStep(
             step_name(state.run, step.id),
             symbol_of(step)[1],
             str(error.get("message", "")),
@@ -331,16 +366,18 @@ def _now(view: RunView, now_ms: int, known: Known) -> Now:
         )
         for state, step, error in stuck(view)
     )
-    remarks = (*copy_lines(view.root, now_ms), *notices(view), *map(prefixed, known.unreached))
-    needs = tuple(_need(view, wait, known) for wait in waits)
-    return Now(_idle(view), needs, troubles, remarks, others)
+    remarks = (*copy_lines(view.root, now_ms), *notices(view), *map(prefixed, context.unreached))
+    needs = tuple(_build_request(view, wait, context) for wait in waits)
+    return CurrentNeeds(_idle_text(view), needs, troubles, remarks, other_commands)
 
 
-def _idle(view: RunView) -> str:
+def _idle_text(view: RunView) -> str:
     if view.root.status.is_over:
-        left = len(open_task_lines(view))
-        still = f" Open manual tasks: {left} of {len(view.checklist or view.work_left)}."
-        return f"The run is over.{still if left else ''}"
+        open_count = len(open_task_lines(view))
+        if not open_count:
+            return "The run is over."
+        total = len(view.checklist or view.work_left)
+        return f"The run is over. Open manual tasks: {open_count} of {total}."
     if view.owner is None and any(stuck(view)):
         return "Operator: the run has stopped, for the reason below."
     if view.owner is None:
@@ -348,91 +385,110 @@ def _idle(view: RunView) -> str:
     return "No one: the run continues by itself."
 
 
-def shown_commands(commands: Iterable[NextCommand]) -> tuple[Command, ...]:
+def shown_commands(commands: Iterable[NextCommand]) -> tuple[PageCommand, ...]:
     """Return commands as a page shows them."""
-    return tuple(Command(as_typed(command), command.why) for command in commands)
+    return tuple(PageCommand(as_typed(command), command.why) for command in commands)
 
 
-def _need(view: RunView, wait: Wait, known: Known) -> Need:
-    step, commands = wait.step or "", wait.commands
+def _build_request(view: RunView, wait: Wait, context: Known) -> PageRequest:
+    step = wait.step or ""
+    commands = wait.commands
     if view.exchange_folder and wait.kit_command:
         commands = (replace(wait.kit_command, why="on your own machine"), *commands)
-    role = role_of(wait.roles) if known.parts is not None and wait.kind == "approval" else ""
-    return Need(
+    role = role_of(wait.roles) if context.parts is not None and wait.kind == "approval" else ""
+    return PageRequest(
         wait=wait,
         name=step_name(wait.run, step),
         who=role_in_words(wait.who),
         against=tuple(findings_against(view.requests.get((wait.run, step), {}))),
         commands=shown_commands(commands),
         role=role,
-        played_by=(known.parts or {}).get(role, ""),
+        played_by=(context.parts or {}).get(role, ""),
     )
 
 
-def _in_azure(view: RunView, planned: Callable[[RunState, str], PlannedStep]) -> Iterator[AtWork]:
+def _running_operations(
+    view: RunView, planned: Callable[[RunState, str], PlannedStep]
+) -> Iterator[RunningOperation]:
     for state, step in view.open_steps:
         if step.status is S.RUNNING:
             in_plan = planned(state, step.id)
             name = step_name(state.run, step.id)
-            yield AtWork(name, in_plan.title, step.detail, step.entered_ms, in_plan.expected_ms)
+            yield RunningOperation(
+                name, in_plan.title, step.detail, step.entered_ms, in_plan.expected_ms
+            )
 
 
-def _folds(view: RunView, rows: Mapping[str, Row]) -> Iterator[Fold]:
-    step, below = "", defaultdict[str, list[str]](list)
+def _group_by_phase(view: RunView, rows: Mapping[str, StepRow]) -> Iterator[Fold]:
+    rows_by_step = defaultdict[str, list[str]](list)
+    top_step = ""
     for name, row in rows.items():
-        step = step if row.line.depth else row.line.step
-        below[step].append(name)
+        if not row.line.depth:  # an indented row belongs to the top-level step above it
+            top_step = row.line.step
+        rows_by_step[top_step].append(name)
     for phase in phases_of(view):
         symbol, colour = PHASE_SYMBOLS[phase.state]
-        names = tuple(name for step in phase.steps for name in below[step])
+        names = tuple(name for step in phase.steps for name in rows_by_step[step])
         yield Fold(phase, symbol, _tone(colour), names)
 
 
-def _rows(view: RunView, now_ms: int, known: Known) -> Iterator[Row]:
-    planned, events = known.planned, defaultdict[str, list[Event]](list)
-    for event in known.events:
+def _build_rows(view: RunView, now_ms: int, context: Known) -> Iterator[StepRow]:
+    planned = context.planned
+    events = defaultdict[str, list[Event]](list)
+    for event in context.events:
         events[event.name].append(event)
         if "/" in event.name:  # a finished child run has no rows for its steps
             events[event.name.rpartition("/")[0]].append(event)
-    axis, due_ms = _axis(view, now_ms), _due(view, now_ms, planned)
+    axis = _build_axis(view, now_ms)
+    due_ms = _estimate_starts(view, now_ms, planned)
     for line in board(view, now_ms):
         in_plan = PlannedStep(line.name, "runbook")
         if line.step:
             in_plan = planned(view.states[RunId(line.run)], line.step)
         begin_ms = due_ms.get(line.step) if line.run == view.root_run else line.from_ms
-        own = tuple(events[step_name(RunId(line.run), line.step).rstrip("/")][-_OF_A_STEP:])
+        row_events = tuple(
+            events[step_name(RunId(line.run), line.step).rstrip("/")][-_MAX_STEP_EVENTS:]
+        )
         # The browser computes the elapsed time of running steps.
-        yield Row(replace(line, took=""), in_plan, _tone(line.colour), axis, begin_ms, own)
+        yield StepRow(
+            replace(line, took=""), in_plan, _tone(line.colour), axis, begin_ms, row_events
+        )
 
 
-def _due(
+def _estimate_starts(
     view: RunView, now_ms: int, planned: Callable[[RunState, str], PlannedStep]
 ) -> dict[str, int]:
     """Return the start of each step of the root run: actual, or estimated from the plan."""
-    begins, ends = dict[str, int](), dict[str, int]()
+    begins: dict[str, int] = {}
+    ends: dict[str, int] = {}
     now_ms = now_ms // MINUTE_MS * MINUTE_MS
-    for step in view.root.steps.values():  # a runbook names a step after those that it needs
+    for step in view.root.steps.values():  # a runbook lists a step after the steps that it needs
         in_plan = planned(view.root, step.id)
-        before = max((ends.get(each, 0) for each in in_plan.needs), default=0)
-        begin = step.began_ms
-        if begin is None:
-            begin = max(before, view.root.created_ms if step.status.is_done else now_ms)
-        end = (
-            step.ended_ms
-            if step.status.is_done
-            else max(begin + (in_plan.expected_ms or 0), now_ms)
-        )
-        begins[step.id], ends[step.id] = begin, begin if end is None else end
+        ready_ms = max((ends.get(needed, 0) for needed in in_plan.needs), default=0)
+        if step.began_ms is not None:
+            begin_ms = step.began_ms
+        elif step.status.is_done:  # it ended without having begun, as a skipped step does
+            begin_ms = max(ready_ms, view.root.created_ms)
+        else:
+            begin_ms = max(ready_ms, now_ms)
+        if not step.status.is_done:
+            end_ms = max(begin_ms + (in_plan.expected_ms or 0), now_ms)
+        elif step.ended_ms is not None:
+            end_ms = step.ended_ms
+        else:
+            end_ms = begin_ms
+        begins[step.id] = begin_ms
+        ends[step.id] = end_ms
     return begins
 
 
-def _name(line: Line) -> str:
+def _row_id(line: Line) -> str:
     if not line.run:
         return f"{line.symbol}{line.depth}{line.name}"
     return f"{line.run}/{line.step}"
 
 
-def _axis(view: RunView, now_ms: int) -> Axis:
+def _build_axis(view: RunView, now_ms: int) -> Axis:
     """Return the range from the first record to the end; for an open run, with room to grow."""
     from_ms = view.root.created_ms
     if view.root.finished_ms is not None:
@@ -448,31 +504,44 @@ def work_id(text: str) -> str:
     return sha256_hex(text.encode())[:16]
 
 
-def _work(view: RunView, text: str, tick: Record | None, closed: str | None) -> Work:
+def _build_task(
+    view: RunView, text: str, done_note: Record | None, closed_reason: str | None
+) -> PageTask:
     words, command = split_task(text)
     link = "" if view.is_sealed else f"/runs/{view.root_run}/work/{work_id(text)}"
-    if tick is None or closed is None:
-        return Work(words, command, link, None, closed or "")
-    done = _note(view, tick)
-    return Work(words, command, link, done._replace(text=done.text.partition("\n")[2]))
+    if done_note is None or closed_reason is None:
+        return PageTask(words, command, link, None, closed_reason or "")
+    done = _build_note(view, done_note)
+    return PageTask(words, command, link, done._replace(text=done.text.partition("\n")[2]))
 
 
-def _note(view: RunView, record: Record) -> Note:
-    body, by = record.body, record.actor.rpartition(":")[2]
+def _build_note(view: RunView, record: Record) -> Note:
+    body = record.body
+    by = record.actor.rpartition(":")[2]
     link = f"/runs/{view.root_run}/files/{body['sha256']}" if "attached" in body else ""
     file = str(body.get("file") or "a file") if link else ""
     return Note(by, body[NOTED], str(body["why"]), "envelope" in body, file, link)
 
 
-def _evidence(view: RunView, known: Known) -> Evidence:
-    root, ended = view.root, known.ended
+def _build_evidence(view: RunView, context: Known) -> Evidence:
+    root = view.root
+    ended = context.ended
+    verdict = reservation = ""
+    reasons: tuple[str, ...] = ()
+    is_good = is_open = False
+    if ended is not None:
+        verdict = ended.headline
+        reasons = tuple(ended.lines())
+        reservation = ended.caveat
+        is_good = ended.code == 0
+        is_open = is_good and ended.is_open
     return Evidence(
         is_over=root.status.is_over,
-        verdict=ended.headline if ended else "",
-        reasons=tuple(ended.lines()) if ended else (),
-        is_good=ended is not None and ended.code == 0,
-        reservation=ended.caveat if ended else "",
-        is_open=ended is not None and ended.code == 0 and ended.is_open,
+        verdict=verdict,
+        reasons=reasons,
+        is_good=is_good,
+        reservation=reservation,
+        is_open=is_open,
         is_sealed=view.is_sealed,
         records=sum(state.head.seq + 1 for state in view.states.values()),
         head=root.head.sha256,

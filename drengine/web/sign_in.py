@@ -1,7 +1,7 @@
 """Invite people with single-use links, and recognize their browsers by a cookie.
 
-Only digests of the secrets in links and cookies are stored. An invitation is a file; the browser
-that uses it first renames the file, so no other can.
+Only digests of the secrets in links and cookies are stored. An invitation is a file, which is
+renamed when a browser uses it, so that no other browser can.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Person(NamedTuple):
 
 
 class SignIns:
-    """Invitations and signed-in browsers of a home, in its folder `web`."""
+    """The invitations and signed-in browsers, stored in the state directory's folder `web`."""
 
     def __init__(self, home: Path) -> None:
         self.folder: Final = home / "web"
@@ -72,9 +72,11 @@ class SignIns:
         return secret
 
     def invited(self, secret: str) -> Person | None:
-        """Return the person whom an unused link invites; a link is valid for a day."""
-        person = _read(self._invited / _digest(secret))
-        return person if person and person.invited_ms + DAY_MS >= _now_ms() else None
+        """Return the person whom a link invites; None if it is unknown, used or over a day old."""
+        person = _read_person(self._invited / _digest(secret))
+        if person is None or person.invited_ms + DAY_MS < _now_ms():
+            return None
+        return person
 
     def accept(self, secret: str) -> str | None:
         """Use up a link; return the secret for the cookie, or None if the link is not valid."""
@@ -86,18 +88,20 @@ class SignIns:
             (self._invited / _digest(secret)).rename(file)
         except FileNotFoundError:
             return None
-        if person := _read(file):
+        if person := _read_person(file):
             self.log("signed in", name=person.name)
         return cookie
 
     def signed_in(self, cookie: str) -> Person | None:
-        """Return the person who is signed in with a cookie."""
-        return _read(self._signed_in / _digest(cookie)) if cookie else None
+        """Return the person who is signed in with a cookie; None if the cookie isn't valid."""
+        return _read_person(self._signed_in / _digest(cookie)) if cookie else None
 
     def withdraw(self, name: str) -> int:
         """Revoke the links and sign-ins of a name, ignoring case; return how many."""
-        meant = name.strip().casefold()
-        return self._end("withdrawn", lambda person: person.name.strip().casefold() == meant)
+        folded_name = name.strip().casefold()
+        return self._remove(
+            "withdrawn", lambda person: person.name.strip().casefold() == folded_name
+        )
 
     def end_old(self, store: JournalStore) -> None:
         """Remove expired links and sign-ins.
@@ -106,29 +110,39 @@ class SignIns:
         opened. A run that starts in this time extends it in the same way, but only once: otherwise
         nightly runs would keep it valid forever.
         """
-        now_ms, began, until = _now_ms(), dict[str, int](), dict[str, float]()
-        for row in (row for row in store.runs() if "/" not in row.run):
-            is_over = row.is_over
-            until[row.run] = _ms(store, row.run, row.head.seq) + DAY_MS if is_over else math.inf
-            if until[row.run] >= now_ms:
-                began[row.run] = _ms(store, row.run, 0)
+        now_ms = _now_ms()
+        valid_until: dict[str, float] = {}
+        live_starts_ms = []  # when the runs began that still keep a sign-in valid
+        for row in store.runs():
+            if "/" in row.run:  # a child run
+                continue
+            if row.is_over:
+                valid_until[row.run] = _written_at_ms(store, row.run, row.head.seq) + DAY_MS
+            else:
+                valid_until[row.run] = math.inf
+            if valid_until[row.run] >= now_ms:
+                live_starts_ms.append(_written_at_ms(store, row.run, 0))
 
-        def is_old(person: Person) -> bool:
-            own_ms = max(person.invited_ms + DAY_MS, until.get(person.run, 0))
-            is_extended = any(person.invited_ms <= at_ms <= own_ms for at_ms in began.values())
-            return own_ms < now_ms and not is_extended
+        def is_expired(person: Person) -> bool:
+            expiry_ms = max(person.invited_ms + DAY_MS, valid_until.get(person.run, 0))
+            if expiry_ms >= now_ms:
+                return False
+            is_extended = any(person.invited_ms <= at_ms <= expiry_ms for at_ms in live_starts_ms)
+            return not is_extended
 
-        self._end("expired", is_old)
+        self._remove("expired", is_expired)
 
-    def _end(self, what: str, is_meant: Callable[[Person], bool]) -> int:
-        found = 0
+    def _remove(self, what: str, matches: Callable[[Person], bool]) -> int:
+        """Remove the matching links and sign-ins, log each as `what`, and return how many."""
+        removed = 0
         for folder in (self._invited, self._signed_in):
             for file in folder.iterdir():
-                if (person := _read(file)) is not None and is_meant(person):
+                person = _read_person(file)
+                if person is not None and matches(person):
                     file.unlink(missing_ok=True)
                     self.log(what, name=person.name)
-                    found += 1
-        return found
+                    removed += 1
+        return removed
 
     def log(self, what: str, **facts: Any) -> None:
         """Append a line to the log of invitations, sign-ins and refusals."""
@@ -140,7 +154,7 @@ class SignIns:
                 stream.write(json.dumps({"at_ms": _now_ms(), "what": what, **facts}) + "\n")
 
 
-def _ms(store: JournalStore, run: RunId, seq: int) -> int:
+def _written_at_ms(store: JournalStore, run: RunId, seq: int) -> int:
     """Return when a record was written, by the machine's clock."""
     record = next(iter(store.read(run, seq - 1)))
     return record.at_ms if record.wall_ms is None else record.wall_ms
@@ -154,10 +168,9 @@ def _digest(secret: str) -> str:
     return sha256(secret.encode()).hexdigest()
 
 
-def _read(file: Path) -> Person | None:
+def _read_person(file: Path) -> Person | None:
     """Return the person in a file; None if it is missing, or a crash left it incomplete."""
     try:
-        found = json.loads(file.read_bytes())
-        return Person(**found)
+        return Person(**json.loads(file.read_bytes()))
     except (FileNotFoundError, ValueError, TypeError):
         return None

@@ -1,4 +1,4 @@
-"""Provide what every page needs: the home, the address, the sign-ins and the templates."""
+"""Provide what every page needs: the state directory, address, sign-ins and templates."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from drengine.web.sign_in import Person, SignIns
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """The pages of one home.
+    """The web site of one state directory.
 
     Attributes:
-        address: how browsers reach them, such as `http://localhost:8340`; requests from any
+        address: how browsers reach it, such as `http://localhost:8340`; requests from any
             other origin are refused.
         reporter: gets the warnings that are meant for the operator of the server.
     """
@@ -48,7 +48,7 @@ class Site:
 
     @contextmanager
     def store(self, *, only_reads: bool = True) -> Iterator[JournalStore]:
-        """Open the journals of the home."""
+        """Open the journals of the state directory."""
         with self.home.open(only_reads=only_reads) as store:
             yield store
 
@@ -99,7 +99,7 @@ async def uploaded(file: UploadFile) -> bytes:
     """Return the content of a file in a form.
 
     Raises:
-        HTTPException: it is larger than the commands accept.
+        HTTPException: the file is larger than the commands accept.
     """
     data = await file.read()
     if len(data) > MAX_FILE_BYTES:
@@ -108,6 +108,6 @@ async def uploaded(file: UploadFile) -> bytes:
 
 
 def person_of(request: Request) -> Person | None:
-    """Return who is signed in; pages behind the sign-in always have someone."""
-    found: Person | None = getattr(request.state, "person", None)
-    return found
+    """Return the signed-in person; None only on pages that need no sign-in."""
+    person: Person | None = getattr(request.state, "person", None)
+    return person

@@ -29,18 +29,18 @@ from drengine.model.records import Record, RecordType
 from drengine.web import parts
 from drengine.web.run_page import Fold, Head, Known, Parts, parts_of
 
-_EVERY_SECONDS: Final = 0.25
+_POLL_SECONDS: Final = 0.25
 _UNCHANGED_SECONDS: Final = 5.0
 """After this time the parts are computed again, since some change with the time alone."""
 _KEPT_SECONDS: Final = 60.0
 """How long a run is still polled after its last page was closed."""
-_SILENCE_SECONDS: Final = 15.0
+_HEARTBEAT_SECONDS: Final = 15.0
 _REWORDED: Final = {RecordType.RUN_CREATED: "created", RecordType.RUN_OPENED: "opened"}
-_ENDS: Final = (RecordType.RUN_CANCELLED, RecordType.RUN_ROLLBACK)
+_EARLY_ENDS: Final = (RecordType.RUN_CANCELLED, RecordType.RUN_ROLLBACK)
 _T = TypeVar("_T")
 
 
-class Shown(NamedTuple):
+class RenderedPage(NamedTuple):
     """A rendered page of a run; its version determines which updates the browser needs."""
 
     version: str
@@ -61,144 +61,153 @@ class _OpenRun:
         self._name = secrets.token_hex(4)
         self._version = 0
         self._parts: Parts = {}
-        self._versions: dict[str, int] = {}
-        self._ordered: dict[str, int] = {}
+        self._part_versions: dict[str, int] = {}  # the version in which each part last changed
+        self._list_versions: dict[str, int] = {}  # and in which each list gained or lost a part
         self._events: list[Event] = []
         self._of_people: set[int] = set()
         self._ended_why = ""
-        self._lines: Events | None = None
-        self._ended: tuple[object, Ended | None] = ("", None)
-        self._seen: Any = None
-        self._read_at = 0.0
-        self._ticks = (0, 0.0, 0.0)
+        self._timeline: Events | None = None
+        self._verdict_basis: object = ""
+        self._verdict: Ended | None = None
+        self._outside_journal: Any = None
+        self._computed_at = 0.0
+        self._clock_reading = (0, 0.0, 0.0)  # the run's time, the monotonic time, the speed
         self._messages: dict[int, str] = {}
         self.changed = asyncio.Event()
         self.used_at = time.monotonic()
 
     def advance(self) -> bool:
         """Read the new records; return whether open pages need an update."""
-        found = self._follower.advance()
+        records = self._follower.advance()
         view = self._follower.view
-        if self._lines is None:
+        if self._timeline is None:
             self._planned = planned_steps(view.plan)
             with_kit(self._store, view)
-            self._lines = Events(view.started_ms(), limits_of(view.plan))
-        for state, record in found:
-            if event := self._lines.event(state, record):
-                self._add(event, record)
-        taken = self._drill.taken() if self._drill.are_open else None
-        seen = view.owner, [signal.id for signal in view.inbox], view.invalid_signatures, taken
-        is_new = bool(found) or seen != self._seen
-        self._seen = seen
-        if is_new or time.monotonic() - self._read_at > _UNCHANGED_SECONDS:
-            self._read_at = time.monotonic()
-            is_new = self._compare(self._compute(taken))
-        return self._has_clock_changed() or is_new
+            self._timeline = Events(view.started_ms(), limits_of(view.plan))
+        for state, record in records:
+            if event := self._timeline.event(state, record):
+                self._add_event(event, record)
+        players = self._drill.taken() if self._drill.are_open else None
+        signal_ids = [signal.id for signal in view.inbox]
+        outside_journal = view.owner, signal_ids, view.invalid_signatures, players
+        has_news = bool(records) or outside_journal != self._outside_journal
+        self._outside_journal = outside_journal
+        if has_news or time.monotonic() - self._computed_at > _UNCHANGED_SECONDS:
+            self._computed_at = time.monotonic()
+            has_news = self._store_if_changed(self._compute_parts(players))
+        return self._has_clock_changed() or has_news
 
-    def _add(self, event: Event, record: Record) -> None:
+    def _add_event(self, event: Event, record: Record) -> None:
         """Add an event to the timeline, reworded for the page."""
         text = _REWORDED.get(record.type, event.text)
         if record.actor != ENGINE and record.type is not RecordType.RUN_CREATED:
             self._of_people.add(len(self._events))
         if record.type is RecordType.STEP_SKIPPED and not record.body.get("by"):
             text = "not needed in this run"  # the reason is an expression of the runbook
-        if record.type in _ENDS and record.run == self._follower.view.root_run:
+        if record.type in _EARLY_ENDS and record.run == self._follower.view.root_run:
             self._ended_why = str(record.body.get("reason", ""))
         self._events.append(event._replace(text=text))
 
-    def _compute(self, taken: Mapping[str, str] | None) -> Parts:
+    def _compute_parts(self, players: Mapping[str, str] | None) -> Parts:
         view = self._follower.view
-        known = Known(
+        context = Known(
             planned=self._planned,
             events=self._events,
             of_people=self._of_people,
-            ended=self._evidence(),
+            ended=self._read_verdict(),
             ended_why=self._ended_why,
-            parts=taken,
+            parts=players,
             unreached=unreached_lines(unreached(self._store, view.root_run)),
         )
-        return parts_of(view, self._clock.now_ms(), known)
+        return parts_of(view, self._clock.now_ms(), context)
 
-    def _evidence(self) -> Ended | None:
+    def _read_verdict(self) -> Ended | None:
+        """Return the verdict, which is computed again only if its basis changes; None if open."""
         view = self._follower.view
         if not view.root.status.is_over:
             return None
         basis = view.root.head.sha256, view.protection, view.checklist
-        if self._ended[0] != basis:
-            self._ended = basis, verdict_of(self._store, view)
-        return self._ended[1]
+        if self._verdict_basis != basis:
+            self._verdict = verdict_of(self._store, view)
+            self._verdict_basis = basis
+        return self._verdict
 
-    def _compare(self, parts: Parts) -> bool:
+    def _store_if_changed(self, parts: Parts) -> bool:
+        """Store the parts as a new version if any has changed; return whether one has."""
         changed = [name for name, part in parts.items() if self._parts.get(name) != part]
         lists = {name.partition(":")[0] for name in self._parts.keys() ^ parts.keys()}
         if not changed and not lists:
             return False
-        self._next()
-        self._versions |= dict.fromkeys(changed, self._version)
-        self._ordered |= dict.fromkeys(lists, self._version)
+        self._next_version()
+        self._part_versions |= dict.fromkeys(changed, self._version)
+        self._list_versions |= dict.fromkeys(lists, self._version)
         self._parts = parts
         return True
 
     def _has_clock_changed(self) -> bool:
         """Return whether the clock has jumped or changed its speed, as only a lab's clock does."""
-        now_ms, at = self._clock.now_ms(), time.monotonic()
-        then_ms, then, speed = self._ticks
-        off_ms = abs(now_ms - then_ms - (at - then) * 1000 * speed)
-        if speed == self._clock.speed and off_ms < 1000 * max(speed, 1):
+        now_ms = self._clock.now_ms()
+        monotonic = time.monotonic()
+        last_ms, last_monotonic, speed = self._clock_reading
+        drift_ms = abs(now_ms - last_ms - (monotonic - last_monotonic) * 1000 * speed)
+        if speed == self._clock.speed and drift_ms < 1000 * max(speed, 1):
             return False
-        self._ticks = now_ms, at, self._clock.speed
-        self._next()
+        self._clock_reading = now_ms, monotonic, self._clock.speed
+        self._next_version()
         return True
 
-    def _next(self) -> None:
+    def _next_version(self) -> None:
         self._version += 1
         self._messages.clear()
 
-    def shown(self) -> Shown:
+    def render(self) -> RenderedPage:
         """Return the whole page as it is now."""
         now_ms = self._clock.now_ms()
         parts: dict[str, str] = {}
         for name, part in self._parts.items():
-            parts[name] = _html(name, part, now_ms, parts)
-        version, speed = f"{self._name}-{self._version}", self._clock.speed
-        return Shown(version, cast("Head", self._parts["head"]), parts, now_ms, speed)
+            parts[name] = _render_html(name, part, now_ms, parts)
+        version = f"{self._name}-{self._version}"
+        return RenderedPage(
+            version, cast("Head", self._parts["head"]), parts, now_ms, self._clock.speed
+        )
 
-    def since(self, known: str) -> tuple[str, str]:
-        """Return the update for a page that has version `known`, and the new version."""
-        name, _, number = known.partition("-")
+    def update_since(self, page_version: str) -> tuple[str, str]:
+        """Return the update for a page that has `page_version`, and the new version."""
+        name, _, number = page_version.partition("-")
         since = int(number) if name == self._name and number.isdigit() else -1
         newest = f"{self._name}-{self._version}"
         if since >= self._version:
-            return _event(self._now()), newest
+            return _format_event(self._time_update()), newest
         if since not in self._messages:
-            self._messages[since] = self._message(since, newest)
+            self._messages[since] = self._build_update(since, newest)
         return self._messages[since], newest
 
-    def _message(self, since: int, newest: str) -> str:
-        now = self._now()
+    def _build_update(self, since: int, newest: str) -> str:
+        now = self._time_update()
         parts = {
-            name: _html(name, part, now["now"], {})
+            name: _render_html(name, part, now["now"], {})
             for name, part in self._parts.items()
-            if self._versions[name] > since
+            if self._part_versions[name] > since
         }
         lists: dict[str, list[str]] = {
-            name: [] for name, version in self._ordered.items() if version > since
+            name: [] for name, version in self._list_versions.items() if version > since
         }
         for name in self._parts:
-            if (group := name.partition(":")[0]) in lists:
+            group = name.partition(":")[0]
+            if group in lists:
                 lists[group].append(name)
-        return f"id: {newest}\n{_event({**now, 'parts': parts, 'lists': lists})}"
+        return f"id: {newest}\n{_format_event({**now, 'parts': parts, 'lists': lists})}"
 
-    def _now(self) -> dict[str, Any]:
+    def _time_update(self) -> dict[str, Any]:
         """Return an update with only the time: a browser's timer stops while its host sleeps."""
         return {"now": self._clock.now_ms(), "speed": self._clock.speed, "parts": {}, "lists": {}}
 
 
-def _event(data: Mapping[str, Any]) -> str:
+def _format_event(data: Mapping[str, Any]) -> str:
     return f"data: {json.dumps(data, ensure_ascii=False)}\n\n"
 
 
-def _html(name: str, part: object, now_ms: int, rendered: Mapping[str, str]) -> str:
+def _render_html(name: str, part: object, now_ms: int, rendered: Mapping[str, str]) -> str:
     if isinstance(part, Fold):  # in an update it is empty: the browser moves its rows into it
         return render_part("web/phase.html.j2", "phase", name, part, now_ms, rendered)
     return render_part("web/parts.html.j2", name.partition(":")[0], name, part, now_ms)
@@ -214,39 +223,39 @@ class Feed:
         self._runs: dict[RunId, _OpenRun] = {}
         self._reading: asyncio.Task[None] | None = None
 
-    async def page(self, run: RunId) -> Shown:
+    async def page(self, run: RunId) -> RenderedPage:
         """Return a run as it is now.
 
         Raises:
             JournalError: there is no such run, or its journal is damaged.
         """
-        found = await self._do(self._open, run)
-        return await self._do(found.shown)
+        open_run = await self._in_reading_thread(self._open, run)
+        return await self._in_reading_thread(open_run.render)
 
     async def require(self, run: RunId) -> None:
         """Raise a JournalError if there is no such run, or its journal is damaged."""
-        await self._do(self._open, run)
+        await self._in_reading_thread(self._open, run)
 
-    async def changes(self, run: RunId, known: str) -> AsyncIterator[str]:
+    async def changes(self, run: RunId, version: str) -> AsyncIterator[str]:
         """Yield the updates since a version as server-sent events, and the time as a heartbeat."""
         while True:
-            found = await self._do(self._open, run)
-            changed = found.changed
-            message, known = await self._do(found.since, known)
+            open_run = await self._in_reading_thread(self._open, run)
+            changed = open_run.changed
+            message, version = await self._in_reading_thread(open_run.update_since, version)
             yield message
             with suppress(TimeoutError):
-                await asyncio.wait_for(changed.wait(), _SILENCE_SECONDS)
+                await asyncio.wait_for(changed.wait(), _HEARTBEAT_SECONDS)
 
-    async def _do(self, work: Callable[..., _T], *values: object) -> _T:
+    async def _in_reading_thread(self, work: Callable[..., _T], *values: object) -> _T:
         """Call a function in the reading thread, the only one that may use the store."""
         if self._reading is None or self._reading.done():
-            self._reading = asyncio.create_task(self._read())
+            self._reading = asyncio.create_task(self._poll())
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *values)
 
-    async def _read(self) -> None:
+    async def _poll(self) -> None:
         """Poll the journals until no page is open."""
         loop = asyncio.get_running_loop()
-        pause = _EVERY_SECONDS
+        pause = _POLL_SECONDS
         while True:
             await asyncio.sleep(pause)
             began = time.monotonic()
@@ -256,7 +265,7 @@ class Feed:
             if not self._runs:
                 return
             # Polling a large run on a slow machine must leave CPU time for the recovery.
-            pause = max(_EVERY_SECONDS, time.monotonic() - began)
+            pause = max(_POLL_SECONDS, time.monotonic() - began)
 
     def _open(self, run: RunId) -> _OpenRun:
         if run not in self._runs:
@@ -264,23 +273,23 @@ class Feed:
                 self._stores.close()
                 self._store = self._stores.enter_context(self._home.open(only_reads=True))
             self._store.head(run)
-            found = _OpenRun(self._home, self._store, run)
-            found.advance()
-            self._runs[run] = found
+            open_run = _OpenRun(self._home, self._store, run)
+            open_run.advance()
+            self._runs[run] = open_run
         self._runs[run].used_at = time.monotonic()
         return self._runs[run]
 
     def _advance(self) -> list[_OpenRun]:
         """Read all runs; return those whose pages need an update."""
         changed = []
-        for run, found in list(self._runs.items()):
+        for run, open_run in list(self._runs.items()):
             try:
-                has_news = found.advance()
+                has_news = open_run.advance()
             except Exception:  # noqa: BLE001 - other pages continue; this one shows it on reload
                 has_news = True
                 del self._runs[run]
             if has_news:
-                changed.append(found)
-            if time.monotonic() - found.used_at > _KEPT_SECONDS:
+                changed.append(open_run)
+            if time.monotonic() - open_run.used_at > _KEPT_SECONDS:
                 self._runs.pop(run, None)
         return changed

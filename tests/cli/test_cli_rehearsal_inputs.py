@@ -61,7 +61,9 @@ def test_an_hsm_that_is_only_deleted_is_brought_back(monkeypatch, tmp_path):
     assert "drengine plan mhsm-recover-deleted --class drill --input hsm=a--hsm" in plan
     assert plan.endswith(f"--input inventory={tmp_path}/inventory.json")
     for runs, words in (["finished", "rolled back"], "plan"), (["finished", "waiting"], "status"):
-        monkeypatch.setattr(rehearsal, "_runs", lambda *_, runs=runs: [*map(RunStatus, runs)])
+        monkeypatch.setattr(
+            rehearsal, "_run_statuses", lambda *_, runs=runs: [*map(RunStatus, runs)]
+        )
         (next_,) = rehearsal.next_commands(Home(tmp_path), tmp_path, deleted)
         assert next_.startswith(f"drengine lab exec --home {tmp_path} -- drengine {words}")
 

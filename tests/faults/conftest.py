@@ -177,7 +177,7 @@ def stage(tmp_path):
             drill.prepare()
             engine.do(
                 *("plan", runbook, "--class", "drill"),
-                *("--inputs", drill._inputs(), "--out", str(plan)),
+                *("--inputs", drill._prepare_inputs(), "--out", str(plan)),
                 seconds=60,
             )
         return FaultStage(

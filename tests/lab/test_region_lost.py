@@ -33,8 +33,8 @@ class RegionLost(drill._Stage):
         self._lost_at = utc_text(LabClock(self._home / "clock.json").now_ms())
         commands.disaster(self._home, "region-lost", LOST)
 
-    def _inputs(self) -> str:
-        path = Path(super()._inputs())
+    def _prepare_inputs(self) -> str:
+        path = Path(super()._prepare_inputs())
         values = json.loads(path.read_text())
         doc = json.loads(self._inventory.read_bytes())
         gone = [one["name"] for one in doc["instances"] if one["location"] == LOST]

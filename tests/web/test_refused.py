@@ -193,7 +193,7 @@ def test_no_link_is_made_to_pages_that_are_not_served_there(client, command):
 
 def test_a_browser_follows_only_so_many_pages(client):
     client.sign_in("ada")
-    client.app._open[client.cookie] = app._MOST_OPEN - 1
+    client.app._open[client.cookie] = app._MAX_STREAMS - 1
     assert [client.ask("/runs/r-nothing/changes").status for _ in range(2)] == [400, 400]
     client.app._open[client.cookie] += 1
     answer = client.ask(f"/runs/{RUN}/changes")
@@ -252,7 +252,7 @@ def test_a_link_leads_to_the_process_that_is_only_starting(tmp_path):
 
 def test_too_many_requests_are_refused(client, monkeypatch):
     monkeypatch.setattr(app, "time", SimpleNamespace(monotonic=lambda: 0))
-    monkeypatch.setattr(app, "_MOST_A_MINUTE", 2)
+    monkeypatch.setattr(app, "_MAX_REQUESTS_PER_MINUTE", 2)
     client.sign_in("ada")
     assert [client.ask("/files/web.css").status for _ in range(3)] == [200, 200, 429]
 

@@ -89,7 +89,7 @@ class Approvers(TimedPeople):
     has_rejected: bool = False
     accepted: set[str] = field(default_factory=set)
 
-    def _word(self, run: RunId, step: StepState) -> Word | None:
+    def _choose_decision(self, run: RunId, step: StepState) -> Word | None:
         assert self.view is not None
         gaps = judge.gaps_in(self.view.requests[run, step.id])
         if gaps and self.refuses_gaps:

@@ -80,7 +80,7 @@ class _DrillStage(_Stage):
         engine.do = do  # type: ignore[method-assign]
         super().prepare()
 
-    def _inputs(self) -> str:
+    def _prepare_inputs(self) -> str:
         lab = self._lab
         storage = lab["storage"]
         account = f"https://{storage['account']}.blob.core.windows.net"
@@ -117,7 +117,7 @@ def prepare(
             stage.prepare()
             engine.do(
                 *("plan", runbook, "--class", "drill"),
-                *("--inputs", stage._inputs(), "--out", str(plan)),
+                *("--inputs", stage._prepare_inputs(), "--out", str(plan)),
                 seconds=60,
             )
         commands.set_clock(home, speed=1.0)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.memory_store import MemoryStore
 
-from drengine.drills.drill import reasons_of
+from drengine.drills.drill import explain_verdict
 from drengine.evidence.facts.collect import collect
 from drengine.model.records import RecordType as R
 
@@ -35,7 +35,9 @@ def reasons(telling: Any, *stopped: str) -> tuple[str, ...]:
     if stopped:
         story.say(R.RUN_STOPPED, **{"for": list(stopped)})
     journals = {row.run: list(store.read(row.run)) for row in store.runs()}
-    return reasons_of(collect(story.plan, journals), "drengine run ended with 1: the last words")
+    return explain_verdict(
+        collect(story.plan, journals), "drengine run ended with 1: the last words"
+    )
 
 
 def test_what_the_journal_names_is_the_reason(telling: Any) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.drills.drill import reasons_of
+from drengine.drills.drill import explain_verdict
 from drengine.evidence.facts.missed_objectives import missed_of
 from drengine.evidence.report.render import render_html, render_markdown
 from drengine.model.records import RecordType as R
@@ -96,6 +96,6 @@ def test_a_time_in_the_plan_is_not_changed_by_a_later_word(tell, store, facts):
 
 
 def test_a_drill_that_was_late_names_the_time_that_it_took(late):
-    (reason,) = reasons_of(late, "")
+    (reason,) = explain_verdict(late, "")
     assert reason.startswith("RTO missed by ")
     assert "\n  8h" in reason
