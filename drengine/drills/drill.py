@@ -28,7 +28,6 @@ from drengine.app.status.keys_back import keys_back_at
 from drengine.app.status.view import Follower, RunView, read_run
 from drengine.app.telemetry.settings import for_lab, why_not_sent
 from drengine.clock import Clock
-from drengine.drills.keys_back import KeysBack
 from drengine.drills.own_runbooks import OwnRunbooks
 from drengine.drills.people import PlayedPeople, TimedPeople, engage
 from drengine.drills.processes import Engine
@@ -128,6 +127,21 @@ def in_estate(request: DrillRequest, file: Path) -> DrillRequest:
     estate_file = estatefile.read(file)
     settings = {**estate_file.settings, **(request.settings or {})}
     return replace(request, estate=estate_file.spec, settings=settings, faults=estate_file.faults)
+
+
+@dataclass(frozen=True, slots=True)
+class KeysBack:
+    """When the databases actually got their keys back; the plan estimates this as "keys back".
+
+    Attributes:
+        after_loss_ms: the time since the loss of the HSM.
+        inaccessible_ms: the time since the first database became inaccessible; None if none did.
+        window_ms: the length of the lab's auto-heal window, which opens when that happens.
+    """
+
+    after_loss_ms: int
+    inaccessible_ms: int | None
+    window_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,129 +262,6 @@ def hold(request: DrillRequest, watching: Watching) -> DrillResult:
     return replace(main_result, follow_up=follow_up, report=report)
 
 
-def _build_result(
-    ended: _EndedRun, bundle: _VerifiedBundle, out: Path, lab: Path | None, seconds: float
-) -> DrillResult:
-    facts = bundle.facts
-    measured = ""
-    if facts.rto.actual_ms:
-        since = facts.rto.from_what.partition(",")[0]
-        measured = f"The recovery is timed from {since} to {facts.rto.to_what}."
-    present_keys = sum(key.status == "present" for key in facts.keys)
-    versions = counted(len(facts.keys) + len(facts.keys_gone), "key version")
-    outcome = outcome_lines(facts)
-    failures = (line for line in failed_commands(facts) if line not in outcome)
-    return DrillResult(
-        run=ended.run,
-        exit_code=ended.code,
-        verdict=str(facts.verdict),
-        reasons=(*failures, *explain_verdict(facts, ended.last_words)),
-        problems=bundle.problems,
-        evidence=out / ended.run,
-        lab=lab,
-        seconds=seconds,
-        run_seconds=_run_seconds(facts),
-        work_left=facts.work_left,
-        outcome=outcome,
-        lasting=tuple(lasting_lines(facts)),
-        key_count="".join(count_lines(key_count_of(facts))),
-        reservation=reservation(facts),
-        protection=_protection_summary(facts),
-        simulated_ms=facts.rto.actual_ms,
-        measured=measured,
-        keys=f"{present_keys} of {versions} present" if facts.keys else "",
-        keys_back=ended.keys_back,
-        has_losses=any(losses_of(facts)),
-        has_lost_nothing=has_lost_nothing(facts),
-        reseeded=tuple(_reseeded_groups(facts)),
-    )
-
-
-def _reseeded_groups(facts: EvidenceFacts) -> Iterator[str]:
-    for run in facts.runs:
-        has_created = any(
-            step.action == CREATE_GROUP.spec.name and step.sends for step in run.steps
-        )
-        if has_created and run.status == "finished":
-            yield run.run.rpartition("/")[2]  # a child run is named after its group
-
-
-def has_lost_nothing(facts: EvidenceFacts) -> bool:
-    """Whether a recovery checked its databases and keys for losses, and found none."""
-    if facts.verdict is not Verdict.RECOVERED:
-        return False
-    if any(losses_of(facts)) or facts.lost_copies:
-        return False
-    if any(key.status != "present" for key in facts.keys):
-        return False
-    if count_databases(facts).without:
-        return False
-    # The check is optional: a run in which it failed doesn't know what was lost.
-    return any(
-        step.action == LOST_SETTINGS.spec.name and step.status == StepStatus.SUCCEEDED
-        for run in facts.runs
-        for step in run.steps
-    )
-
-
-def _link_instructions(task: str, out: Path) -> str:
-    """Point a manual task to the report's copy of its instructions, which outlasts the lab."""
-    return STORED_INSTRUCTIONS.sub(lambda _: shlex.quote(str(out / instructions_file(task))), task)
-
-
-def _protection_summary(facts: EvidenceFacts) -> Json:
-    """Return `protected`, or the list of what is missing; None if the run doesn't report it."""
-    if facts.protection is None:
-        return None
-    if facts.protection.is_protected:
-        return "protected"
-    return [*map(asdict, facts.protection.missing)]
-
-
-@contextmanager
-def _no_page() -> Iterator[Callable[[RunId], None]]:
-    yield lambda _: None
-
-
-def _run_seconds(facts: EvidenceFacts) -> float | None:
-    """Return how many seconds of wall time the run took, None if it did not finish."""
-    if facts.finished is None:
-        return None
-    return (facts.finished.wall_ms - facts.created.wall_ms) / 1000
-
-
-def explain_verdict(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
-    """Return why the verdict isn't better; empty if all is well.
-
-    Parameters:
-        last_words: the engine's last output. It is used if the journal names no reason, because
-            the engine ended unexpectedly.
-    """
-    if facts.verdict in (Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE):
-        return tuple("\n".join(missed.lines()) for missed in missed_of(facts))
-    if facts.verdict is not Verdict.NOT_FINISHED:
-        return facts.verdict_reasons
-    reasons = list(facts.verdict_reasons)
-    for run in facts.runs:
-        if run.parent:
-            reasons += [f"{run.run}: {why}" for why in run.waiting_for]
-    if not any(run.waiting_for for run in facts.runs):
-        reasons.append(last_words)
-    return tuple(reasons)
-
-
-def _engine_environment(folder: Path, request: DrillRequest) -> dict[str, str]:
-    """Return the engine's environment, in which it reaches only the lab and `request.tsa`."""
-    environment = for_lab(os.environ) | commands.env(folder / "lab")
-    environment["DRENGINE_CONFIG"] = ""  # the caller's configuration is for a real estate
-    if request.tsa:
-        host = urlsplit(request.tsa).hostname or ""
-        environment |= {"no_proxy": host, "NO_PROXY": host}
-    if request.record_answers:
-        environment["DRENGINE_RECORD_ANSWERS"] = str(request.record_answers)
-    return environment
-
-
 @contextmanager
 def _lab_folder(home: Home, *, keep: bool) -> Iterator[Path]:
     """Yield a temporary folder for a lab; afterwards stop the lab and remove it, unless `keep`."""
@@ -388,12 +279,6 @@ def _lab_folder(home: Home, *, keep: bool) -> Iterator[Path]:
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _describe_estate(estate: EstateSpec) -> str:
-    subscriptions = len({instance.subscription for instance in estate.instances})
-    where = f" in {subscriptions} subscriptions" if subscriptions > 1 else ""
-    return f"{counted(len(estate.instances), 'instance')}{where}"
-
-
 def _start_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]:
     estate = request.estate or SITUATIONS[request.runbook].estate
     spec = estate or EstateSpec()
@@ -407,12 +292,27 @@ def _start_lab(home: Path, say: Say, request: DrillRequest) -> Mapping[str, Any]
     return status
 
 
-@dataclass(frozen=True, slots=True)
-class _VerifiedBundle:
-    """The facts of a sealed bundle, and the problems that its verification found."""
+def _describe_estate(estate: EstateSpec) -> str:
+    subscriptions = len({instance.subscription for instance in estate.instances})
+    where = f" in {subscriptions} subscriptions" if subscriptions > 1 else ""
+    return f"{counted(len(estate.instances), 'instance')}{where}"
 
-    facts: EvidenceFacts
-    problems: tuple[str, ...]
+
+def _engine_environment(folder: Path, request: DrillRequest) -> dict[str, str]:
+    """Return the engine's environment, in which it reaches only the lab and `request.tsa`."""
+    environment = for_lab(os.environ) | commands.env(folder / "lab")
+    environment["DRENGINE_CONFIG"] = ""  # the caller's configuration is for a real estate
+    if request.tsa:
+        host = urlsplit(request.tsa).hostname or ""
+        environment |= {"no_proxy": host, "NO_PROXY": host}
+    if request.record_answers:
+        environment["DRENGINE_RECORD_ANSWERS"] = str(request.record_answers)
+    return environment
+
+
+@contextmanager
+def _no_page() -> Iterator[Callable[[RunId], None]]:
+    yield lambda _: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -423,6 +323,14 @@ class _EndedRun:
     code: int
     last_words: str
     keys_back: KeysBack | None
+
+
+@dataclass(frozen=True, slots=True)
+class _VerifiedBundle:
+    """The facts of a sealed bundle, and the problems that its verification found."""
+
+    facts: EvidenceFacts
+    problems: tuple[str, ...]
 
 
 class _Stage:
@@ -699,3 +607,109 @@ def databases_of(inventory: Path) -> list[tuple[str, str]]:
         for instance in doc["instances"]
         for database in instance["databases"]
     ]
+
+
+def _link_instructions(task: str, out: Path) -> str:
+    """Point a manual task to the report's copy of its instructions, which outlasts the lab."""
+    return STORED_INSTRUCTIONS.sub(lambda _: shlex.quote(str(out / instructions_file(task))), task)
+
+
+def _build_result(
+    ended: _EndedRun, bundle: _VerifiedBundle, out: Path, lab: Path | None, seconds: float
+) -> DrillResult:
+    facts = bundle.facts
+    measured = ""
+    if facts.rto.actual_ms:
+        since = facts.rto.from_what.partition(",")[0]
+        measured = f"The recovery is timed from {since} to {facts.rto.to_what}."
+    present_keys = sum(key.status == "present" for key in facts.keys)
+    versions = counted(len(facts.keys) + len(facts.keys_gone), "key version")
+    outcome = outcome_lines(facts)
+    failures = (line for line in failed_commands(facts) if line not in outcome)
+    return DrillResult(
+        run=ended.run,
+        exit_code=ended.code,
+        verdict=str(facts.verdict),
+        reasons=(*failures, *explain_verdict(facts, ended.last_words)),
+        problems=bundle.problems,
+        evidence=out / ended.run,
+        lab=lab,
+        seconds=seconds,
+        run_seconds=_run_seconds(facts),
+        work_left=facts.work_left,
+        outcome=outcome,
+        lasting=tuple(lasting_lines(facts)),
+        key_count="".join(count_lines(key_count_of(facts))),
+        reservation=reservation(facts),
+        protection=_protection_summary(facts),
+        simulated_ms=facts.rto.actual_ms,
+        measured=measured,
+        keys=f"{present_keys} of {versions} present" if facts.keys else "",
+        keys_back=ended.keys_back,
+        has_losses=any(losses_of(facts)),
+        has_lost_nothing=has_lost_nothing(facts),
+        reseeded=tuple(_reseeded_groups(facts)),
+    )
+
+
+def explain_verdict(facts: EvidenceFacts, last_words: str) -> tuple[str, ...]:
+    """Return why the verdict isn't better; empty if all is well.
+
+    Parameters:
+        last_words: the engine's last output. It is used if the journal names no reason, because
+            the engine ended unexpectedly.
+    """
+    if facts.verdict in (Verdict.OBJECTIVE_MISSED, Verdict.FINISHED_LATE):
+        return tuple("\n".join(missed.lines()) for missed in missed_of(facts))
+    if facts.verdict is not Verdict.NOT_FINISHED:
+        return facts.verdict_reasons
+    reasons = list(facts.verdict_reasons)
+    for run in facts.runs:
+        if run.parent:
+            reasons += [f"{run.run}: {why}" for why in run.waiting_for]
+    if not any(run.waiting_for for run in facts.runs):
+        reasons.append(last_words)
+    return tuple(reasons)
+
+
+def has_lost_nothing(facts: EvidenceFacts) -> bool:
+    """Whether a recovery checked its databases and keys for losses, and found none."""
+    if facts.verdict is not Verdict.RECOVERED:
+        return False
+    if any(losses_of(facts)) or facts.lost_copies:
+        return False
+    if any(key.status != "present" for key in facts.keys):
+        return False
+    if count_databases(facts).without:
+        return False
+    # The check is optional: a run in which it failed doesn't know what was lost.
+    return any(
+        step.action == LOST_SETTINGS.spec.name and step.status == StepStatus.SUCCEEDED
+        for run in facts.runs
+        for step in run.steps
+    )
+
+
+def _reseeded_groups(facts: EvidenceFacts) -> Iterator[str]:
+    for run in facts.runs:
+        has_created = any(
+            step.action == CREATE_GROUP.spec.name and step.sends for step in run.steps
+        )
+        if has_created and run.status == "finished":
+            yield run.run.rpartition("/")[2]  # a child run is named after its group
+
+
+def _protection_summary(facts: EvidenceFacts) -> Json:
+    """Return `protected`, or the list of what is missing; None if the run doesn't report it."""
+    if facts.protection is None:
+        return None
+    if facts.protection.is_protected:
+        return "protected"
+    return [*map(asdict, facts.protection.missing)]
+
+
+def _run_seconds(facts: EvidenceFacts) -> float | None:
+    """Return how many seconds of wall time the run took, None if it did not finish."""
+    if facts.finished is None:
+        return None
+    return (facts.finished.wall_ms - facts.created.wall_ms) / 1000

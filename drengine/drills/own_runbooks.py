@@ -109,7 +109,7 @@ class OwnRunbooks:
             return dict(lab_values)
         runbook = chosen.runbook
         defaults = chosen.defaults
-        stand_ins = {
+        stand_ins: dict[str, Any] = {
             "operator_addresses": [CLIENT_ADDRESS],
             "target_container_url": lab_values.get("container_url"),
             "storage_sas": USER_DELEGATION,

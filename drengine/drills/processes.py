@@ -1,13 +1,20 @@
-"""Start drengine in child processes that use the lab in place of Azure."""
+"""Start and stop a drill's child processes, which run drengine against the lab.
+
+The children have sessions of their own, so Ctrl-C doesn't reach them. `ends_once` turns a
+termination signal into an exception, which lets the drill stop them before it exits.
+"""
 
 from __future__ import annotations
 
 import json
 import select
+import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from types import FrameType
 from typing import Final
 
 from drengine.drills.turns import Wait
@@ -17,73 +24,9 @@ _PACKAGE: Final = str(Path(__file__).resolve().parents[2])
 _TAIL_LINES: Final = 12
 _END_SECONDS: Final = 10
 
-
-def _start_process(
-    module: str,
-    arguments: Sequence[str],
-    environment: Mapping[str, str],
-    log: Path,
-    *,
-    uses_pipes: bool,
-    folder: Path | None = None,
-) -> subprocess.Popen[str]:
-    # -P: nothing that happens to be in the current folder is imported.
-    with log.open("wb") as stream:
-        return subprocess.Popen(  # noqa: S603 - our own interpreter and package
-            [sys.executable, "-P", "-m", module, *arguments],
-            env={**environment, "PYTHONPATH": _PACKAGE},
-            stdin=subprocess.PIPE if uses_pipes else subprocess.DEVNULL,
-            stdout=subprocess.PIPE if uses_pipes else stream,
-            stderr=stream,
-            text=True,
-            cwd=folder,
-            start_new_session=True,
-        )
-
-
-def _log_tail(log: Path) -> str:
-    lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
-    return "\n  ".join(lines[-_TAIL_LINES:])
-
-
-def _stop_process(process: subprocess.Popen[str]) -> None:
-    """Terminate a process, and kill it if it doesn't exit in time."""
-    if process.poll() is not None:
-        return
-    process.terminate()
-    try:
-        process.wait(_END_SECONDS)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-
-
-class Child:
-    """A child process that runs one `drengine` command.
-
-    Parameters:
-        log: where its output goes.
-    """
-
-    def __init__(self, arguments: list[str], environment: Mapping[str, str], log: Path) -> None:
-        self._what = f"drengine {' '.join(arguments[:2])}"
-        self._log = log
-        self._process = _start_process("drengine", arguments, environment, log, uses_pipes=False)
-
-    def has_ended_well(self) -> bool:
-        """Return True if the process has exited with code 0, and False if it is still running.
-
-        Raises:
-            StepFailed: it exited with another code; the message has the end of its log.
-        """
-        code = self._process.poll()
-        if code:
-            raise StepFailed(f"{self._what} ended with {code}: {_log_tail(self._log)}")
-        return code == 0
-
-    def close(self) -> None:
-        """Stop the process if it is still running."""
-        _stop_process(self._process)
+_CTRL_C: Final = 130
+_TERMINATED: Final = 143
+_TERMINATION_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Engine:
@@ -181,3 +124,111 @@ class Engine:
             _stop_process(self._process)
         if self._process.stdout is not None:
             self._process.stdout.close()
+
+
+class Child:
+    """A child process that runs one `drengine` command.
+
+    Parameters:
+        log: where its output goes.
+    """
+
+    def __init__(self, arguments: list[str], environment: Mapping[str, str], log: Path) -> None:
+        self._what = f"drengine {' '.join(arguments[:2])}"
+        self._log = log
+        self._process = _start_process("drengine", arguments, environment, log, uses_pipes=False)
+
+    def has_ended_well(self) -> bool:
+        """Return True if the process has exited with code 0, and False if it is still running.
+
+        Raises:
+            StepFailed: it exited with another code; the message has the end of its log.
+        """
+        code = self._process.poll()
+        if code:
+            raise StepFailed(f"{self._what} ended with {code}: {_log_tail(self._log)}")
+        return code == 0
+
+    def close(self) -> None:
+        """Stop the process if it is still running."""
+        _stop_process(self._process)
+
+
+def _start_process(
+    module: str,
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    log: Path,
+    *,
+    uses_pipes: bool,
+    folder: Path | None = None,
+) -> subprocess.Popen[str]:
+    # -P: nothing that happens to be in the current folder is imported.
+    with log.open("wb") as stream:
+        return subprocess.Popen(  # noqa: S603 - our own interpreter and package
+            [sys.executable, "-P", "-m", module, *arguments],
+            env={**environment, "PYTHONPATH": _PACKAGE},
+            stdin=subprocess.PIPE if uses_pipes else subprocess.DEVNULL,
+            stdout=subprocess.PIPE if uses_pipes else stream,
+            stderr=stream,
+            text=True,
+            cwd=folder,
+            start_new_session=True,
+        )
+
+
+def _stop_process(process: subprocess.Popen[str]) -> None:
+    """Terminate a process, and kill it if it doesn't exit in time."""
+    if process.poll() is not None:
+        return
+    process.terminate()
+    try:
+        process.wait(_END_SECONDS)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+def _log_tail(log: Path) -> str:
+    lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
+    return "\n  ".join(lines[-_TAIL_LINES:])
+
+
+class Terminated(BaseException):
+    """This process got SIGINT or SIGTERM, or its terminal was closed.
+
+    Parameters:
+        number: the number of the signal.
+    """
+
+    def __init__(self, number: int) -> None:
+        super().__init__(number)
+        self.exit_code = _CTRL_C if number == signal.SIGINT else _TERMINATED
+
+
+@contextmanager
+def ends_once() -> Iterator[None]:
+    """Raise at the first termination signal, and ignore later signals during the clean-up.
+
+    A signal that is ignored already, as under `nohup`, stays ignored.
+
+    Raises:
+        Terminated: a termination signal arrived.
+    """
+    old_handlers = {number: signal.getsignal(number) for number in _TERMINATION_SIGNALS}
+    handled = [
+        number for number in _TERMINATION_SIGNALS if old_handlers[number] is not signal.SIG_IGN
+    ]
+
+    def end(number: int, _frame: FrameType | None) -> None:
+        for later_signal in handled:
+            signal.signal(later_signal, signal.SIG_IGN)
+        raise Terminated(number)
+
+    for number in handled:
+        signal.signal(number, end)
+    try:
+        yield
+    finally:
+        for number in handled:
+            signal.signal(number, old_handlers[number])

@@ -3,15 +3,10 @@
 The commands are in `cli/fleet`. Planning and driving are calls of `app`.
 
 submit_plans      create runs and leave them to the workers
-celery_worker     the worker process: receives runs from the broker
-watch             its threads: offer due runs, send notifications and the heartbeat
+celery_worker     the worker process and its broker; a message is only the id of a run or drill
+watch             its threads: offer due runs, send alerts, notifications and the heartbeat
 slots             how many runs it drives, with or without the broker
-alerts            the notifications about stuck runs, halted campaigns and holds
-broker            Celery's configuration; a message is only the id of a run or drill
-continue_run      what a worker does with a message: drive the run for one turn
-begin_drill       or plan a drill of a campaign, and submit its run
-worker_setup      what a worker gets from its command
-budgets           the rate limit for reads that all workers share
+continue_run      what it does with a message: drive a run for one turn, or begin a drill
 
 campaigns         start, stop and report on a campaign
 schedule          a campaign's file, and which of its drills are due (pure)

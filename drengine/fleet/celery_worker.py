@@ -1,27 +1,48 @@
-"""Run a Celery worker, and offer the runs that are due to all workers.
+"""Configure and run a Celery worker, which both offers due runs and receives them.
 
-Each worker does both, so a run continues while any worker is running, whatever the broker loses.
+The broker carries only the ids of runs and drills. A lost, repeated or delayed message only costs
+time, because the journals say which runs are due. So a run continues while any worker is running.
 """
 
 from __future__ import annotations
 
 import os
+import ssl
 import warnings
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
+from urllib.parse import quote, urlsplit
 
-from celery import bootsteps, signals
+from celery import Celery, bootsteps, signals
 from celery.exceptions import SecurityWarning
 
 from drengine.app.notify.heartbeat import heartbeat_problem
+from drengine.app.secrets import SecretResolver
 from drengine.errors import InputError
-from drengine.fleet.broker import make_app, offer, refuse_cluster
-from drengine.fleet.continue_run import continue_run
+from drengine.fleet.continue_run import WorkerSetup, continue_run
 from drengine.fleet.database import ALIVE_SECONDS
 from drengine.fleet.open import open_fleet
 from drengine.fleet.slots import Slots
 from drengine.fleet.watch import PROBE, Watch
-from drengine.fleet.worker_setup import WorkerSetup
+
+BROKER: Final = "DRENGINE_BROKER"
+PASSWORD: Final = "DRENGINE_BROKER_PASSWORD"  # noqa: S105 - the name of a variable
+CA_FILE: Final = "DRENGINE_BROKER_CA"
+TASK: Final = "drengine.continue"
+"""Fixed, because workers of different versions share a broker during an upgrade."""
+
+_TLS_SCHEMES: Final = {"amqp": "amqps", "redis": "rediss"}
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+
+_REDIS_OPTIONS: Final = {
+    # After this time Redis redelivers an unacknowledged message; a turn is shorter.
+    "visibility_timeout": 3600,
+    # A server that stops responding must not block the thread that offers runs.
+    "socket_timeout": 15,
+    "socket_connect_timeout": 10,
+    "socket_keepalive": True,
+}
 
 
 def serve(setup: WorkerSetup, slots: int) -> int:
@@ -85,3 +106,122 @@ def serve(setup: WorkerSetup, slots: int) -> int:
         shared_slots.join()
         threads.end()
     return int(worker.exitcode or 0)
+
+
+def make_app(queue: str, on_message: Callable[[str], None]) -> Celery:
+    """Return the Celery application of a worker.
+
+    Parameters:
+        queue: the name of the queue; each lab has its own.
+
+    Raises:
+        InputError: `DRENGINE_BROKER` names no broker that can be used.
+    """
+    url, tls = _read_broker_address(os.environ.get(BROKER, ""))
+    for name in [name for name in os.environ if name.startswith("CELERY_")]:
+        del os.environ[name]  # another program's variables would override the checked settings
+    app = Celery("drengine", broker=url, set_as_current=False)
+    app.conf.update(
+        broker_use_ssl=tls,
+        broker_connection_max_retries=None,  # a broker's outage may be long
+        broker_connection_retry_on_startup=True,
+        broker_transport_options=_REDIS_OPTIONS if url.startswith("redis") else {},
+        accept_content=["json"],
+        task_serializer="json",
+        task_ignore_result=True,
+        task_acks_late=True,
+        task_reject_on_worker_lost=True,
+        task_default_queue=queue,
+        worker_prefetch_multiplier=1,
+        worker_enable_remote_control=False,  # write access to the broker must not control workers
+        worker_hijack_root_logger=False,
+        worker_redirect_stdouts=False,
+    )
+    app.task(name=TASK, shared=False)(on_message)
+    return app
+
+
+def refuse_cluster(app: Celery) -> None:
+    """Refuse a Redis that spreads its keys over shards: Celery needs several in one command.
+
+    Raises:
+        InputError: the broker is a Redis cluster. A broker that can't be reached is accepted.
+    """
+    if not app.conf.broker_url.startswith("redis"):
+        return
+    queue = app.conf.task_default_queue
+    short_timeouts = {
+        "socket_timeout": 2,
+        "socket_connect_timeout": 2,
+    }  # due runs wait for this check
+    with app.connection_for_read(transport_options=short_timeouts) as connection:
+        try:  # neither list exists, so nothing is moved
+            connection.channel().client.rpoplpush(f"{queue}.first", f"{queue}.second")
+        except (*connection.channel_errors, *connection.connection_errors) as error:
+            if "slot" in str(error).lower():
+                raise InputError(
+                    f"{BROKER} names a Redis cluster, which Celery cannot use: {error}",
+                    hint="Use a Redis without shards; in Azure Managed Redis the clustering policy"
+                    " Non-clustered.",
+                ) from None
+
+
+def offer(app: Celery, run: str) -> None:
+    """Send the id of a run to the workers.
+
+    Raises:
+        OperationalError: the broker cannot be reached.
+    """
+    app.send_task(TASK, (run,), retry=False)
+
+
+def _read_broker_address(text: str) -> tuple[str, dict[str, Any] | None]:
+    """Return the broker's URL with its password, and the TLS options; None without TLS.
+
+    Raises:
+        InputError: `text` is not the URL of a RabbitMQ or Redis, contains a password, or names
+            another host without TLS.
+    """
+    example = f"export {BROKER}=amqps://fleet@HOST/   # or rediss://HOST/0"
+    try:
+        parts = urlsplit(text)
+        host = parts.hostname or ""
+        port = parts.port
+    except ValueError:
+        raise InputError(f"{BROKER} is not a URL", hint=example) from None
+    if parts.scheme not in (*_TLS_SCHEMES, *_TLS_SCHEMES.values()) or not host:
+        raise InputError(
+            f"{BROKER} names no RabbitMQ or Redis, through which workers hand runs to each other",
+            hint=example,
+        )
+    if parts.password:
+        raise InputError(
+            f"{BROKER} contains a password, which other processes could read; nothing was sent",
+            hint=f"export {PASSWORD}=file:PATH   # a file with the password, mode 0600",
+        )
+    if parts.scheme in _TLS_SCHEMES and host not in _LOOPBACK:
+        raise InputError(
+            f"{BROKER} is on another host, without TLS: someone between could read its password",
+            hint=f"Write {_TLS_SCHEMES[parts.scheme]}://, and name the certificate of its authority"
+            f" in {CA_FILE}.",
+        )
+    password = ""
+    if reference := os.environ.get(PASSWORD, ""):
+        password = f":{quote(SecretResolver()(reference).reveal(), safe='')}"
+    user = f"{quote(parts.username or '', safe='')}{password}"
+    user_text = f"{user}@" if user else ""
+    host_text = f"[{host}]" if ":" in host else host
+    port_text = f":{port}" if port else ""
+    url = f"{parts.scheme}://{user_text}{host_text}{port_text}{parts.path}"
+    return url, _tls_options(parts.scheme, host)
+
+
+def _tls_options(scheme: str, host: str) -> dict[str, Any] | None:
+    ca_file = os.environ.get(CA_FILE) or None
+    if scheme == "amqps":  # without the server's name, any valid certificate would be accepted
+        required = {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": host}
+        return {**required, "ca_certs": ca_file} if ca_file else required
+    if scheme == "rediss":
+        required = {"ssl_cert_reqs": ssl.CERT_REQUIRED, "ssl_check_hostname": True}
+        return {**required, "ssl_ca_certs": ca_file} if ca_file else required
+    return None

@@ -1,30 +1,42 @@
-"""Continue one run in a process of a worker, until it stops or its turn is over."""
+"""Handle one message in a worker's process: drive a run for one turn, or begin a campaign's drill.
+
+Reads of Azure draw on a budget in the database, so that all workers together stay within Azure's
+rate limits.
+"""
 
 from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from drengine.app.approvers import judge_at_cancel
+from drengine.app.home import Home
+from drengine.app.plans.make_plan import PlanRequest, make_plan
+from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.create import stored_plan
 from drengine.app.runs.drive import drive
-from drengine.app.runs.options import Outputs
+from drengine.app.runs.options import Outputs, Start
+from drengine.app.runs.stop import Stop
 from drengine.app.sign_in import SignIn
-from drengine.azure.pace import sharing
+from drengine.azure.pace import BUCKET, PER_SECOND, Budget, sharing
+from drengine.azure.ports import AuthKind
+from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
 from drengine.engine.chain import ENGINE
 from drengine.engine.core.commands import StopReason
 from drengine.engine.turn import Turn
-from drengine.errors import DrError, Locked, StoreFailed
-from drengine.fleet.begin_drill import begin_drill
-from drengine.fleet.budgets import SharedBudget
+from drengine.errors import DrError, InputError, Locked, StoreFailed
 from drengine.fleet.database import FleetDatabase
 from drengine.fleet.open import open_fleet
-from drengine.fleet.worker_setup import WorkerSetup
+from drengine.fleet.schedule import Campaign, Drill
+from drengine.fleet.submit_plans import submit_plan
+from drengine.journal.postgres_database import PostgresDatabase
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.model.runbook import RunClass
@@ -34,6 +46,36 @@ IDLE_MS: Final = 10_000
 
 TURN_SECONDS: Final = 240.0
 """After that time a worker leaves any run, as soon as none of its requests is in flight."""
+
+# A budget refills by the database's clock, or by a lab's clock if that is faster.
+_UPDATE_BUDGET: Final = """
+  INSERT INTO fleet_budgets AS was VALUES (?, ?, clock_timestamp(), ?)
+  ON CONFLICT (budget) DO UPDATE SET
+    reads = least(?, was.reads + ? * greatest(
+      extract(epoch FROM excluded.at - was.at), (excluded.lab_ms - was.lab_ms) / 1000.0, 0)) - ?,
+    at = greatest(excluded.at, was.at), lab_ms = greatest(excluded.lab_ms, was.lab_ms)
+  RETURNING reads
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerSetup:
+    """The settings of a worker, which its processes inherit.
+
+    Parameters:
+        home: the state directory; its `worker` is the worker's name.
+        auth: how this host signs in; None to sign in as each run was submitted.
+        reporter: writes the worker's log.
+        new_stop: yields the `Stop` for one turn. A worker that shuts down sends SIGINT to its
+            processes, and the `Stop` turns that signal into a request to leave the run.
+        heartbeat: the URL to call each minute, or a reference to it; empty for none.
+    """
+
+    home: Home
+    auth: AuthKind | None = None
+    reporter: Reporter = SILENT
+    new_stop: Callable[[], AbstractContextManager[Stop]] = lambda: nullcontext(Stop())
+    heartbeat: str = ""
 
 
 def continue_run(worker: WorkerSetup, name: str) -> None:
@@ -119,3 +161,105 @@ def _drive_run(worker: WorkerSetup, plan: Plan, options: Mapping[str, Any]) -> N
         raise DrError("its worker was ended at once")
     if result.stopped is not StopReason.INTERRUPTED:
         reporter.notice(f"Run {run}: {result.stopped}")
+
+
+def begin_drill(worker: WorkerSetup, fleet: FleetDatabase, name: str) -> None:
+    """Plan a drill of a campaign and submit its run.
+
+    Nothing happens if the run was submitted already, or another worker has taken the drill.
+    """
+    home = worker.home
+    taken = fleet.campaigns.take(name)
+    if taken is None:
+        return
+    drill, run = taken
+    started = fleet.campaigns.all()[drill.campaign]
+    campaign = started.campaign
+    now_ms = home.clock().now_ms()
+    is_in_time = campaign.is_open(now_ms) and campaign.number_at(now_ms) == drill.number
+    if not run and not is_in_time:
+        fleet.campaigns.forget(drill)  # no worker was free while it was due
+        return
+    outputs = Outputs(notify=Path(campaign.notify) if campaign.notify else None)
+    start = Start(
+        started.started_by,
+        Path(campaign.approvers) if campaign.approvers else None,
+        begun_by=submitters(started.history),
+    )
+    try:
+        with home.open() as store:
+            plan = stored_plan(store, run) if run else _plan_drill(worker, campaign, drill)
+            # After a crash the next worker needs this plan, because the drill is tied to its run.
+            store.put_document(plan.run_id, "plan", plan.to_json())
+            if fleet.campaigns.planned(drill, plan.run_id):
+                sign_in = SignIn(worker.auth)
+                submit_plan(home, fleet, store, plan, sign_in, outputs, start, worker.reporter)
+    except StoreFailed:
+        raise  # not the drill's fault: it is given to a worker again
+    except DrError as error:
+        worker.reporter.notice(f"Drill {name} cannot begin: {error.message}")
+        fleet.campaigns.failed(drill, error.message)
+
+
+def submitters(history: Iterable[Mapping[str, Any]]) -> tuple[str, ...]:
+    """Return the account and database role of everyone who submitted a campaign's file."""
+    actors = set()
+    for event in history:
+        if "hsms" not in event:  # only the events that came with a file list HSMs
+            continue
+        for key in ("by", "role"):
+            name = event.get(key)
+            if name:
+                actors.add(f"submitter:{name.rpartition(':')[2]}")
+    return tuple(sorted(actors))
+
+
+def _plan_drill(worker: WorkerSetup, campaign: Campaign, drill: Drill) -> Plan:
+    member = next((hsm for hsm in campaign.members if hsm.name == drill.hsm), None)
+    if member is None:
+        raise InputError(f"{drill.hsm} is no longer in the campaign")
+    purpose = f"campaign {campaign.name}; a worker began the run for the person who started it"
+    inputs = {**campaign.inputs, **member.inputs}
+    about = {"purpose": purpose, "reference": drill.id}
+    request = PlanRequest(campaign.runbook, campaign.run_class, inputs, about)
+    sign_in = SignIn(worker.auth, member.subscription)
+    return make_plan(worker.home, request, sign_in, worker.reporter).plan
+
+
+class SharedBudget(Budget):
+    """A subscription's rate limit for reads, which all workers share through the database.
+
+    While the database is unavailable, this process uses a budget of its own.
+    """
+
+    def __init__(
+        self,
+        database: PostgresDatabase,
+        name: str,
+        seconds: Callable[[], float],
+        lab_clock: SystemClock | None = None,
+    ) -> None:
+        super().__init__(seconds)
+        self._database = database
+        self._name = name
+        self._lab_clock = lab_clock
+
+    def take(self) -> float:
+        """Take one read from the budget, and return for how many seconds the request must wait."""
+        try:
+            return max(-self._change(most=BUCKET, taken=1) / PER_SECOND, 0.0)
+        except StoreFailed:
+            return super().take()
+
+    def empty(self) -> None:
+        """Empty the budget, because Azure reports none left: other programs use the principal."""
+        super().empty()
+        with suppress(StoreFailed):
+            self._change(most=0, taken=0)
+
+    def _change(self, *, most: int, taken: int) -> float:
+        """Refill the budget up to `most`, subtract `taken`, and return the balance."""
+        lab_ms = self._lab_clock.now_ms() if self._lab_clock else 0
+        values = self._name, most - taken, lab_ms, most, PER_SECOND, taken
+        with self._database.reading("using the budget of reads") as db:
+            return float(db.execute(_UPDATE_BUDGET, values).fetchall()[0][0])

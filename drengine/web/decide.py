@@ -7,10 +7,10 @@ import binascii
 import re
 import unicodedata
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import UploadFile
@@ -36,7 +36,6 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.ids import RunId, root_of
 from drengine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
-from drengine.web.facts import facts_of
 from drengine.web.run_page import shown_commands
 from drengine.web.site import Site, attached, person_of, uploaded
 
@@ -44,6 +43,11 @@ _MAX_PENDING: Final = 500
 """How many statements can wait for a passkey; older ones are dropped."""
 _MAX_PENDING_BYTES: Final = 128 << 20
 """The limit for their files, which stay in memory until they are signed."""
+
+_MAX_EXPANDED_VALUES: Final = 6
+"""A fact with at most this many values is expanded."""
+_MAX_SUMMARY_NAMES: Final = 8
+"""How many names the summary of a collapsed fact lists."""
 
 
 class Desk:
@@ -341,3 +345,41 @@ def _store_bounded(kept: OrderedDict[str, Any], name: str, value: object) -> Non
     kept[name] = value
     while len(kept) > _MAX_PENDING:
         kept.popitem(last=False)
+
+
+class GateFact(NamedTuple):
+    """One fact in the request of a gate.
+
+    Attributes:
+        about: the names in it, as the summary of a collapsed fact.
+    """
+
+    name: str
+    value: Any
+    about: str
+    is_open: bool
+
+
+def facts_of(facts: Mapping[str, Any]) -> list[GateFact]:
+    """Prepare the facts of a request for the page: a small fact is expanded, a large collapsed."""
+    gate_facts = []
+    for name, value in facts.items():
+        leaves = [*_leaf_values(name, value)]
+        names = [*dict.fromkeys(str(leaf) for key, leaf in leaves if key == "name")]
+        about = ", ".join(names[:_MAX_SUMMARY_NAMES])
+        if len(names) > _MAX_SUMMARY_NAMES:
+            about += ", …"
+        gate_facts.append(GateFact(name, value, about, is_open=len(leaves) <= _MAX_EXPANDED_VALUES))
+    return gate_facts
+
+
+def _leaf_values(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield each scalar inside a JSON value, with the nearest key above it."""
+    if isinstance(value, Mapping):
+        for key, child in value.items():
+            yield from _leaf_values(key, child)
+    elif isinstance(value, (list, tuple)):
+        for child in value:
+            yield from _leaf_values(name, child)
+    else:
+        yield name, value

@@ -13,7 +13,7 @@ import pytest
 
 from drengine.cli.crash import record_crash
 from drengine.drills import drill
-from drengine.drills.keys_back import KeysBack
+from drengine.drills.drill import KeysBack
 from drengine.lab.commands import INHERITED_VARIABLES
 from drengine.model.ids import RunId
 

@@ -11,7 +11,7 @@ from support.brokers import NoBroker, Redis, free_port
 
 from drengine.app.home import Home
 from drengine.errors import InputError
-from drengine.fleet.broker import make_app, refuse_cluster
+from drengine.fleet.celery_worker import make_app, refuse_cluster
 
 
 def app_of(monkeypatch, url, **more):

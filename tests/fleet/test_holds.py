@@ -19,7 +19,7 @@ from drengine.app.home import Home
 from drengine.app.notify.addresses import store_addresses
 from drengine.app.runs.holds import hold_of
 from drengine.errors import GuardError
-from drengine.fleet import alerts
+from drengine.fleet import watch
 from drengine.fleet.board import read_board
 from drengine.fleet.open import open_fleet
 from drengine.fleet.release import release
@@ -164,7 +164,7 @@ def test_a_role_that_only_reads_sees_a_fleet_without_the_added_tables(site):
 
 def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site, monkeypatch):
     events = {}
-    monkeypatch.setattr(alerts, "queue_event", lambda *it, **_: events.update({it[3]: it[2]}))
+    monkeypatch.setattr(watch, "queue_event", lambda *it, **_: events.update({it[3]: it[2]}))
     with open_fleet(site.home) as fleet, site.home.open() as store:
 
         def fail(*workers):
@@ -174,7 +174,7 @@ def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site,
                 "UPDATE drengine.fleet_failures SET since = since - interval '61s'"
                 " WHERE since > now() - interval '1m'"
             )
-            alerts.queue_alerts(fleet, store, 0, pytest.fail)
+            watch.queue_alerts(fleet, store, 0, pytest.fail)
             return len(events)
 
         fleet.seen("a", 1, "1.0")

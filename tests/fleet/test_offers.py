@@ -7,7 +7,7 @@ import secrets
 import pytest
 
 from drengine.azure.pace import BUCKET, PER_SECOND
-from drengine.fleet.budgets import SharedBudget
+from drengine.fleet.continue_run import SharedBudget
 from drengine.fleet.database import FleetDatabase
 from drengine.journal.postgres import PostgresStore
 from drengine.model.ids import RunId

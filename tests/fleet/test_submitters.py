@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from drengine.app import database_token
-from drengine.fleet.begin_drill import submitters
+from drengine.fleet.continue_run import submitters
 from drengine.trust.approvers import Approver
 
 

@@ -60,7 +60,7 @@ def worker_command(*, slots: int, name: str, heartbeat: str) -> int:
         ) from error
     from drengine.cli.runs.foreground import home_for_driving  # noqa: PLC0415 - loads Azure's libraries
     from drengine.cli.runs.signals import stop_in_worker  # noqa: PLC0415 - as above
-    from drengine.fleet.worker_setup import WorkerSetup  # noqa: PLC0415 - as above
+    from drengine.fleet.continue_run import WorkerSetup  # noqa: PLC0415 - as above
 
     home = replace(home_for_driving(), worker=name)
     setup = WorkerSetup(home, auth, Terminal(home, quiet=True), stop_in_worker, heartbeat.strip())

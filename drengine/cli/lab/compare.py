@@ -68,7 +68,7 @@ def compare_command(
     if other is not None and (settings or estate):
         raise click.UsageError("--set and --estate are for a new lab; leave --with out.")
     from drengine.drills.answer_differences import compare  # noqa: PLC0415 - as above
-    from drengine.drills.signals import Terminated  # noqa: PLC0415 - for this command only
+    from drengine.drills.processes import Terminated  # noqa: PLC0415 - for this command only
 
     chosen = settings_of(settings)
     recorded = _read(folder)
@@ -142,7 +142,7 @@ def _record_lab(
 ) -> list[_RecordingFile]:
     """Repeat the recorded commands in a new lab, and return that lab's recordings."""
     from drengine.drills import repeat_commands  # noqa: PLC0415 - loads the lab
-    from drengine.drills.signals import ends_once  # noqa: PLC0415 - as above
+    from drengine.drills.processes import ends_once  # noqa: PLC0415 - as above
     from drengine.lab import estatefile  # noqa: PLC0415 - as above
 
     kinds_by_file = [repeat_commands.as_repeatable(file.command) for file in recorded]

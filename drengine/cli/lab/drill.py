@@ -136,7 +136,7 @@ def drill_command(
     from drengine.cli.crash import crashes_in  # noqa: PLC0415 - lazy for --help
     from drengine.cli.lab.drill_screen import DrillScreen  # noqa: PLC0415 - as above
     from drengine.drills import drill, watched  # noqa: PLC0415 - as above
-    from drengine.drills.signals import Terminated, ends_once  # noqa: PLC0415 - as above
+    from drengine.drills.processes import Terminated, ends_once  # noqa: PLC0415 - as above
 
     typed = name
     name, own = _runbooks(typed, output_format, protects=not recover_only, **of_runbooks)

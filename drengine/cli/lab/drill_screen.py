@@ -21,9 +21,9 @@ from drengine.drills.drill import (
     SLOW_CREATION_SECONDS,
     TRUST,
     DrillResult,
+    KeysBack,
     Listen,
 )
-from drengine.drills.keys_back import KeysBack
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN
 from drengine.evidence.text import enumerated
 from drengine.model.findings import counted

@@ -27,7 +27,7 @@ from campaigns.estates.incidents.story import (
 from campaigns.estates.incidents.terminals import Machines
 from campaigns.estates.teams import AZ
 from campaigns.faults.zygote import PRODUCT
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 
 _BATCH = 50
 _LONGEST_FAULT = 600

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from campaigns.estates.generate import story_of
 from campaigns.estates.play import Played, play
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 
 _LONGEST_REASON = 200
 

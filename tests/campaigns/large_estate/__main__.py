@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from campaigns.large_estate.recovery import Outcome, Recovery, Size
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 
 FULL = Size(keys=5_000, instances=300, databases=3_000)
 """An estate at scale 1: as many keys as an HSM holds."""

@@ -23,7 +23,7 @@ from campaigns.large_estate.recovery import Recovery, Size, Trouble
 from drengine.clock import LabClock
 from drengine.drills.drill import databases_of
 from drengine.drills.people import engage
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 from drengine.lab import commands
 from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled_estate
 from drengine.model.times import utc_text

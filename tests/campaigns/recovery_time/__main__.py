@@ -13,7 +13,7 @@ from typing import Any
 from campaigns.recovery_time.incident import UNDELETE, Incident, played
 from campaigns.recovery_time.path import Leg, way
 from drengine.drills.drill import QUICK_CREATION_SECONDS, SLOW_CREATION_SECONDS
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 from drengine.lab import estatefile
 from drengine.lab.spec import scaled_estate
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 
 MOST_DIFFERENCE = 0.05
 

@@ -12,7 +12,7 @@ from typing import Any
 from campaigns.terraform import follow, story
 from campaigns.terraform.place import Failed, Place
 from drengine.actions.estate.code_changes import LOCAL_ROLE, PROTECTOR
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 from drengine.lab import commands
 
 _HASHED_NAMES = (LOCAL_ROLE,)

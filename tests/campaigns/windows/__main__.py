@@ -13,7 +13,7 @@ from pathlib import Path
 from campaigns.windows import checks
 from campaigns.windows.people import MixedNight
 from campaigns.windows.wine import Wine
-from drengine.drills.signals import ends_once
+from drengine.drills.processes import ends_once
 
 
 def main() -> int:

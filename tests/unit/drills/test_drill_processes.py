@@ -13,7 +13,7 @@ import pytest
 
 from drengine.drills import drill
 from drengine.drills.people import PlayedPeople
-from drengine.drills.signals import Terminated, ends_once
+from drengine.drills.processes import Terminated, ends_once
 from drengine.lab.clock import LabClock
 
 HOUR_MS = 3_600_000
