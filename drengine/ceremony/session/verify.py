@@ -268,9 +268,13 @@ def _verify_outcome(entries: Sequence[Entry], combined: Sequence[Entry]) -> str:
         after = entries[combined[0].seq + 1 :]
         _require_only(after, ("closed", "deviation"), "the blob was made")
         return "combined"
-    if closed:
-        return str(closed[0].body["why"])
-    return "open"
+    if not closed:
+        return "open"
+    outcome = str(closed[0].body["why"])
+    if outcome == "combined":
+        # The closing entry isn't signed. Only the entry `combined` proves that a blob was made.
+        raise _verification_error("it closes as combined, but has no signed record of a blob")
+    return outcome
 
 
 def _require_only(later_entries: Sequence[Entry], kinds: Sequence[str], event: str) -> None:

@@ -246,6 +246,15 @@ def test_a_transcript_of_a_ceremony_that_broke_a_rule_does_not_hold(made, words)
         prove(made.to_bytes())
 
 
+def test_a_closing_entry_alone_does_not_prove_that_a_blob_was_made():
+    forged = Transcript()
+    for entry in transcript_of().entries[:2]:
+        forged.append(entry.kind, entry.actor, entry.body, entry.at_ms)
+    forged.append("closed", "Olga", {"why": "combined", "reason": "made"}, 3001)
+    with pytest.raises(VerificationError, match="no signed record of a blob"):
+        prove(forged.to_bytes())
+
+
 def test_an_attestation_by_a_key_that_is_not_enrolled_does_not_hold():
     request = request_of()
     made = transcript_of(request)
