@@ -8,7 +8,7 @@ right can only be seen when a quorum of shares is combined.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -201,10 +201,11 @@ def enrolled_thumbprint(request: CeremonyRequest, name: str) -> str:
     return ""
 
 
-def find_same(
-    contribution: Contribution, others: Iterable[Contribution]
-) -> tuple[Contribution, str] | None:
-    """Find a contribution among `others` that comes from the same custodian.
+_Stated = TypeVar("_Stated", Contribution, Attestation)
+
+
+def find_same(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated, str] | None:
+    """Find a contribution, or its attestation, among `others` that comes from the same custodian.
 
     Return that contribution and a phrase that names what the two have in common: certificate, name
     or signing key. Return None if there is no such contribution.

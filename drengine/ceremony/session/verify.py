@@ -10,11 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.ceremony.crypto.sealed_shares import check_attestation
+from drengine.ceremony.crypto.sealed_shares import check_attestation, find_same
 from drengine.ceremony.documents.contribution import Attestation, is_signed_by, parse_attestation
 from drengine.ceremony.documents.domain import MIN_REQUIRED, inspect_restore_blob
 from drengine.ceremony.documents.encoding import decode_base64
-from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.register import contested
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.documents.transcript import (
@@ -232,12 +231,8 @@ def _verify_attestations(entries: Sequence[Entry], request: CeremonyRequest) -> 
         attestation = parse_attestation(canonical(entry.body["attestation"]))
         check_attestation(attestation, request)
         statement = attestation.statement
-        name = comparable(statement.custodian)
-        for earlier in attestations:
-            has_same_certificate = earlier.statement.x5t_256 == statement.x5t_256
-            has_same_name = comparable(earlier.statement.custodian) == name
-            if has_same_certificate or has_same_name:
-                raise _verification_error(f"entry {entry.seq} counts {statement.custodian} twice")
+        if find_same(attestation, attestations):
+            raise _verification_error(f"entry {entry.seq} counts {statement.custodian} twice")
         if entry.at_ms >= request.expires_ms:
             raise _verification_error(
                 f"entry {entry.seq} is a contribution after the request expired"

@@ -255,6 +255,21 @@ def test_a_closing_entry_alone_does_not_prove_that_a_blob_was_made():
         prove(forged.to_bytes())
 
 
+def test_two_unenrolled_custodians_who_sign_with_one_key_count_once():
+    request = request_of(
+        custodians=tuple(Invited(x5t, f"Custodian {at}", b"") for at, x5t in enumerate(X5T))
+    )
+    forged = Transcript()
+    forged.append("opened", "Olga", {"request": request.to_json(), "digest": request.digest}, 1000)
+    for at in (0, 1):
+        stated = attestation_of(at, request, key=public_bytes(KEYS[0]))
+        signature = sign_statement(KEYS[0], stated.statement, stated.share_sha256)
+        body = {"attestation": dataclasses.replace(stated, signature=signature).to_json()}
+        forged.append("contributed", f"Custodian {at}", body, 2000 + at)
+    with pytest.raises(VerificationError, match="counts Custodian 1 twice"):
+        prove(forged.to_bytes())
+
+
 def test_an_attestation_by_a_key_that_is_not_enrolled_does_not_hold():
     request = request_of()
     made = transcript_of(request)
