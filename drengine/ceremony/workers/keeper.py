@@ -118,7 +118,7 @@ def _not_started_error(error: OSError | MemoryError) -> CeremonyError:
         "combining: the process that opens shares could not be started "
         f"({reason or type(error).__name__}); nothing was opened, and the one-time key is still "
         "there",
-        hint="The ceremony stays open. Make room: end other programs, check 'ulimit -u' and at "
+        hint="The ceremony stays open. Make room: end other programs, check 'ulimit -u' and "
         "the free memory. Then combine again.",
     )
 
