@@ -201,7 +201,7 @@ def enrolled_thumbprint(request: CeremonyRequest, name: str) -> str:
     return ""
 
 
-_Stated = TypeVar("_Stated", Contribution, Attestation)
+_Stated = TypeVar("_Stated", "Contribution", "Attestation")
 
 
 def find_same(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated, str] | None:
