@@ -1,4 +1,4 @@
-"""Check and extend chains: the rules over several records that every store needs.
+"""Check and extend chains of records, with the rules that every store needs.
 
 `journal/codec` has the rules for a single line.
 """
@@ -37,8 +37,8 @@ class ArrivingChain:
     """The chain of a run from another host, for `JournalStore.adopt`.
 
     Attributes:
-        head: where it must end.
-        lines: returns its lines from record 0.
+        head: where the chain must end.
+        lines: returns the chain's lines from record 0.
     """
 
     run: RunId
@@ -55,7 +55,7 @@ class RunRow:
 
     Attributes:
         status: the run's status when it was last saved (`running`, `waiting`, …); it may be old.
-        wake_at_ms: when an unfinished run is next due, None if it waits for a person.
+        wake_at_ms: when an unfinished run is next due; None if it waits for a person.
     """
 
     run: RunId
@@ -68,7 +68,7 @@ class RunRow:
 
     @property
     def is_over(self) -> bool:
-        """Whether the run is known to have ended. An imported run may have ended without this."""
+        """Whether the saved status says that the run has ended. That of an import may not."""
         return self.status in OVER
 
 
@@ -100,36 +100,39 @@ def records_until(lines: Iterator[bytes], run: RunId, start: Head, end: Head) ->
         if start != end:
             codec.damaged(run, start.seq, f"the store has record {end.seq} as the chain's end")
         return
-    last = start.seq
+    last_seq = start.seq
     for record in codec.records_of(lines, run, start):
-        last = record.seq
-        if last == end.seq and record.sha256 != end.sha256:
-            codec.damaged(run, last, "is not the record that the store has as the chain's end")
+        last_seq = record.seq
+        if last_seq == end.seq and record.sha256 != end.sha256:
+            codec.damaged(run, last_seq, "is not the record that the store has as the chain's end")
         yield record
-        if last == end.seq:
+        if last_seq == end.seq:
             return
-    codec.damaged(run, last + 1, f"is missing: the store has record {end.seq} as the chain's end")
+    codec.damaged(
+        run, last_seq + 1, f"is missing: the store has record {end.seq} as the chain's end"
+    )
 
 
-def arriving(chain: ArrivingChain, here: Iterator[bytes]) -> Iterator[tuple[Record, bytes]]:
-    """Yield the records of an arriving chain that are not here yet.
+def arriving(chain: ArrivingChain, local_lines: Iterator[bytes]) -> Iterator[tuple[Record, bytes]]:
+    """Yield each record of an arriving chain that follows the local lines, with its line.
 
     Raises:
-        JournalError: the chains differ, or the one that is here is longer.
-        JournalDamaged: the arriving chain does not follow or does not reach its head.
+        JournalError: the chains differ, or the local chain is longer.
+        JournalDamaged: the arriving chain is broken, or does not reach its head.
     """
-    lines, checked = tee(chain.lines())
-    for record in records_until(checked, chain.run, BEFORE_FIRST_RECORD, chain.head):
-        line, mine = next(lines), next(here, None)
-        if mine is None:
+    lines, lines_to_check = tee(chain.lines())
+    for record in records_until(lines_to_check, chain.run, BEFORE_FIRST_RECORD, chain.head):
+        line = next(lines)
+        local_line = next(local_lines, None)
+        if local_line is None:
             yield record, line
-        elif mine != line:
+        elif local_line != line:
             raise JournalError(
                 f"importing run {chain.run}: a different chain of this run is here; they differ "
                 f"from record {record.seq} on; nothing was imported",
                 hint=command("drengine journal verify {}", chain.run),
             )
-    if next(here, None) is not None:
+    if next(local_lines, None) is not None:
         raise JournalError(
             f"importing run {chain.run}: the chain that is here continues after record "
             f"{chain.head.seq}, where the imported one ends; nothing was imported",
@@ -138,10 +141,10 @@ def arriving(chain: ArrivingChain, here: Iterator[bytes]) -> Iterator[tuple[Reco
 
 
 def check_first_record(run: RunId, first_record: Draft) -> None:
-    """Refuse what cannot begin a chain.
+    """Check that a run id and a record can begin a chain.
 
     Raises:
-        JournalError: the id is not fit for file names, or the record is not `run.created`.
+        JournalError: the id is not safe in file names, or the record is not `run.created`.
     """
     try:
         codec.check_run_id(run)
@@ -156,7 +159,7 @@ def check_first_record(run: RunId, first_record: Draft) -> None:
 
 
 def check_signal(signal: Signal) -> None:
-    """Refuse a signal that could not be recorded: it would stay in the inbox for ever.
+    """Refuse a signal that could not be recorded, because it would never leave the inbox.
 
     Raises:
         InputError: it is too long, too deep, has no canonical form, or does not name its sender.
@@ -186,21 +189,21 @@ def check_signal(signal: Signal) -> None:
 
 
 def check_document_name(run: RunId, name: str) -> None:
-    """Refuse a document name that is not fit for a file name.
+    """Check that a document name is safe as a file name.
 
     Raises:
-        JournalError: it is not.
+        JournalError: the name doesn't match `DOCUMENT_NAME`.
     """
     if not DOCUMENT_NAME.fullmatch(name):
         raise JournalError(f"run {run}: {name[:80]!r} is not a document name; nothing was written")
 
 
 def listing_order(rows: Sequence[RunRow]) -> list[RunRow]:
-    """Return rows that came oldest first as newest first, children after their parents."""
-    born = {row.run: place for place, row in enumerate(rows)}
+    """Sort runs newest first, with children after their parents. `rows` must be oldest first."""
+    position_of = {row.run: position for position, row in enumerate(rows)}
 
-    def place_of(row: RunRow) -> tuple[int, list[str]]:
+    def sort_key(row: RunRow) -> tuple[int, list[str]]:
         root = root_of(row.run)
-        return -born.get(root, born[row.run]), row.run.split("/")
+        return -position_of.get(root, position_of[row.run]), row.run.split("/")
 
-    return sorted(rows, key=place_of)
+    return sorted(rows, key=sort_key)

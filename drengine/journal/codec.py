@@ -33,7 +33,7 @@ MAX_LINE_BYTES: Final = 1 << 20
 """The longest line, newline included; larger content is stored as an object next to the journal."""
 
 MAX_RUN_ID: Final = 200
-"""The longest run id, so that every file named after a run has a name that file systems take."""
+"""The longest run id, so that file systems accept the name of every file named after a run."""
 
 BATCH_BYTES: Final = 1 << 16
 """Bytes that are read at once, unless one line is longer."""
@@ -52,27 +52,29 @@ def check_run_id(run: str) -> RunId:
     """Return `run` as an id that is safe in file names and on command lines.
 
     Raises:
-        ValueError: when it is not.
+        ValueError: the id is too long, or has other characters than those allowed.
     """
     if len(run) > MAX_RUN_ID:
         raise ValueError(f"run id of {len(run)} characters, at most {MAX_RUN_ID}")
     if not _RUN_ID.fullmatch(run):
-        raise ValueError(f"{_short(run)} is not a run id")
+        raise ValueError(f"{_short_repr(run)} is not a run id")
     return RunId(run)
 
 
 def encode(draft: Draft, run: RunId, seq: int, prev: str) -> tuple[bytes, Record]:
-    """Return the line of `draft` at its place, and the record as a reader of the line gets it.
+    """Return the line that stores a draft as record `seq`, and the record as a reader will get it.
 
-    It is read back at once: what cannot be read again must not get into a chain, and the fold
-    sees the same values, in the same order, now and after a restart.
+    The line is read back at once. An unreadable line must not get into a chain, and the engine must
+    see the same values, in the same order, now and after a restart.
 
     Raises:
         Unwritable: the draft has no canonical form or is too long; nothing was written.
     """
-    at_ms, wall_ms, kind = draft.at_ms, draft.wall_ms, draft.type
+    at_ms = draft.at_ms
+    wall_ms = draft.wall_ms
+    kind = draft.type
     try:
-        message = Line(
+        message = RecordLine(
             actor=draft.actor,
             at=utc_text(at_ms),
             body=draft.body,  # type: ignore[arg-type] # any mapping; it is checked below
@@ -83,34 +85,34 @@ def encode(draft: Draft, run: RunId, seq: int, prev: str) -> tuple[bytes, Record
             type=kind,
             wall=ABSENT if wall_ms is None else utc_text(wall_ms),
         )
-        line, found = written(message)
-        # The content is as given, so only its place in the chain can be wrong.
-        if found is None or (kind is RecordType.RUN_CREATED) != (seq == 0):
-            line = canonical(members_of(message)) + b"\n"
-            found = _checked(line, seq, prev, run)
+        line, content = _encode_fast(message)
+        # If the line reads back unchanged, only its position in the chain can be wrong.
+        if content is None or (kind is RecordType.RUN_CREATED) != (seq == 0):
+            line = canonical(_members_of(message)) + b"\n"
+            content = _parse_strictly(line, seq, prev, run)
         elif len(line) > MAX_LINE_BYTES:
-            _checked(line, seq, prev, run)
+            _parse_strictly(line, seq, prev, run)  # raises the error for a line that is too long
     except ValueError as error:
         raise Unwritable(
             f"run {run}: writing record {seq} ({kind}): {error}; nothing was written"
         ) from error
-    return line, _record(line, found, at_ms, wall_ms)
+    return line, _build_record(line, content, at_ms, wall_ms)
 
 
 def decode(line: bytes, expect_seq: int, expect_prev: str, run: RunId) -> Record:
-    """Return the record of `line`, which must be the one that follows.
+    """Return the record in a line, which must have the expected number and previous hash.
 
     Raises:
         JournalDamaged: names the record and what is wrong with it.
     """
     try:
-        return _record_of(line, _checked(line, expect_seq, expect_prev, run))
+        return _parse_record(line, _parse_strictly(line, expect_seq, expect_prev, run))
     except ValueError as error:
         damaged(run, expect_seq, str(error), error)
 
 
 def damaged(run: str, seq: int, reason: str, cause: BaseException | None = None) -> NoReturn:
-    """Raise `JournalDamaged` in the one form in which damage is reported."""
+    """Raise `JournalDamaged` for a record, in the standard form of that message."""
     raise JournalDamaged(
         f"run {run}: record {seq}: {reason}; nothing was repaired",
         hint=command("drengine journal verify {}", run),
@@ -123,32 +125,33 @@ def records_of(
     """Yield the records of `lines` in turn, each checked to follow from the one before.
 
     Parameters:
-        run: the run it must belong to; None accepts the run that record 0 names.
+        run: the run that the records must belong to; None accepts the run that record 0 names.
         after: the last record that was already read; None starts at record 0.
 
     Raises:
         JournalDamaged: names the first record that does not follow.
     """
     end = after or Head(-1, FIRST_PREV)
-    rest = iter(lines)
-    while batch := _batch(rest):
-        run = run or _named_run(batch[0])
-        if records := _usual(batch, end, run):
+    unread = iter(lines)
+    while batch := _next_batch(unread):
+        run = run or _run_named_in(batch[0])
+        if records := _decode_fast(batch, end, run):
             end = Head(records[-1].seq, records[-1].sha256)
             yield from records
-        odd = batch[len(records) :]
-        for place, line in enumerate(odd, 1):
+        # The lines that the fast reader left are checked one by one, to name what is wrong.
+        slow_lines = batch[len(records) :]
+        for count, line in enumerate(slow_lines, 1):
             seq = end.seq + 1
             is_torn = not line.endswith(b"\n") and len(line) <= MAX_LINE_BYTES
-            if is_torn and place == len(odd) and next(rest, None) is None:
-                damaged(run, seq, _torn(len(line), seq))
+            if is_torn and count == len(slow_lines) and next(unread, None) is None:
+                damaged(run, seq, _describe_torn_line(len(line), seq))
             record = decode(line, seq, end.sha256, run)
             end = Head(seq, record.sha256)
             yield record
 
 
 def ends_chain(line: bytes | None) -> bool:
-    """Whether a chain whose last line this is belongs to a run that has ended."""
+    """Return whether a chain's last line records the end of its run."""
     return line is not None and kind_of(line) in ENDINGS
 
 
@@ -160,83 +163,84 @@ def kind_of(line: bytes) -> RecordType | None:
         return None
 
 
-def _batch(lines: Iterator[bytes]) -> list[bytes]:
-    """Return the next lines, at least one if any is left."""
+def _next_batch(lines: Iterator[bytes]) -> list[bytes]:
+    """Return the next lines, about `BATCH_BYTES` in all; empty only if no line is left."""
     batch: list[bytes] = []
     size = 0
     for line in lines:
         batch.append(line)
-        size += len(line) or BATCH_BYTES  # a store may hold rows without a byte, and many
+        size += len(line) or BATCH_BYTES  # a store may hold many empty rows; each ends a batch
         if size >= BATCH_BYTES:
             break
     return batch
 
 
-def _usual(batch: Sequence[bytes], end: Head, run: RunId) -> list[Record]:
+def _decode_fast(batch: Sequence[bytes], end: Head, run: RunId) -> list[Record]:
     """Return the records that follow from `end`, up to the first line that needs the slow check."""
     if max(map(len, batch)) > MAX_LINE_BYTES:
         return []
     records: list[Record] = []
     seq, prev = end.seq + 1, end.sha256
     try:
-        for line, found in zip(batch, lines_of(batch), strict=False):
-            if not _fits(found, seq, prev, run):
+        for line, content in zip(batch, parse_fast(batch), strict=False):
+            if not _is_next_line(content, seq, prev, run):
                 break
-            records.append(record := _record_of(line, found))
+            record = _parse_record(line, content)
+            records.append(record)
             seq, prev = seq + 1, record.sha256
     except ValueError:
-        pass  # not a time
+        pass  # an invalid time, which the slow check reports
     return records
 
 
-def _record_of(line: bytes, found: Line) -> Record:
-    wall_ms = None if found.wall is ABSENT else utc_ms(found.wall)
-    return _record(line, found, utc_ms(found.at), wall_ms)
+def _parse_record(line: bytes, content: RecordLine) -> Record:
+    wall_ms = None if content.wall is ABSENT else utc_ms(content.wall)
+    return _build_record(line, content, utc_ms(content.at), wall_ms)
 
 
-def _record(line: bytes, found: Line, at_ms: int, wall_ms: int | None) -> Record:
+def _build_record(line: bytes, content: RecordLine, at_ms: int, wall_ms: int | None) -> Record:
     return Record(
-        seq=found.seq,
-        run=RunId(found.run),
-        type=found.type,
-        actor=found.actor,
-        body=found.body,
+        seq=content.seq,
+        run=RunId(content.run),
+        type=content.type,
+        actor=content.actor,
+        body=content.body,
         at_ms=at_ms,
-        mono_ms=found.mono,
+        mono_ms=content.mono,
         wall_ms=wall_ms,
-        prev=found.prev,
+        prev=content.prev,
         sha256=sha256_hex(line),
     )
 
 
-def _fits(found: Line, seq: int, prev: str, run: RunId) -> bool:
-    """Whether `_checked` would accept a line of the usual form."""
+def _is_next_line(content: RecordLine, seq: int, prev: str, run: RunId) -> bool:
+    """Return whether a line from the fast reader is at the expected position in the chain."""
     return (
-        found.seq == seq
-        and found.prev == prev
-        and found.run == run
-        and (found.type is RecordType.RUN_CREATED) == (seq == 0)
+        content.seq == seq
+        and content.prev == prev
+        and content.run == run
+        and (content.type is RecordType.RUN_CREATED) == (seq == 0)
     )
 
 
-def _checked(line: bytes, seq: int, prev: str, run: RunId) -> Line:
-    """Read a line with one check after another; each names what is wrong."""
+def _parse_strictly(line: bytes, seq: int, prev: str, run: RunId) -> RecordLine:
+    """Parse a line with the slow checks, which raise a `ValueError` that names what is wrong."""
     if len(line) > MAX_LINE_BYTES:
         raise ValueError(f"its line is longer than {MAX_LINE_BYTES} bytes")
     if not line.endswith(b"\n"):
         raise ValueError("its line does not end with a newline")
     doc = parse_canonical(line[:-1])
     _check_keys(doc)
-    _check_place(doc, seq, prev, run)
-    doc["type"] = _type_of(doc["type"], seq)
-    return Line(**doc)
+    _check_position(doc, seq, prev, run)
+    doc["type"] = _check_type(doc["type"], seq)
+    return RecordLine(**doc)
 
 
 def _check_keys(doc: Mapping[str, Any]) -> None:
     keys = doc.keys()
     if keys not in (_KEYS, _KEYS_WITH_WALL):
-        odd = sorted((keys ^ _KEYS) - {"wall"})
-        raise ValueError(f"keys missing or unknown: {_short(odd)}")
+        wrong_keys = sorted((keys ^ _KEYS) - {"wall"})
+        raise ValueError(f"keys missing or unknown: {_short_repr(wrong_keys)}")
     if not isinstance(doc["body"], dict):
         raise ValueError("body is not an object")
     if not isinstance(doc["actor"], str) or not doc["actor"]:
@@ -245,51 +249,53 @@ def _check_keys(doc: Mapping[str, Any]) -> None:
         raise ValueError("mono is not a count of milliseconds")
 
 
-def _check_place(doc: Mapping[str, Any], seq: int, prev: str, run: RunId) -> None:
+def _check_position(doc: Mapping[str, Any], seq: int, prev: str, run: RunId) -> None:
     if doc["run"] != run:
-        raise ValueError(f"it belongs to run {_short(doc['run'])}")
+        raise ValueError(f"it belongs to run {_short_repr(doc['run'])}")
     if type(doc["seq"]) is not int or doc["seq"] != seq:
-        raise ValueError(f"its number is {_short(doc['seq'])}")
+        raise ValueError(f"its number is {_short_repr(doc['seq'])}")
     if doc["prev"] != prev:
         if not isinstance(doc["prev"], str) or not _HASH.fullmatch(doc["prev"]):
             raise ValueError("prev is not a SHA-256")
         raise ValueError(f"prev is {doc['prev'][:12]}…, but the line before has {prev[:12]}…")
 
 
-def _type_of(name: object, seq: int) -> RecordType:
+def _check_type(name: object, seq: int) -> RecordType:
     kind = _TYPES.get(name) if isinstance(name, str) else None
     if kind is None:
-        raise ValueError(f"type {_short(name)} is not known")
+        raise ValueError(f"type {_short_repr(name)} is not known")
     if (kind is RecordType.RUN_CREATED) != (seq == 0):
         raise ValueError(f"type {name} does not belong there")
     return kind
 
 
-def _named_run(line: bytes) -> RunId:
+def _run_named_in(line: bytes) -> RunId:
     try:
         return check_run_id(str(json.loads(line.decode("utf-8"))["run"]))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         damaged("?", 0, "does not name its run", error)
 
 
-def _torn(size: int, seq: int) -> str:
-    whole = f"records 0 to {seq - 1} are complete" if seq else "no record is complete"
-    return f"the last line is torn: it ends after {size} bytes without a newline ({whole})"
+def _describe_torn_line(size: int, seq: int) -> str:
+    complete_records = f"records 0 to {seq - 1} are complete" if seq else "no record is complete"
+    return (
+        f"the last line is torn: it ends after {size} bytes without a newline ({complete_records})"
+    )
 
 
-def _short(value: object) -> str:
+def _short_repr(value: object) -> str:
     text = repr(value)
     return text if len(text) <= 80 else text[:77] + "…"  # noqa: PLR2004 - one line of a message
 
 
 ABSENT: Final = msgspec.UNSET
-"""A line without `wall`: the engine's clock was the wall clock."""
+"""The value of `wall` in a line without that key: the engine's clock was the wall clock."""
 
 
 MAX_MONO: Final = (1 << 63) - 1
 
 
-class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class RecordLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The content of a line: exactly these keys, each of its type."""
 
     actor: Annotated[str, msgspec.Meta(min_length=1)]
@@ -303,45 +309,45 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     wall: str | msgspec.UnsetType = ABSENT
 
 
-_DECODER: Final = msgspec.json.Decoder(Line, float_hook=no_float)
+_DECODER: Final = msgspec.json.Decoder(RecordLine, float_hook=no_float)
 
 
-# The fast reader in native code accepts only what `_checked` would accept as well. It leaves
-# everything else, each refusal included, to that function.
-def lines_of(batch: Sequence[bytes]) -> list[Line]:
-    """Return the content of canonical lines, each with its newline; nothing if one may be invalid.
+def parse_fast(batch: Sequence[bytes]) -> list[RecordLine]:
+    """Return the content of canonical lines; an empty list if any of them may be invalid.
 
-    All are read and written again together, which is faster than one by one.
+    This fast reader in native code accepts only what `_parse_strictly` would also accept. It leaves
+    everything else, including every refusal, to that function. All lines are decoded and encoded
+    again together, which is faster than one by one.
     """
     data = b"".join(batch)
     try:
-        found = _DECODER.decode_lines(data)
-        # As many newlines as lines, one after each: none hides another, or a part of one.
-        certain = (
-            encode_lines(found) == data
-            and len(found) == len(batch) == data.count(b"\n")
+        contents = _DECODER.decode_lines(data)
+        # With exactly one newline after each line, no line hides another line or a part of one.
+        is_canonical = (
+            encode_lines(contents) == data
+            and len(contents) == len(batch) == data.count(b"\n")
             and all(line.endswith(b"\n") and is_shallow(line) for line in batch)
         )
     except (ValueError, RecursionError):
         return []
-    return found if certain else []
+    return contents if is_canonical else []
 
 
-def written(message: Line) -> tuple[bytes, Line | None]:
-    """Return a line and its content, None if that may differ from what was given.
+def _encode_fast(message: RecordLine) -> tuple[bytes, RecordLine | None]:
+    """Return a message's line, and its content as read back; None if that may differ.
 
-    The encoder accepts values that canonical JSON does not; they are not equal when read back.
+    This fast encoder accepts values that canonical JSON does not. Such values differ when read.
     """
     try:
         line = encode_json(message) + b"\n"
-        found = _DECODER.decode(line)
-        certain = found == message and is_shallow(line)
+        content = _DECODER.decode(line)
+        is_unchanged = content == message and is_shallow(line)
     except (ValueError, TypeError, OverflowError, RecursionError):
         return b"", None
-    return line, found if certain else None
+    return line, content if is_unchanged else None
 
 
-def members_of(message: Line) -> dict[str, Any]:
-    """Return the members of the object that a line is."""
+def _members_of(message: RecordLine) -> dict[str, Any]:
+    """Return the keys and values of a line's JSON object."""
     members = msgspec.structs.asdict(message)
     return {name: value for name, value in members.items() if value is not ABSENT}

@@ -1,4 +1,4 @@
-"""Read the runs of a home together with copies of other machines' runs, without importing them."""
+"""Read the local runs together with copies of other machines' runs, without importing those."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from drengine.model.records import Head, Record, Signal
 
 
 class CopyStore(SqliteStore):
-    """A temporary store for copies. Unlike an import, adding one appends no record."""
+    """A temporary store for journal copies. Unlike an import, adding a copy appends no record."""
 
     def add_copy(self, files: Mapping[str, bytes]) -> None:
         """Add a run and its children, from files in the layout of `--copy-to`.
@@ -45,9 +45,11 @@ class CopyStore(SqliteStore):
 def _read_chain(run: RunId, journal: bytes) -> ArrivingChain:
     lines = journal.splitlines(keepends=True)
     records = list(records_of(lines, run))
-    first, head = records[0], Head(records[-1].seq, records[-1].sha256)
+    first = records[0]
+    head = Head(records[-1].seq, records[-1].sha256)
     first_record = as_first_record(first)
-    title, run_class = str(first_record.get("title", "")), str(first_record.get("class", ""))
+    title = str(first_record.get("title", ""))
+    run_class = str(first_record.get("class", ""))
     return ArrivingChain(run, title, run_class, first.at_ms, head, partial(iter, lines))
 
 
@@ -62,20 +64,22 @@ def temporary_store() -> Iterator[CopyStore]:
 
 
 class CombinedStore(SqliteStore):
-    """A read-only store with the runs of two others. If both have a run, the copy counts.
+    """A read-only view of the local store and the copies. If both have a run, the copy is used.
 
     Parameters:
-        own: the home's store; `copies` again if the home has none.
+        own: the local store, or `copies` again if the state directory has no store.
     """
 
     def __init__(self, copies: CopyStore, own: JournalStore, home: Path) -> None:
         super().__init__(copies.home, only_reads=True)
-        self._copies, self._own = copies, own
-        self.home, self.outbox = home, own.outbox
+        self._copies = copies
+        self._own = own
+        self.home = home
+        self.outbox = own.outbox
 
     @property
     def location(self) -> str:
-        """Where the home's journals are."""
+        """Where the local journals are stored."""
         return str(self.home) if self._own is self._copies else self._own.location
 
     def _store_of(self, run: RunId) -> JournalStore:
@@ -121,7 +125,7 @@ class CombinedStore(SqliteStore):
         return self._store_of(run).head(run)
 
     def living_owner(self, run: RunId) -> str | None:
-        """Name the process of this home that has locked the run; None for a copy."""
+        """Name the local process that has locked the run; None if none has, or for a copy."""
         return self._store_of(run).living_owner(run)
 
     def peek_signals(self, run: RunId) -> Sequence[Signal]:
@@ -142,8 +146,10 @@ class CombinedStore(SqliteStore):
 
     def get_object(self, sha256: str) -> bytes:
         """Return the checked bytes of an object."""
-        return (self._copies if self._copies.has_object(sha256) else self._own).get_object(sha256)
+        store = self._copies if self._copies.has_object(sha256) else self._own
+        return store.get_object(sha256)
 
     def object_path(self, sha256: str) -> Path:
         """Return an object's file. That of a copy exists only while this store is open."""
-        return (self._own if self._own.has_object(sha256) else self._copies).object_path(sha256)
+        store = self._own if self._own.has_object(sha256) else self._copies
+        return store.object_path(sha256)

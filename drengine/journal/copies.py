@@ -1,7 +1,7 @@
 """Keep a copy of a run's journals on another disk while the run continues.
 
-A host can be lost, so the copy is written before each request leaves (`app/runs/copy_journals`). A
-journal in the copy is replaced only by one that continues it. A home that was
+A host can be lost, so the copy is written before each request is sent (`app/runs/copy_journals`).
+A journal in the copy is replaced only by a journal that continues it. A state directory that was
 restored from a backup contains less than the copy, and only the copy shows what was sent since.
 """
 
@@ -61,12 +61,12 @@ WHEN: Final = frozenset(
         R.RUN_HANDED_OVER,
     }
 )
-"""The records after which the copy must be current."""
+"""The types of records after which the copy must be updated."""
 
 
 @dataclass(frozen=True, slots=True)
-class _End:
-    """The end of a journal in the copy as this process wrote it."""
+class _CopiedEnd:
+    """The size, last line and last record number of a journal copy, as this process wrote it."""
 
     size: int = 0
     last: bytes = b""
@@ -74,7 +74,7 @@ class _End:
 
 
 class JournalCopy:
-    """Copies of runs in a folder, one folder a run, as an export names its files.
+    """Journal copies in a folder, with a subfolder for each run in the layout of an export.
 
     Parameters:
         folder: storage outside this host, such as a mounted share or a USB stick.
@@ -83,10 +83,10 @@ class JournalCopy:
     def __init__(self, store: JournalStore, folder: Path) -> None:
         self._store = store
         self._folder = folder
-        self._checked: set[RunId] = set()
-        self._ends: dict[RunId, _End] = {}
-        self._there: set[Path] = set()
-        self._places: set[Path] = set()
+        self._checked_roots: set[RunId] = set()
+        self._ends: dict[RunId, _CopiedEnd] = {}
+        self._copied_files: set[Path] = set()
+        self._created_folders: set[Path] = set()
 
     def check(self, run: RunId) -> None:
         """Check that the copy has no record of a run and its children that is missing here.
@@ -94,29 +94,29 @@ class JournalCopy:
         A shorter or incomplete journal in the copy is fine: its host failed while writing.
 
         Raises:
-            JournalError: the copy continues after the end of the chain here, or is another chain.
+            JournalError: the copy continues after the end of the local chain, or is another chain.
             HandedOver: the same, because another host took the run over.
-            StoreFailed: it cannot be read.
+            StoreFailed: the copy cannot be read.
         """
         root = root_of(run)
-        with self._telling(root):
-            for path in self._journals(root):
-                # The copy first: a running process appends to the chain, then to the copy.
-                there = path.read_bytes()
-                self._check_beginning(run_of_file(path.name), there)
-        self._checked.add(root)
+        with self._report_os_errors(root):
+            for path in self._journal_files(root):
+                # Read the copy first: a running process appends to the chain, then to the copy.
+                copied = path.read_bytes()
+                self._check_beginning(run_of_file(path.name), copied)
+        self._checked_roots.add(root)
 
     def follow(self, run: RunId, kind: R) -> None:
         """Update the copy if a record of that type requires it.
 
-        At the first record of a process the copy is checked and all chains are updated,
-        whatever its type: a finished child would otherwise never get into a new folder.
+        At the first record of a process, whatever its type, the copy is checked and all chains are
+        updated. A finished child run would otherwise never get into a new folder.
 
         Raises:
             JournalError, HandedOver: as for `check`; nothing in the copy was changed.
-            StoreFailed: it cannot be written.
+            StoreFailed: the copy cannot be written.
         """
-        if root_of(run) not in self._checked:
+        if root_of(run) not in self._checked_roots:
             self.bring_up(run)
         elif kind in WHEN:
             self.bring(run)
@@ -129,110 +129,134 @@ class JournalCopy:
         """
         root = root_of(run)
         self.check(root)
-        # Children first: a head that the run records of a child is then on the child's chain.
+        # Children first, so that the copy has every child record that the parent refers to.
         for row in reversed(self._store.runs(root)):
             self.bring(row.run)
 
-    # A journal is written after the objects and documents that it names. Only what is new is read
-    # and written: a recovery of many databases makes tens of thousands of records.
     def bring(self, run: RunId, until: int | None = None) -> None:
         """Update the copy of one journal, at most to the record `until`.
+
+        Only new records are read and written, because a recovery of many databases has tens of
+        thousands. If the file isn't as this process left it, the whole journal is compared and
+        written, and `until` is ignored. The objects and documents that a journal names are written
+        before the journal.
 
         Raises:
             JournalError, HandedOver, StoreFailed: as for `follow`.
         """
-        place = self._place(run)
-        path = place / "journals" / run_file_name(run)
-        with self._telling(run):
-            end = self._ends.get(run, _End())
-            if not end.size and (parent := self._ends.get(root_of(run))) is not None:
-                # A share that is gone must not be taken for a place without this child yet.
-                _ends_with(place / "journals" / run_file_name(root_of(run)), parent)
-            is_as_left = end.size > 0 and _ends_with(path, end)
-            if not is_as_left:
-                end, until = _End(), None
-            most = None if until is None else max(until - end.seq, 0)
-            new = [*islice(self._store.lines(run, end.seq), most)]
-            content, there = b"".join(new), b"" if is_as_left else _read(path)
-            if not is_as_left:
-                self._check_beginning(run, there, content)
-            for sha256 in sorted(digests_in(content) | self._documents(run, place)):
-                file = place / "objects" / sha256
-                if file not in self._there and self._store.has_object(sha256):
-                    self._once(file, self._store.get_object(sha256))
-            if not new:
-                return
-            if is_as_left:
-                _append(path, end.size, content)
-            elif there != content:
-                self._write(path, content)
-            self._ends[run] = _End(end.size + len(content), new[-1], end.seq + len(new))
+        run_folder = self._run_folder(run)
+        path = run_folder / "journals" / run_file_name(run)
+        with self._report_os_errors(run):
+            end = self._ends.get(run, _CopiedEnd())
+            parent_end = self._ends.get(root_of(run))
+            if not end.size and parent_end is not None:
+                # This raises if the share is gone, which would otherwise look like a folder that
+                # doesn't have this child yet.
+                _ends_with(run_folder / "journals" / run_file_name(root_of(run)), parent_end)
+            can_append = end.size > 0 and _ends_with(path, end)
+            if not can_append:
+                end = _CopiedEnd()
+                until = None
 
-    def _check_beginning(self, run: RunId, there: bytes, here: bytes | None = None) -> None:
-        """Check that the chain here starts with what the copy has of it."""
-        if here is None:
-            here = b"".join(self._store.lines(run)) if self._store.exists(run) else b""
-        if here.startswith(there):
+            max_lines = None if until is None else max(until - end.seq, 0)
+            new_lines = [*islice(self._store.lines(run, end.seq), max_lines)]
+            content = b"".join(new_lines)
+            copied = b""
+            if not can_append:
+                copied = _read_or_empty(path)
+                self._check_beginning(run, copied, content)
+
+            for sha256 in sorted(digests_in(content) | self._copy_documents(run, run_folder)):
+                file = run_folder / "objects" / sha256
+                if file not in self._copied_files and self._store.has_object(sha256):
+                    self._write_once(file, self._store.get_object(sha256))
+
+            if not new_lines:
+                return
+            if can_append:
+                _append(path, end.size, content)
+            elif copied != content:
+                self._write(path, content)
+            self._ends[run] = _CopiedEnd(
+                end.size + len(content), new_lines[-1], end.seq + len(new_lines)
+            )
+
+    def _check_beginning(self, run: RunId, copied: bytes, local: bytes | None = None) -> None:
+        """Check that the local journal starts with the copied one. `local` is read if it is None.
+
+        Raises:
+            JournalError, HandedOver: as for `check`.
+        """
+        if local is None:
+            local = b"".join(self._store.lines(run)) if self._store.exists(run) else b""
+        if local.startswith(copied):
             return
-        mine, copied = lines_in(here), lines_in(there)
-        if _is_taken_from(mine, copied):
+        local_lines = lines_in(local)
+        copied_lines = lines_in(copied)
+        if _was_imported_from_torn_copy(local_lines, copied_lines):
             return
-        pairs = enumerate(zip(mine, copied, strict=False))
-        parts = next((seq for seq, (one, other) in pairs if one != other), None)
-        beyond = copied[len(mine) if parts is None else parts :]
+        pairs = enumerate(zip(local_lines, copied_lines, strict=False))
+        first_difference = next(
+            (seq for seq, (local_line, copied_line) in pairs if local_line != copied_line), None
+        )
+        shared_count = len(local_lines) if first_difference is None else first_difference
         raise errors.copy_has_more(
             run,
-            self._place(run),
-            here=end_of(mine),
-            there=end_of(copied),
-            parts=parts,
-            taken=R.RUN_IMPORTED in map(kind_of, beyond),
+            self._run_folder(run),
+            local_head=end_of(local_lines),
+            copy_head=end_of(copied_lines),
+            first_difference=first_difference,
+            is_taken_over=R.RUN_IMPORTED in map(kind_of, copied_lines[shared_count:]),
         )
 
-    def _place(self, run: RunId) -> Path:
+    def _run_folder(self, run: RunId) -> Path:
         return self._folder / root_of(run)
 
-    def _journals(self, root: RunId) -> list[Path]:
+    def _journal_files(self, root: RunId) -> list[Path]:
         with suppress(FileNotFoundError):
-            found = sorted((self._place(root) / "journals").iterdir())
+            paths = sorted((self._run_folder(root) / "journals").iterdir())
             return [
                 path
-                for path in found
+                for path in paths
                 if path.suffix == ".jsonl" and root_of(run_of_file(path.name)) == root
             ]
         return []
 
-    def _documents(self, run: RunId, place: Path) -> set[str]:
+    def _copy_documents(self, run: RunId, run_folder: Path) -> set[str]:
         """Copy the run's documents that are not in the copy yet; return the digests in them."""
-        named: set[str] = set()
+        digests: set[str] = set()
         for name in self._store.documents(run):
-            path = place / DocumentEntry(run, name, "").file
-            if path not in self._there:
+            path = run_folder / DocumentEntry(run, name, "").file
+            if path not in self._copied_files:
                 content = canonical(self._store.get_document(run, name))
-                named |= digests_in(content)
-                self._once(path, content)
-        return named
+                digests |= digests_in(content)
+                self._write_once(path, content)
+        return digests
 
-    def _once(self, path: Path, content: bytes) -> None:
-        if path not in self._there:
-            if _read(path) != content:
+    def _write_once(self, path: Path, content: bytes) -> None:
+        """Write a file of the copy, unless it has this content or this process has written it."""
+        if path not in self._copied_files:
+            if _read_or_empty(path) != content:
                 self._write(path, content)
-            self._there.add(path)
+            self._copied_files.add(path)
 
     def _write(self, path: Path, content: bytes) -> None:
-        """Write a file of the copy. A run's folder is made once: a share that is gone stays so."""
-        root, *below, _ = path.relative_to(self._folder).parts
+        """Write a file of the copy.
+
+        A run's folder is created only once, so that a share that is gone causes an error.
+        """
+        root, *subfolders, _ = path.relative_to(self._folder).parts
         folder = self._folder / root
-        if folder not in self._places:
+        if folder not in self._created_folders:
             folder.mkdir(parents=True, exist_ok=True)
-            self._places.add(folder)
-        for name in below:
+            self._created_folders.add(folder)
+        for name in subfolders:
             folder /= name
             folder.mkdir(mode=0o700, exist_ok=True)
         write_whole(path, content)
 
     @contextmanager
-    def _telling(self, run: RunId) -> Iterator[None]:
+    def _report_os_errors(self, run: RunId) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -248,18 +272,18 @@ class JournalCopy:
             ) from error
 
 
-def _read(path: Path) -> bytes:
+def _read_or_empty(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except FileNotFoundError:
         return b""
 
 
-def _ends_with(path: Path, end: _End) -> bool:
-    """Whether a journal in the copy is as this process left it.
+def _ends_with(path: Path, end: _CopiedEnd) -> bool:
+    """Return whether a journal in the copy has the size and last line that `end` expects.
 
     Raises:
-        FileNotFoundError: it is gone, as when a share is no longer mounted.
+        FileNotFoundError: the file is gone, as when a share is no longer mounted.
     """
     with path.open("rb") as stream:
         if stream.seek(0, os.SEEK_END) != end.size:
@@ -268,14 +292,14 @@ def _ends_with(path: Path, end: _End) -> bool:
         return stream.read() == end.last
 
 
-def _is_taken_from(mine: list[bytes], copied: list[bytes]) -> bool:
-    """Whether a chain was imported from a copy whose last line is incomplete."""
-    whole = len(copied) - 1
+def _was_imported_from_torn_copy(local_lines: list[bytes], copied_lines: list[bytes]) -> bool:
+    """Return whether the local chain was imported from this copy, whose last line is torn."""
+    complete_count = len(copied_lines) - 1
     return (
-        not copied[-1].endswith(b"\n")
-        and mine[:whole] == copied[:whole]
-        and len(mine) > whole
-        and kind_of(mine[whole]) == R.RUN_IMPORTED
+        not copied_lines[-1].endswith(b"\n")
+        and local_lines[:complete_count] == copied_lines[:complete_count]
+        and len(local_lines) > complete_count
+        and kind_of(local_lines[complete_count]) == R.RUN_IMPORTED
     )
 
 

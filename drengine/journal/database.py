@@ -79,60 +79,63 @@ def connect_file(path: Path) -> sqlite3.Connection:
     )
 
 
-# Every setting that durability depends on is read back. A file of a newer version or of another
-# program is refused and not changed.
 def open_database(home: Path, connect: Connect = connect_file) -> sqlite3.Connection:
     """Open the store's file; create it if it does not exist.
 
-    The caller lets only one process at a time do this.
+    The caller lets only one process at a time do this. Every setting that durability depends on is
+    read back. A file of a newer version or of another program is refused and not changed.
 
     Raises:
-        JournalError: it is not a store, is of another version, or a setting does not hold.
-        sqlite3.Error, OSError: it cannot be opened.
+        JournalError: the file is not a store or is of another version, or a setting has no effect.
+        sqlite3.Error, OSError: the file cannot be opened.
     """
     if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
-        raise _unfit(home, f"SQLite is {sqlite3.sqlite_version}, expected 3.37 or newer")
+        raise _unusable_store_error(
+            home, f"SQLite is {sqlite3.sqlite_version}, expected 3.37 or newer"
+        )
     path = home / FILE_NAME
-    _make_file(home, path)
+    _create_file(home, path)
     db = connect(path)
     try:
         has_tables = _has_tables(home, db)
-        _set_up(home, db)
+        _apply_settings(home, db)
         if not has_tables:
-            _make_tables(db)
+            _create_tables(db)
     except BaseException:
         db.close()
         raise
     return db
 
 
-# A journal in WAL mode is read through a file of shared memory next to it, which SQLite creates if
-# no process has it open. If it cannot, no process writes either, and no lock is needed.
 def open_to_read(home: Path) -> sqlite3.Connection | None:
     """Open the store's file without writing anything: the disk may be full or read-only.
 
+    A database in WAL mode is read through a shared memory file next to it, which SQLite creates if
+    no process has it open. If SQLite can't create it, no process writes either, so the file is
+    then opened without locks.
+
     Returns:
-        None if its tables must be created first.
+        The connection, or None if the tables must be created first.
 
     Raises:
-        JournalError: it is not a store, or is of another version.
-        sqlite3.Error: it cannot be read.
+        JournalError: the file is not a store, or is of another version.
+        sqlite3.Error: the file cannot be read.
     """
-    ways = ["mode=ro", "mode=ro&vfs=unix-none"]
-    if not _size(home / f"{FILE_NAME}-wal"):
-        ways.append("immutable=1")
-    for way in ways[:-1]:
+    uri_queries = ["mode=ro", "mode=ro&vfs=unix-none"]
+    if not _file_size(home / f"{FILE_NAME}-wal"):
+        uri_queries.append("immutable=1")
+    for uri_query in uri_queries[:-1]:
         with suppress(sqlite3.Error):
-            return _opened_to_read(home, way)
-    return _opened_to_read(home, ways[-1])
+            return _connect_to_read(home, uri_query)
+    return _connect_to_read(home, uri_queries[-1])
 
 
-def _opened_to_read(home: Path, way: str) -> sqlite3.Connection | None:
-    uri = f"{(home / FILE_NAME).as_uri()}?{way}"
+def _connect_to_read(home: Path, uri_query: str) -> sqlite3.Connection | None:
+    uri = f"{(home / FILE_NAME).as_uri()}?{uri_query}"
     db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
     try:
         db.execute(f"PRAGMA busy_timeout = {BUSY_MS}").close()
-        if "none" in way:  # without locks there is no shared memory either
+        if "none" in uri_query:  # without locks there is no shared memory either
             db.execute("PRAGMA locking_mode = EXCLUSIVE").close()
         has_tables = _has_tables(home, db)
     except BaseException:
@@ -144,16 +147,16 @@ def _opened_to_read(home: Path, way: str) -> sqlite3.Connection | None:
     return None
 
 
-def _size(path: Path) -> int:
+def _file_size(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
 
 
-def _make_file(home: Path, path: Path) -> None:
+def _create_file(home: Path, path: Path) -> None:
     if path.is_symlink():
-        raise _unfit(home, "it is a symbolic link")
+        raise _unusable_store_error(home, "it is a symbolic link")
     try:
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
     except FileExistsError:
@@ -163,32 +166,38 @@ def _make_file(home: Path, path: Path) -> None:
 
 
 def _has_tables(home: Path, db: sqlite3.Connection) -> bool:
-    """Whether the file has the tables of a store; it has none when it is new."""
-    application = _number(db, "application_id")
-    version = _number(db, "user_version")
+    """Return whether the file has the tables of a store. A new file has none.
+
+    Raises:
+        JournalError: the file is of another version, or belongs to another program.
+    """
+    application = _read_pragma(db, "application_id")
+    version = _read_pragma(db, "user_version")
     if application == APPLICATION_ID:
         if version == VERSION:
             return True
-        raise _unfit(
+        raise _unusable_store_error(
             home, f"it has format {version}, but this version only reads {VERSION}: update drengine"
         )
     with closing(db.execute("SELECT count(*) FROM sqlite_schema")) as rows:
         if application or version or rows.fetchone()[0]:
-            raise _unfit(home, "it belongs to another program")
+            raise _unusable_store_error(home, "it belongs to another program")
     return False
 
 
-def _set_up(home: Path, db: sqlite3.Connection) -> None:
+def _apply_settings(home: Path, db: sqlite3.Connection) -> None:
     with closing(db.execute("PRAGMA journal_mode = WAL")) as rows:
-        if (mode := rows.fetchone()[0]) != "wal":
-            raise _unfit(home, f"its journal mode is still {mode!r}, expected 'wal'")
-    for name, value in _SETTINGS.items():
-        db.execute(f"PRAGMA {name} = {value}").close()
-        if (found := _number(db, name)) != value:
-            raise _unfit(home, f"setting {name} is {found}, expected {value}")
+        mode = rows.fetchone()[0]
+        if mode != "wal":
+            raise _unusable_store_error(home, f"its journal mode is still {mode!r}, expected 'wal'")
+    for name, expected in _SETTINGS.items():
+        db.execute(f"PRAGMA {name} = {expected}").close()
+        actual = _read_pragma(db, name)
+        if actual != expected:
+            raise _unusable_store_error(home, f"setting {name} is {actual}, expected {expected}")
 
 
-def _make_tables(db: sqlite3.Connection) -> None:
+def _create_tables(db: sqlite3.Connection) -> None:
     db.execute("BEGIN IMMEDIATE")
     for statement in _TABLES.values():
         db.execute(statement)
@@ -197,12 +206,12 @@ def _make_tables(db: sqlite3.Connection) -> None:
     db.execute("COMMIT")
 
 
-def _number(db: sqlite3.Connection, pragma: str) -> int:
+def _read_pragma(db: sqlite3.Connection, pragma: str) -> int:
     with closing(db.execute(f"PRAGMA {pragma}")) as rows:
         return int(rows.fetchone()[0])
 
 
-def _unfit(home: Path, reason: str) -> JournalError:
+def _unusable_store_error(home: Path, reason: str) -> JournalError:
     return JournalError(
         f"opening the journal store {home / FILE_NAME}: {reason}; nothing was changed",
         hint="Choose another folder with DRENGINE_HOME.",
@@ -213,10 +222,13 @@ _NOT_A_STORE: Final = (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT)
 
 
 class Database:
-    """The connection of one store object.
+    """The SQLite connection of one store object, which stops permanently at the first error.
+
+    After an error, the operating system may have dropped what it could not write, and a second
+    attempt would then report success. Only a new connection reads what is really there.
 
     Parameters:
-        only_reads: whether nothing may be written, not even to open it.
+        only_reads: whether nothing may be written, not even to open the file.
     """
 
     def __init__(
@@ -226,7 +238,8 @@ class Database:
         self.turn = threading.RLock()
         self._why_closed = ""
         try:
-            if only_reads and (db := open_to_read(home)) is not None:
+            db = open_to_read(home) if only_reads else None
+            if db is not None:
                 self.db = db
                 return
             # Two processes that create the same file at once would collide in the switch to WAL,
@@ -234,19 +247,19 @@ class Database:
             with waiting_lock(locks / ".opening.lock"):
                 self.db = open_database(home, connect)
         except (sqlite3.Error, OSError) as error:
-            raise _cannot_open(self._path, error) from error
+            raise _open_error(self._path, error) from error
 
-    def writing(self, doing: str, run: str = "") -> Writing:  # noqa: ARG002 - one writer for all
-        """Give the connection inside a transaction that commits when the block ends.
+    def writing(self, doing: str, run: str = "") -> WriteTransaction:  # noqa: ARG002 - one writer for all
+        """Return a context manager for a transaction that commits when the block ends.
 
         Raises:
             StoreFailed: SQLite failed; whether the commit is durable is not known.
         """
-        return Writing(self, doing)
+        return WriteTransaction(self, doing)
 
     @contextmanager
     def reading(self, doing: str) -> Iterator[sqlite3.Connection]:
-        """Give the connection for reading; the whole block sees the same state of the store.
+        """Yield the connection for reading; the whole block sees the same state of the store.
 
         Without that, an append of another process between two reads would look like damage.
 
@@ -255,19 +268,19 @@ class Database:
         """
         with self.turn:
             self.check_open(doing)
-            is_inside = self.db.in_transaction
+            is_nested = self.db.in_transaction
             try:
-                if not is_inside:
+                if not is_nested:
                     self.db.execute("BEGIN")
                 yield self.db
             except sqlite3.Error as error:
                 self.fail(doing, error)
             finally:
-                if not is_inside:
+                if not is_nested:
                     self.roll_back()
 
     def fail(self, doing: str, error: Exception) -> NoReturn:
-        """Close for good and raise `StoreFailed`."""
+        """Roll back, refuse all further use of the connection, and raise `StoreFailed`."""
         with self.turn:
             self.roll_back()
             self._why_closed = f"{doing} failed: {error}"
@@ -298,15 +311,15 @@ class Database:
             )
 
     def roll_back(self) -> None:
-        """End the transaction, if there is one, without what was done in it."""
+        """Roll back the open transaction, if there is one."""
         # SQLite may have rolled back by itself; a second ROLLBACK would hide the first error.
         with suppress(sqlite3.Error):
             if self.db.in_transaction:
                 self.db.execute("ROLLBACK")
 
 
-class Writing:
-    """One transaction of a `Database`; a class, because a generator is slower at every append."""
+class WriteTransaction:
+    """One write transaction. It is a class because a generator would slow down every append."""
 
     __slots__ = ("_database", "_doing")
 
@@ -321,7 +334,7 @@ class Writing:
             database.check_open(self._doing)
             database.db.execute("BEGIN IMMEDIATE")
         except BaseException as error:
-            self._give_up(error)
+            self._abort(error)
             raise
         return database.db
 
@@ -332,16 +345,17 @@ class Writing:
         trace: TracebackType | None,
     ) -> None:
         if error is not None:
-            self._give_up(error)
+            self._abort(error)
             return
         try:
             self._database.db.execute("COMMIT")
-        except BaseException as failed:
-            self._give_up(failed)
+        except BaseException as commit_error:
+            self._abort(commit_error)
             raise
         self._database.turn.release()
 
-    def _give_up(self, error: BaseException) -> None:
+    def _abort(self, error: BaseException) -> None:
+        """Roll back and release the connection. An SQLite error is raised as `StoreFailed`."""
         try:
             if isinstance(error, sqlite3.Error):
                 self._database.fail(self._doing, error)
@@ -350,7 +364,7 @@ class Writing:
             self._database.turn.release()
 
 
-def _cannot_open(path: Path, error: Exception) -> JournalError:
+def _open_error(path: Path, error: Exception) -> JournalError:
     if getattr(error, "sqlite_errorcode", None) in _NOT_A_STORE:
         return JournalDamaged(
             f"opening the journal store {path}: {error}; nothing was changed",

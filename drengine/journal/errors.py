@@ -1,4 +1,4 @@
-"""Make the errors that name a run, a document or an object of a store."""
+"""Build the errors about a run, a document or an object of a store."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from drengine.shell import command
 
 
 def no_run(run: RunId) -> JournalError:
-    """Return the error for a run that is not here."""
+    """Return the error for a run that is not in the store."""
     return JournalError(
         f"there is no run {run} in this journal store",
         hint="drengine status",
@@ -51,7 +51,7 @@ def expired(run: RunId, token: int, seconds: float) -> Fenced:
 
 
 def not_leased(run: RunId, token: int) -> Fenced:
-    """Return the error for a lease that this store object does not have."""
+    """Return the error for a lease that this store object has released, or never had."""
     return Fenced(
         f"run {run}: lease {token} was released or never taken here; nothing was written",
         hint=command("drengine resume {}", run),
@@ -66,11 +66,11 @@ def locked(run: RunId, owner: str) -> Locked:
     )
 
 
-def head_moved(run: RunId, found: Head, expect: Head) -> JournalDamaged:
+def head_moved(run: RunId, actual: Head, expected: Head) -> JournalDamaged:
     """Return the error for a chain that does not end where the writer expects."""
     return JournalDamaged(
-        f"run {run}: the chain ends at record {found.seq} ({found.sha256[:12]}…), expected record "
-        f"{expect.seq} ({expect.sha256[:12]}…); nothing was written",
+        f"run {run}: the chain ends at record {actual.seq} ({actual.sha256[:12]}…), expected "
+        f"record {expected.seq} ({expected.sha256[:12]}…); nothing was written",
         hint=command("drengine journal verify {}", run),
     )
 
@@ -112,49 +112,55 @@ def no_object(sha256: str, reason: str) -> JournalDamaged:
 
 def copy_has_more(
     run: RunId,
-    place: Path,
+    run_folder: Path,
     *,
-    here: Head | None,
-    there: Head | None,
-    parts: int | None,
-    taken: bool,
+    local_head: Head | None,
+    copy_head: Head | None,
+    first_difference: int | None,
+    is_taken_over: bool,
 ) -> JournalError:
-    """Return the error for a run whose copy has records that are not here.
+    """Return the error for a run whose journal copy has records that the local journal lacks.
 
     Parameters:
-        place: the folder of the run in the copy.
-        here, there: the ends of both chains; None if a chain is empty.
-        parts: the first record that differs; None if the copy continues after this chain's end.
-        taken: whether the copy then records that another host took the run over.
+        run_folder: the folder of the run in the copy.
+        local_head, copy_head: the ends of both chains; None if a chain is empty.
+        first_difference: the first record that differs; None if the copy continues the local chain.
+        is_taken_over: whether the copy's own records say that another host took the run over.
     """
     root = root_of(run)
-    how = "continues" if parts is None else f"is another chain from record {parts} on"
+    if first_difference is None:
+        relation = "continues"
+    else:
+        relation = f"is another chain from record {first_difference} on"
     message = (
-        f"run {run}: its copy in {place} {how}: it ends with {_end(there)}, the journal of this "
-        f"home with {_end(here)}. "
+        f"run {run}: its copy in {run_folder} {relation}: it ends with {_describe_head(copy_head)},"
+        f" the journal of this home with {_describe_head(local_head)}. "
     )
-    certain = " This host sent nothing, and the copy was not changed"
-    take = command("drengine journal import {} --take-over REASON", place)
-    into_new = f"DRENGINE_HOME=FOLDER {take}"
-    if taken:
+    nothing_changed = " This host sent nothing, and the copy was not changed"
+    import_command = command("drengine journal import {} --take-over REASON", run_folder)
+    import_elsewhere = f"DRENGINE_HOME=FOLDER {import_command}"
+    if is_taken_over:
         return HandedOver(
-            f"{message}According to the copy, another host took the run over.{certain}",
+            f"{message}According to the copy, another host took the run over.{nothing_changed}",
             hint="Continue on the other host. If that host has failed, too, import it into a new"
-            f" home: {into_new}",
+            f" home: {import_elsewhere}",
         )
-    hint = (
-        f"{take}   # adds what is missing here; then: " + command("drengine resume {}", root)
-        if parts is None
-        else f"Continue with the chain that is right. The copy's, into a new home: {into_new}"
-    )
+    if first_difference is None:
+        resume_command = command("drengine resume {}", root)
+        hint = f"{import_command}   # adds what is missing here; then: {resume_command}"
+    else:
+        hint = (
+            "Continue with the chain that is right. The copy's, into a new home:"
+            f" {import_elsewhere}"
+        )
     return JournalError(
         f"{message}What was done with the run since is not known here: was this home put back from"
-        f" a backup?{certain}",
+        f" a backup?{nothing_changed}",
         hint=hint,
     )
 
 
-def _end(head: Head | None) -> str:
+def _describe_head(head: Head | None) -> str:
     return f"record {head.seq} ({head.sha256[:12]}…)" if head else "no record"
 
 

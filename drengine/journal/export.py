@@ -17,7 +17,6 @@ import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import IO, TypeAlias
 
@@ -37,10 +36,10 @@ from drengine.model.records import Draft, Head, RecordType
 from drengine.shell import command
 
 _Sink: TypeAlias = Callable[[str, IO[bytes], int], None]
-"""Takes a file of the export: name, content, size."""
+"""Receives one file of the export: its name, content and size."""
 
-_Each: TypeAlias = Callable[[_Sink], None]
-"""Gives every file of the export to a sink, in order."""
+_FileSource: TypeAlias = Callable[[_Sink], None]
+"""Passes every file of the export to a sink, in order."""
 
 
 def export_run(store: JournalStore, run: RunId, out: Path) -> Manifest:
@@ -49,20 +48,20 @@ def export_run(store: JournalStore, run: RunId, out: Path) -> Manifest:
     Raises:
         InputFileError: `out` exists, or cannot be written.
         JournalError: there is no such run, or it is a child.
-        JournalDamaged: a chain does not follow; nothing was written.
+        JournalDamaged: a chain is broken; nothing was written.
     """
     check_export(run, out)
     try:
         with tempfile.TemporaryDirectory(prefix=".export-", dir=out.parent) as spool:
-            found = _collect(store, run, Path(spool))
+            run_manifest = _spool_run(store, run, Path(spool))
             write = _write_tar if out.suffix == ".tar" else _write_folder
-            write(_files_of(store, found, Path(spool)), out)
+            write(_export_files(store, run_manifest, Path(spool)), out)
     except OSError as error:
         raise InputFileError(
             f"exporting run {run} to {out}: {error.strerror or error}",
             hint="Free some space, or choose another --out.",
         ) from error
-    return found
+    return run_manifest
 
 
 def check_export(run: RunId, out: Path) -> None:
@@ -87,8 +86,6 @@ def check_export(run: RunId, out: Path) -> None:
         raise InputFileError(f"exporting run {run} to {out}: {why}", hint="Choose another --out.")
 
 
-# Everything is checked before the first write. All chains are then written in one commit, together
-# with the record of the take-over.
 def import_run(
     store: JournalStore,
     path: Path,
@@ -102,37 +99,41 @@ def import_run(
 ) -> RunId:
     """Import a run from an export and record the take-over; return its id.
 
-    If the first part of the run is already here, only the rest is added.
+    If the first part of the run is already here, only the rest is added. The export is checked
+    completely before the first write. All chains are then written in one commit, together with the
+    record of the take-over.
 
     Parameters:
-        take_over: why a run is taken over that its host has not handed over; that host has failed
-            or was stopped, and a person is responsible for this.
+        take_over: the reason for importing a run that its host has not handed over. That host has
+            failed or was stopped, and a person takes responsibility for this.
         may_lag: that host may have sent requests that these journals don't show.
 
     Raises:
-        HandedOver: it was not handed over, and there is no reason.
-        InputFileError, LimitExceeded: the file or folder is not a good export.
-        JournalDamaged: a chain in it does not follow.
+        HandedOver: the run was not handed over, and `take_over` is empty.
+        InputFileError, LimitExceeded: the file or folder is not a valid export.
+        JournalDamaged: a chain in the export is broken.
         Locked: a running process has locked the run here.
-        JournalError: another or longer chain is here, or nothing in it is new.
+        JournalError: a different or longer chain is here, or the export has nothing new.
     """
     owner = str(this_process("drengine journal import"))
-    with _reading(path), open_archive(path) as files:
-        found = _read_manifest(path, files)
-        chains = [_arriving(files, entry) for entry in found.journals]
+    with _report_read_errors(path), open_archive(path) as files:
+        run_manifest = _read_manifest(path, files)
+        chains = [_arriving_chain(files, journal) for journal in run_manifest.journals]
         _check_chains(path, chains)
         if not take_over:
-            _check_given(chains[0])
-        documents = [(entry, _document(path, files, entry)) for entry in found.documents]
-        for sha256 in found.objects:
+            _check_handed_over(chains[0])
+        documents = [
+            (entry, _read_document(path, files, entry)) for entry in run_manifest.documents
+        ]
+        for sha256 in run_manifest.objects:
             _check_object(path, files, sha256)
-        for sha256 in found.objects:
-            store.put_object(_content(files, f"objects/{sha256}"))
+        for sha256 in run_manifest.objects:
+            store.put_object(_read_file(files, f"objects/{sha256}"))
         for entry, doc in documents:
             store.put_document(entry.run, entry.name, doc)
         heads: list[Json] = [
-            {"run": each.run, "seq": each.head.seq, "sha256": each.head.sha256}
-            for each in found.journals
+            {"run": journal.run, "seq": journal.head.seq, "sha256": journal.head.sha256}
+            for journal in run_manifest.journals
         ]
         body: dict[str, Json] = {"owner": owner, "chains": heads}
         if take_over:
@@ -140,35 +141,36 @@ def import_run(
         if may_lag:
             body["may_lag"] = True
 
-        def taken(token: int) -> Draft:
+        def draft_import_record(token: int) -> Draft:
             message = {**body, "token": token}
             return Draft(RecordType.RUN_IMPORTED, actor, message, at_ms, mono_ms, wall_ms)
 
-        store.adopt(chains, owner, taken)
-    return found.run
+        store.adopt(chains, owner, draft_import_record)
+    return run_manifest.run
 
 
 # export
 
 
-def _collect(store: JournalStore, run: RunId, spool: Path) -> Manifest:
+def _spool_run(store: JournalStore, run: RunId, spool: Path) -> Manifest:
+    """Copy the journals of a run and its children to `spool`, and return their manifest."""
     digests: set[str] = set()
     journals = [
         _spool_journal(store, row, spool, digests) for row in _run_with_children(store, run)
     ]
     documents = []
-    for entry in journals:
-        for name in store.documents(entry.run):
-            content = canonical(store.get_document(entry.run, name))
+    for journal in journals:
+        for name in store.documents(journal.run):
+            content = canonical(store.get_document(journal.run, name))
             digests |= digests_in(content)
-            documents.append(DocumentEntry(entry.run, name, sha256_hex(content)))
+            documents.append(DocumentEntry(journal.run, name, sha256_hex(content)))
     objects = sorted(sha256 for sha256 in digests if store.has_object(sha256))
     return Manifest(tuple(journals), tuple(documents), tuple(objects))
 
 
 def _run_with_children(store: JournalStore, run: RunId) -> Iterator[RunRow]:
-    # The parent's chain is copied before its children are listed: a head that it
-    # records of a child is then always on the child's chain in the export.
+    # The parent's chain is copied before its children are listed, so that the export has every
+    # child record that the parent refers to.
     if not store.exists(run):
         raise no_run(run)
     yield from (row for row in store.runs(run) if row.run == run)
@@ -178,46 +180,47 @@ def _run_with_children(store: JournalStore, run: RunId) -> Iterator[RunRow]:
 def _spool_journal(
     store: JournalStore, row: RunRow, spool: Path, digests: set[str]
 ) -> JournalEntry:
-    entry = JournalEntry(row.run, row.title, row.run_class, row.created_at_ms, row.head)
-    with _spooled(spool, entry).open("wb") as stream:
+    """Copy and check one journal, and add the digests in its lines to `digests`."""
+    journal = JournalEntry(row.run, row.title, row.run_class, row.created_at_ms, row.head)
+    with _spool_path(spool, journal).open("wb") as stream:
 
-        def copied() -> Iterator[bytes]:
+        def copy_lines() -> Iterator[bytes]:
             for line in store.lines(row.run):
                 stream.write(line)
                 digests.update(digests_in(line))
                 yield line
 
-        for _ in records_until(copied(), row.run, BEFORE_FIRST_RECORD, row.head):
+        for _ in records_until(copy_lines(), row.run, BEFORE_FIRST_RECORD, row.head):
             pass
-    return entry
+    return journal
 
 
-def _spooled(spool: Path, entry: JournalEntry) -> Path:
-    return spool / sha256_hex(entry.run.encode())
+def _spool_path(spool: Path, journal: JournalEntry) -> Path:
+    return spool / sha256_hex(journal.run.encode())
 
 
-def _files_of(store: JournalStore, found: Manifest, spool: Path) -> _Each:
+def _export_files(store: JournalStore, run_manifest: Manifest, spool: Path) -> _FileSource:
 
-    def each(sink: _Sink) -> None:
-        _give(sink, manifest.FILE_NAME, found.to_bytes())
-        for entry in found.journals:
-            path = _spooled(spool, entry)
+    def send_files(sink: _Sink) -> None:
+        _send_bytes(sink, manifest.FILE_NAME, run_manifest.to_bytes())
+        for journal in run_manifest.journals:
+            path = _spool_path(spool, journal)
             with path.open("rb") as stream:
-                sink(entry.file, stream, path.stat().st_size)
-        for document in found.documents:
+                sink(journal.file, stream, path.stat().st_size)
+        for document in run_manifest.documents:
             content = canonical(store.get_document(document.run, document.name))
-            _give(sink, document.file, content)
-        for sha256 in found.objects:
-            _give(sink, f"objects/{sha256}", store.get_object(sha256))
+            _send_bytes(sink, document.file, content)
+        for sha256 in run_manifest.objects:
+            _send_bytes(sink, f"objects/{sha256}", store.get_object(sha256))
 
-    return each
+    return send_files
 
 
-def _give(sink: _Sink, name: str, content: bytes) -> None:
+def _send_bytes(sink: _Sink, name: str, content: bytes) -> None:
     sink(name, io.BytesIO(content), len(content))
 
 
-def _write_tar(each: _Each, out: Path) -> None:
+def _write_tar(send_files: _FileSource, out: Path) -> None:
     with (
         whole_file(out) as stream,
         tarfile.open(fileobj=stream, mode="w", format=tarfile.GNU_FORMAT) as tar,
@@ -228,23 +231,23 @@ def _write_tar(each: _Each, out: Path) -> None:
             member.size, member.mode = size, 0o600
             tar.addfile(member, content)
 
-        each(add)
+        send_files(add)
 
 
-def _write_folder(each: _Each, out: Path) -> None:
-    building = Path(tempfile.mkdtemp(prefix=".export-", dir=out.parent))
+def _write_folder(send_files: _FileSource, out: Path) -> None:
+    unfinished = Path(tempfile.mkdtemp(prefix=".export-", dir=out.parent))
     try:
 
         def add(name: str, content: IO[bytes], _: int) -> None:
-            path = building / name
+            path = unfinished / name
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with whole_file(path) as stream:
                 shutil.copyfileobj(content, stream)
 
-        each(add)
-        building.rename(out)
+        send_files(add)
+        unfinished.rename(out)
     except BaseException:
-        shutil.rmtree(building, ignore_errors=True)
+        shutil.rmtree(unfinished, ignore_errors=True)
         raise
     sync_folder(out.parent)
 
@@ -253,42 +256,48 @@ def _write_folder(each: _Each, out: Path) -> None:
 
 
 def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
-    if manifest.FILE_NAME not in files.sizes and path.is_dir() and _journals(files):
+    """Return the manifest of an export, after checking that exactly its files are present.
+
+    A journal copy has no manifest, so one is built from its files.
+    """
+    if manifest.FILE_NAME not in files.sizes and path.is_dir() and _journal_names(files):
         return _manifest_of_copy(path, files)
     if manifest.FILE_NAME not in files.sizes:
         raise _not_an_export(path, f"there is no {manifest.FILE_NAME}")
     try:
-        found = manifest.parse(_content(files, manifest.FILE_NAME))
+        run_manifest = manifest.parse(_read_file(files, manifest.FILE_NAME))
     except ValueError as error:
         raise _not_an_export(path, str(error)) from error
-    expected, present = {*found.files(), manifest.FILE_NAME}, set(files.sizes)
-    if lost := sorted(expected - present):
-        raise _not_an_export(path, f"{lost[0]} is missing")
-    if more := sorted(present - expected):
-        raise _not_an_export(path, f"{more[0]} is not in its manifest")
-    return found
+    expected, present = {*run_manifest.files(), manifest.FILE_NAME}, set(files.sizes)
+    if missing := sorted(expected - present):
+        raise _not_an_export(path, f"{missing[0]} is missing")
+    if unexpected := sorted(present - expected):
+        raise _not_an_export(path, f"{unexpected[0]} is not in its manifest")
+    return run_manifest
 
 
 def _manifest_of_copy(path: Path, files: ArchiveFiles) -> Manifest:
-    """Return a manifest for a copy that `journal/copies` made file by file."""
-    named = {entry.file: entry for entry in map(partial(_entry_of_copy, files), _journals(files))}
-    roots = [entry for entry in named.values() if "/" not in entry.run]
-    if len(roots) != 1 or named.keys() != set(_journals(files)):
+    """Build the manifest of a journal copy, which `journal/copies` wrote file by file."""
+    journals = [_entry_of_copy(files, name) for name in _journal_names(files)]
+    by_file = {journal.file: journal for journal in journals}
+    roots = [journal for journal in by_file.values() if "/" not in journal.run]
+    if len(roots) != 1 or by_file.keys() != set(_journal_names(files)):
         raise _not_an_export(path, "its journals are not those of one run and its children")
-    children = sorted((e for e in named.values() if "/" in e.run), key=lambda e: e.run)
+    children = [journal for journal in by_file.values() if "/" in journal.run]
+    children.sort(key=lambda journal: journal.run)
     documents = []
-    for entry in (roots[0], *children):
-        folder = DocumentEntry(entry.run, "", "").file.rpartition("/")[0]
+    for journal in (roots[0], *children):
+        folder = DocumentEntry(journal.run, "", "").file.rpartition("/")[0]
         for name in sorted(files.sizes):
             if name.startswith(f"{folder}/"):
                 stem = name.removeprefix(f"{folder}/").removesuffix(".json")
-                sha256 = sha256_hex(_content(files, name))
-                documents.append(DocumentEntry(entry.run, stem, sha256))
-    objects = tuple(sorted(n.removeprefix("objects/") for n in files.sizes if n[:8] == "objects/"))
-    return Manifest((roots[0], *children), tuple(documents), objects)
+                sha256 = sha256_hex(_read_file(files, name))
+                documents.append(DocumentEntry(journal.run, stem, sha256))
+    objects = [name.removeprefix("objects/") for name in files.sizes if name.startswith("objects/")]
+    return Manifest((roots[0], *children), tuple(documents), tuple(sorted(objects)))
 
 
-def _journals(files: ArchiveFiles) -> list[str]:
+def _journal_names(files: ArchiveFiles) -> list[str]:
     return sorted(name for name in files.sizes if name.startswith("journals/"))
 
 
@@ -320,50 +329,49 @@ def _check_chains(path: Path, chains: Sequence[ArrivingChain]) -> None:
         )
 
 
-def _check_given(chain: ArrivingChain) -> None:
-    """Check that no other host can continue the run that is imported."""
-    last = None
+def _check_handed_over(chain: ArrivingChain) -> None:
+    """Check that a run has ended or was handed over, so that no other host can continue it."""
+    last_type = None
     for record in codec.records_of(chain.lines(), chain.run):
         if record.type in codec.ENDINGS:
             return
-        last = record.type
-    if last is not RecordType.RUN_HANDED_OVER:
+        last_type = record.type
+    if last_type is not RecordType.RUN_HANDED_OVER:
         raise HandedOver(
             f"importing run {chain.run}: its host did not hand it over and could still "
             "continue it; nothing was imported",
             hint="On that host: 'drengine journal export RUN --hand-over --out FILE'. If it has"
-            " failed, "
-            "here: 'drengine journal import FILE --take-over REASON'.",
+            " failed, here: 'drengine journal import FILE --take-over REASON'.",
         )
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[None]:
+def _report_read_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
         raise _not_an_export(path, f"it cannot be read: {error.strerror or error}") from error
 
 
-def _arriving(files: ArchiveFiles, entry: JournalEntry) -> ArrivingChain:
+def _arriving_chain(files: ArchiveFiles, journal: JournalEntry) -> ArrivingChain:
     def lines() -> Iterator[bytes]:
-        with files.open(entry.file) as stream:
+        with files.open(journal.file) as stream:
             is_copy = manifest.FILE_NAME not in files.sizes
             yield from _complete_lines(split_lines(stream)) if is_copy else split_lines(stream)
 
     return ArrivingChain(
-        entry.run, entry.title, entry.run_class, entry.created_at_ms, entry.head, lines
+        journal.run, journal.title, journal.run_class, journal.created_at_ms, journal.head, lines
     )
 
 
-def _document(path: Path, files: ArchiveFiles, entry: DocumentEntry) -> JsonObject:
-    content = _content(files, entry.file)
-    if sha256_hex(content) != entry.sha256:
-        raise _not_an_export(path, f"{entry.file} is not what its manifest says")
+def _read_document(path: Path, files: ArchiveFiles, document: DocumentEntry) -> JsonObject:
+    content = _read_file(files, document.file)
+    if sha256_hex(content) != document.sha256:
+        raise _not_an_export(path, f"{document.file} is not what its manifest says")
     try:
         return parse_canonical(content)
     except ValueError as error:
-        raise _not_an_export(path, f"{entry.file} {error}") from error
+        raise _not_an_export(path, f"{document.file} {error}") from error
 
 
 def _check_object(path: Path, files: ArchiveFiles, sha256: str) -> None:
@@ -373,7 +381,7 @@ def _check_object(path: Path, files: ArchiveFiles, sha256: str) -> None:
             raise _not_an_export(path, f"{name} has another digest")
 
 
-def _content(files: ArchiveFiles, name: str) -> bytes:
+def _read_file(files: ArchiveFiles, name: str) -> bytes:
     with files.open(name) as stream:
         return stream.read(files.sizes[name])
 

@@ -1,4 +1,4 @@
-"""Check the home folder, and keep large objects in it under the SHA-256 of their content.
+"""Check the state directory, and store large objects in it under the SHA-256 of their content.
 
 The folder must be on a local file system, because SQLite and the locks on runs do not work
 reliably over a network.
@@ -38,7 +38,6 @@ def is_network(fstype: str) -> bool:
     return _NETWORK.fullmatch(fstype) is not None
 
 
-# Without `/proc/mounts` the type is not known, and the folder is accepted.
 def fstype_of(path: Path, mounts: str) -> str:
     """Return the type of the file system that contains `path`, from the text of `/proc/mounts`.
 
@@ -46,22 +45,24 @@ def fstype_of(path: Path, mounts: str) -> str:
         path: absolute and without symbolic links.
 
     Returns:
-        The type, or an empty text where no mount covers the path.
+        The type, or an empty string if no mount covers the path.
     """
-    best, fstype = -1, ""
+    best_depth = -1
+    fstype = ""
     for line in mounts.splitlines():
         fields = line.split(" ")
         if len(fields) < 3:  # noqa: PLR2004 - device, mount point, type
             continue
-        point = Path(_OCTAL.sub(lambda found: chr(int(found[1], 8)), fields[1]))
-        # Of two mounts on one point the later one is what a process sees.
-        if path.is_relative_to(point) and len(point.parts) >= best:
-            best, fstype = len(point.parts), fields[2]
+        mount_point = Path(_OCTAL.sub(lambda escape: chr(int(escape[1], 8)), fields[1]))
+        # Of two mounts on the same point, a process sees the later one.
+        if path.is_relative_to(mount_point) and len(mount_point.parts) >= best_depth:
+            best_depth = len(mount_point.parts)
+            fstype = fields[2]
     return fstype
 
 
 def prepare_home(home: Path, *, only_reads: bool = False) -> Path:
-    """Create the home folder if it does not exist, check it, and return its real path.
+    """Create the state directory if it does not exist, check it, and return its real path.
 
     Parameters:
         only_reads: whether it may be read-only or belong to another user.
@@ -73,46 +74,49 @@ def prepare_home(home: Path, *, only_reads: bool = False) -> Path:
     try:
         if not only_reads:
             home.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
-        real = home.resolve(strict=True)
-        found = real.stat()
+        real_path = home.resolve(strict=True)
+        folder_stat = real_path.stat()
     except OSError as error:
-        raise _unusable(home, f"cannot be created or read: {error.strerror or error}") from error
-    if not stat.S_ISDIR(found.st_mode):
-        raise _unusable(home, "is not a folder")
-    if found.st_mode & _OTHERS_WRITE and not IS_WINDOWS:  # there, every folder shows 0777
-        mode = f"{stat.S_IMODE(found.st_mode):04o}"
-        raise _unusable(
+        raise _unusable_home_error(
+            home, f"cannot be created or read: {error.strerror or error}"
+        ) from error
+    if not stat.S_ISDIR(folder_stat.st_mode):
+        raise _unusable_home_error(home, "is not a folder")
+    if folder_stat.st_mode & _OTHERS_WRITE and not IS_WINDOWS:  # there, every folder shows 0777
+        mode = f"{stat.S_IMODE(folder_stat.st_mode):04o}"
+        raise _unusable_home_error(
             home, f"is writable for other users (mode {mode})", command("chmod 700 {}", home)
         )
-    if not only_reads and not os.access(real, os.W_OK | os.X_OK):
-        raise _unusable(home, "is not writable for this user")
-    _refuse_network(home, real)
-    return real
+    if not only_reads and not os.access(real_path, os.W_OK | os.X_OK):
+        raise _unusable_home_error(home, "is not writable for this user")
+    _refuse_network(home, real_path)
+    return real_path
 
 
-def _refuse_network(home: Path, real: Path) -> None:
+def _refuse_network(home: Path, real_path: Path) -> None:
     try:
         mounts = MOUNTS.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:
-        return
-    if is_network(fstype := fstype_of(real, mounts)):
-        raise _unusable(
+        return  # without `/proc/mounts` the type is not known, and the folder is accepted
+    fstype = fstype_of(real_path, mounts)
+    if is_network(fstype):
+        raise _unusable_home_error(
             home,
             f"is on a network file system ({fstype}), where locks and commits are not reliable",
             "Choose a local folder with DRENGINE_HOME.",
         )
 
 
-def _unusable(home: Path, reason: str, hint: str = "") -> JournalError:
+def _unusable_home_error(home: Path, reason: str, hint: str = "") -> JournalError:
     return JournalError(
         f"opening the journal store in {home}: the folder {reason}", hint=hint or way_on(home)
     )
 
 
 def way_on(home: Path) -> str:
-    """Return the advice for a home that cannot be used.
+    """Return the advice for a state directory that cannot be used.
 
-    Another home does not contain these runs: a recovery would start again there.
+    Another directory is advised only if this one has no runs: a recovery would start again there.
     """
     try:
         if not has_journal(home):
@@ -126,10 +130,10 @@ def way_on(home: Path) -> str:
 
 
 def has_journal(home: Path) -> bool:
-    """Whether a home has runs.
+    """Return whether a state directory has a journal store.
 
     Raises:
-        JournalError: it is not possible to find out.
+        JournalError: the directory cannot be read.
     """
     try:
         # A process that found the disk full leaves an empty file.
@@ -139,18 +143,19 @@ def has_journal(home: Path) -> bool:
     except OSError as error:
         hint = (
             "Use the account that owns the runs. Another home does not contain them: a recovery"
-            " would"
-            " start again there."
+            " would start again there."
         )
-        raise _unusable(home, f"cannot be read: {error.strerror}", hint) from None
+        raise _unusable_home_error(home, f"cannot be read: {error.strerror}", hint) from None
 
 
 SHA256_NAME: Final = re.compile(r"[0-9a-f]{64}")
 
 
-# One file each, `<first two digits>/<sha256>`. Nothing is ever replaced or removed.
 class ObjectFolder:
-    """The objects of one home."""
+    """The objects of a state directory, each in the file `<first two digits>/<sha256>`.
+
+    No file is ever replaced or removed.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -159,13 +164,13 @@ class ObjectFolder:
         """Save `data` durably and return its SHA-256.
 
         Raises:
-            JournalDamaged: there is an object of that name with other content.
-            OSError: it could not be written.
+            JournalDamaged: the file with that digest as its name has other content.
+            OSError: the file could not be written.
         """
         sha256 = sha256_hex(data)
         path = self.path(sha256)
         if path.exists():
-            self.get(sha256)
+            self.get(sha256)  # checks the stored content
             # The process that wrote it may have ended before its name was durable.
             sync_folder(path.parent)
         else:
@@ -175,7 +180,7 @@ class ObjectFolder:
         return sha256
 
     def get(self, sha256: str) -> bytes:
-        """Return the bytes of that digest, checked.
+        """Return the object with a digest, after checking its content.
 
         Raises:
             JournalDamaged: it is missing, or its content has changed.
@@ -186,8 +191,9 @@ class ObjectFolder:
             data = self.path(sha256).read_bytes()
         except FileNotFoundError:
             raise errors.no_object(sha256, "is not here") from None
-        if (found := sha256_hex(data)) != sha256:
-            raise errors.no_object(sha256, f"its bytes have the digest {found}")
+        actual_sha256 = sha256_hex(data)
+        if actual_sha256 != sha256:
+            raise errors.no_object(sha256, f"its bytes have the digest {actual_sha256}")
         return data
 
     def has(self, sha256: str) -> bool:

@@ -35,11 +35,11 @@ class Owner:
     """The process that has locked a run.
 
     Attributes:
-        name: what the process calls itself.
-        boot_id: identifies the host's boot, empty if the system has none.
-        started_ms: wall time at which the process started, 0 if it is not known.
-        started_ticks: the same since the boot, unaffected by changes of the clock; it distinguishes
-            two processes with the same number.
+        name: the name that the process gave itself.
+        boot_id: identifies the host's boot; empty if the system has none.
+        started_ms: the wall time at which the process started; 0 if it is not known.
+        started_ticks: the start in clock ticks since the boot, which changes of the clock don't
+            affect. It distinguishes two processes with the same process id.
     """
 
     name: str
@@ -65,12 +65,11 @@ def this_process(name: str) -> Owner:
 def is_running(owner: Owner) -> bool:
     """Whether the owner is still running on this host.
 
-    Also False if the system does not say: another process may have the same number now.
+    The result is also False if the system can't confirm it: the process id may have been reused.
     """
     if not (owner.boot_id and owner.started_ticks) or owner.host != socket.gethostname():
         return False
-    then = owner.boot_id, owner.started_ticks
-    return then == (_boot_id(), _started_ticks(owner.pid))
+    return (owner.boot_id, owner.started_ticks) == (_boot_id(), _started_ticks(owner.pid))
 
 
 @contextmanager
@@ -91,11 +90,13 @@ def waiting_lock(path: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-# The lock file is never removed. Otherwise two processes could lock two different files of the
-# same name. A process that forks without starting another program would share the lock with its
-# child, and must not do that.
 class RunLock:
-    """A lock that lasts until `free` or the end of the process."""
+    """A lock that lasts until `free` or the end of the process.
+
+    The lock file is never removed. Otherwise two processes could lock two different files of the
+    same name. The process must not fork without starting another program, because its child would
+    share the lock.
+    """
 
     __slots__ = ("_descriptor", "_owner_path")
 
@@ -114,7 +115,7 @@ class RunLock:
 
 
 class LockFolder:
-    """The locks of one home."""
+    """The run locks of one state directory."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -133,8 +134,8 @@ class LockFolder:
             owner = _read_owner(owner_path)
             raise errors.locked(run, str(owner or "it has not given its name yet"))
         try:
-            named = json.dumps(asdict(this_process(name)))
-            write_whole(owner_path, named.encode(), durable=False)
+            owner_json = json.dumps(asdict(this_process(name)))
+            write_whole(owner_path, owner_json.encode(), durable=False)
         except BaseException:
             os.close(descriptor)
             raise
@@ -160,10 +161,10 @@ class LockFolder:
 
 
 def _try_lock(descriptor: int, tries: int, *, shared: bool = False) -> bool:
-    for left in range(tries, 0, -1):
+    for tries_left in range(tries, 0, -1):
         if try_lock(descriptor, shared=shared):
             return True
-        if left > 1:
+        if tries_left > 1:
             time.sleep(_BETWEEN_TRIES_SECONDS)
     return False
 
@@ -185,7 +186,7 @@ def _boot_id() -> str:
 def _started_ticks(pid: int) -> int:
     """Return when a process started, in clock ticks after the boot (proc(5)).
 
-    It is 0 if there is no such process, or the system does not say.
+    The result is 0 if there is no such process, or the system doesn't report the time.
     """
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
@@ -195,7 +196,7 @@ def _started_ticks(pid: int) -> int:
 
 
 def _started_ms(ticks: int) -> int:
-    """Return the wall time of that start, by the current clock."""
+    """Convert clock ticks since the boot to wall time, by the current clock; 0 if unknown."""
     try:
         lines = Path("/proc/stat").read_text(encoding="ascii").splitlines()
         boot = next(int(line.split()[1]) for line in lines if line.startswith("btime "))
@@ -206,48 +207,52 @@ def _started_ms(ticks: int) -> int:
 
 GRACE_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 0.05
-_READS: Final = 5
+_OWNER_READS: Final = 5
 
 
-# The old process is asked to end and then killed, and no one appends before its lock is free. Its
-# last request may still take effect, so the next process treats it as one without an answer.
-# Before each signal, the times of boot and start are compared: the number may belong to another
-# process by now.
 def end_owner(
     read_owner: Callable[[], Owner | None], *, grace_seconds: float = GRACE_SECONDS
 ) -> str | None:
-    """End the process that has locked a run; return which it was and how it ended, or None.
+    """End the process that has locked a run: first with SIGTERM, then with SIGKILL.
+
+    No one appends before its lock is free. Its last request may still take effect, so the next
+    process treats that request as unanswered. The boot and start times are compared before each
+    signal, because the process id may have been reused.
 
     Parameters:
         read_owner: returns the process that has locked the run now.
 
+    Returns:
+        Which process it was and how it ended, or None if the run was not locked.
+
     Raises:
-        Locked: it is on another host, is this process or cannot be identified, or
-            does not end.
+        Locked: the owner is on another host, is this process, can't be identified, or doesn't end.
     """
-    owner = _certain(read_owner)
+    owner = _identify_owner(read_owner)
     if owner is None:
         return None
-    for how, number in (("asked", signal.SIGTERM), ("killed", signal.SIGKILL)):
+    for how, signal_number in (("asked", signal.SIGTERM), ("killed", signal.SIGKILL)):
         if is_running(owner):
             with suppress(ProcessLookupError):
-                os.kill(owner.pid, number)
-        until = time.monotonic() + grace_seconds
-        while time.monotonic() < until:
+                os.kill(owner.pid, signal_number)
+        deadline = time.monotonic() + grace_seconds
+        while time.monotonic() < deadline:
             if read_owner() is None:
                 return f"{owner}, {how}"
             time.sleep(_PAUSE_SECONDS)
-    raise _not_ended(owner)
+    raise _not_ended_error(owner)
 
 
-def _certain(read_owner: Callable[[], Owner | None]) -> Owner | None:
-    """Return the owner; wait a little if it may just be writing its name.
+def _identify_owner(read_owner: Callable[[], Owner | None]) -> Owner | None:
+    """Return the running owner, or None if the run is not locked.
+
+    This retries briefly, because a new owner may still be writing its name.
 
     Raises:
-        Locked: it cannot be ended from here, or cannot be identified.
+        Locked: the owner cannot be ended from here, or cannot be identified.
     """
     owner = read_owner()
-    for _ in range(_READS):
+    for _ in range(_OWNER_READS):
         if owner is None or is_running(owner):
             break
         time.sleep(_PAUSE_SECONDS)
@@ -269,7 +274,7 @@ def _certain(read_owner: Callable[[], Owner | None]) -> Owner | None:
     return owner
 
 
-def _not_ended(owner: Owner) -> Locked:
+def _not_ended_error(owner: Owner) -> Locked:
     if is_running(owner):
         return Locked(
             f"taking the run from {owner}: it does not end; nothing was changed",

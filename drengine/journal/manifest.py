@@ -27,8 +27,8 @@ _DIGEST: Final = re.compile(rb"(?<![0-9a-f])[0-9a-f]{64}(?![0-9a-f])")
 
 
 def digests_in(content: bytes) -> set[str]:
-    """Return every digest in a line or a document: it may be the name of an object."""
-    return {found.decode("ascii") for found in _DIGEST.findall(content)}
+    """Return every digest in a line or a document. Each may be the name of an object."""
+    return {digest.decode("ascii") for digest in _DIGEST.findall(content)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,10 @@ class DocumentEntry:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The content of an export; the first journal is the run's, the others are its children's."""
+    """The content of an export: the run's journal first, then those of its children.
+
+    A manifest detects lost or mixed-up files. It doesn't detect forgery, because it is not signed.
+    """
 
     journals: tuple[JournalEntry, ...]
     documents: tuple[DocumentEntry, ...]
@@ -76,8 +79,8 @@ class Manifest:
 
     def files(self) -> list[str]:
         """Return the names of all files except the manifest, in the order of writing."""
-        journals = [entry.file for entry in self.journals]
-        documents = [entry.file for entry in self.documents]
+        journals = [journal.file for journal in self.journals]
+        documents = [document.file for document in self.documents]
         return journals + documents + [f"objects/{sha256}" for sha256 in self.objects]
 
     def to_bytes(self) -> bytes:
@@ -87,19 +90,24 @@ class Manifest:
             "run": self.run,
             "journals": [
                 {
-                    "run": entry.run,
-                    "title": entry.title,
-                    "class": entry.run_class,
-                    "created_at_ms": entry.created_at_ms,
-                    "file": entry.file,
-                    "seq": entry.head.seq,
-                    "sha256": entry.head.sha256,
+                    "run": journal.run,
+                    "title": journal.title,
+                    "class": journal.run_class,
+                    "created_at_ms": journal.created_at_ms,
+                    "file": journal.file,
+                    "seq": journal.head.seq,
+                    "sha256": journal.head.sha256,
                 }
-                for entry in self.journals
+                for journal in self.journals
             ],
             "documents": [
-                {"run": entry.run, "name": entry.name, "file": entry.file, "sha256": entry.sha256}
-                for entry in self.documents
+                {
+                    "run": document.run,
+                    "name": document.name,
+                    "file": document.file,
+                    "sha256": document.sha256,
+                }
+                for document in self.documents
             ],
             "objects": list(self.objects),
         }
@@ -110,31 +118,30 @@ def parse(content: bytes) -> Manifest:
     """Parse the content of a manifest's file.
 
     Raises:
-        ValueError: it is not a manifest; the message says why.
+        ValueError: the content is not a manifest; the message says why.
     """
     if not content.endswith(b"\n"):
         raise ValueError("the manifest does not end with a newline")
     doc = parse_canonical(content[:-1])
     try:
-        found = Manifest(
-            tuple(_journal(entry) for entry in doc["journals"]),
-            tuple(_document(entry) for entry in doc["documents"]),
-            tuple(_sha256(entry) for entry in doc["objects"]),
-        )
-        _check_runs(found)
+        journals = tuple(_parse_journal_entry(journal) for journal in doc["journals"])
+        documents = tuple(_parse_document_entry(document) for document in doc["documents"])
+        objects = tuple(_require_sha256(sha256) for sha256 in doc["objects"])
+        manifest = Manifest(journals, documents, objects)
+        _check_runs(manifest)
         # Writing it again checks every other key and file name.
-        if found.to_bytes() != content:
+        if manifest.to_bytes() != content:
             raise ValueError("the manifest has other keys or file names than it should")
     except (KeyError, TypeError) as error:
         raise ValueError(f"it is not a manifest: {error!r}") from error
-    return found
+    return manifest
 
 
 def read_if_export(path: Path) -> Manifest | None:
     """Return the manifest in a file, None if there is no file or it is another document.
 
     Raises:
-        ValueError: it claims to be a manifest of an export, but is not valid.
+        ValueError: the file can't be read, or claims to be an export's manifest but is not valid.
     """
     try:
         with path.open("rb") as stream:
@@ -148,50 +155,52 @@ def read_if_export(path: Path) -> Manifest | None:
     return parse(content)
 
 
-def _check_runs(found: Manifest) -> None:
-    runs = [entry.run for entry in found.journals]
+def _check_runs(manifest: Manifest) -> None:
+    runs = [journal.run for journal in manifest.journals]
     if not runs or "/" in runs[0]:
         raise ValueError("the manifest does not begin with a run")
     if any(not run.startswith(f"{runs[0]}/") for run in runs[1:]):
         raise ValueError("the manifest names a journal of another run")
-    if any(entry.run not in runs for entry in found.documents):
+    if any(document.run not in runs for document in manifest.documents):
         raise ValueError("the manifest names a document of another run")
-    files = found.files()
+    files = manifest.files()
     if len(set(files)) != len(files):
         raise ValueError("the manifest names a file twice")
 
 
-def _journal(entry: Mapping[str, Any]) -> JournalEntry:
-    head = Head(_count(entry["seq"]), _sha256(entry["sha256"]))
+def _parse_journal_entry(doc: Mapping[str, Any]) -> JournalEntry:
+    head = Head(_require_count(doc["seq"]), _require_sha256(doc["sha256"]))
     return JournalEntry(
-        codec.check_run_id(_text(entry["run"])),
-        _text(entry["title"]),
-        _text(entry["class"]),
-        utc_ms(utc_text(entry["created_at_ms"])),
+        codec.check_run_id(_require_text(doc["run"])),
+        _require_text(doc["title"]),
+        _require_text(doc["class"]),
+        utc_ms(utc_text(doc["created_at_ms"])),
         head,
     )
 
 
-def _document(entry: Mapping[str, Any]) -> DocumentEntry:
-    name = _text(entry["name"])
+def _parse_document_entry(doc: Mapping[str, Any]) -> DocumentEntry:
+    name = _require_text(doc["name"])
     if not DOCUMENT_NAME.fullmatch(name):
         raise ValueError(f"the manifest names a document {name[:40]!r}")
-    return DocumentEntry(codec.check_run_id(_text(entry["run"])), name, _sha256(entry["sha256"]))
+    return DocumentEntry(
+        codec.check_run_id(_require_text(doc["run"])), name, _require_sha256(doc["sha256"])
+    )
 
 
-def _text(value: object) -> str:
+def _require_text(value: object) -> str:
     if not isinstance(value, str):
         raise ValueError("the manifest has another value where a text should be")
     return value
 
 
-def _count(value: object) -> int:
+def _require_count(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
         raise ValueError("the manifest has another value where a count should be")
     return value
 
 
-def _sha256(value: object) -> str:
+def _require_sha256(value: object) -> str:
     if not isinstance(value, str) or not _SHA256.fullmatch(value):
         raise ValueError("the manifest has another value where a SHA-256 should be")
     return value

@@ -16,7 +16,7 @@ from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.ids import RunId
 
 RECEIPTS: Final = "notification-"
-"""The prefix of the documents that say what was sent. They are copied with the journal."""
+"""The name prefix of the documents that record what was sent. They are copied with the journal."""
 
 CREATE: Final = (
     "CREATE TABLE outbox"
@@ -29,7 +29,7 @@ class Entry:
     """A message for one address or, in the state `watched`, a run that may cause messages.
 
     Attributes:
-        due_ms: the time of the next attempt; for a run, of its next reminder, or 0.
+        due_ms: the time of the next attempt. For a watched run, that of its next reminder, or 0.
         held_ms: no attempt may begin earlier, because of a lease or `Retry-After`.
         is_claimed: whether `held_ms` is the end of a sender's lease.
         why: why the message has not been delivered.
@@ -49,23 +49,30 @@ class Entry:
 
 
 Change = tuple[Entry | None, Entry | None]
-"""An entry as it was read, and as it is to be; None where there is none."""
+"""An entry as it was read (None to add an entry), and its replacement (None to delete it)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outbox:
-    """The outbox of a store, with the statements that find and create its table there."""
+    """The outbox of a store.
+
+    Attributes:
+        find: the SQL query that returns a row if the outbox table exists.
+        create: the SQL statements that create the table.
+    """
 
     database: tables.Transactions
     find: str
     create: Sequence[str]
 
     def entries(self, run: str = "") -> list[Entry]:
-        """Return the entries of a run, or all, without the sent ones; the oldest first."""
+        """Return the entries of one run or of all runs, oldest first, except the sent ones."""
         sql = "SELECT entry FROM outbox WHERE state <> 'sent' AND ? IN ('', run)"
         with self.database.reading("reading the outbox") as db:
-            rows = db.execute(sql, (run,)).fetchall() if db.execute(self.find).fetchall() else []
-        return sorted(_parsed(rows), key=lambda one: (one.since_ms, one.key))
+            if not db.execute(self.find).fetchall():
+                return []
+            rows = db.execute(sql, (run,)).fetchall()
+        return sorted(_parse_entries(rows), key=lambda entry: (entry.since_ms, entry.key))
 
     def prepare(self) -> None:
         """Create the table if it is missing."""
@@ -73,19 +80,28 @@ class Outbox:
             if db.execute(self.find).fetchall():
                 return
         with self.database.writing("creating the outbox") as db:
-            for statement in () if db.execute(self.find).fetchall() else self.create:
+            if db.execute(self.find).fetchall():
+                return  # another process has created it in the meantime
+            for statement in self.create:
                 db.execute(statement)
 
     def change(self, run: str, *changes: Change, receipts: Sequence[JsonObject] = ()) -> bool:
-        """Make all changes in one commit; return False if another process has changed an entry."""
+        """Apply the changes and store the receipts in one commit.
+
+        Returns:
+            False, with nothing changed, if another process has changed one of the entries.
+        """
         self.prepare()
-        keyed = [(one.key, old, new) for old, new in changes if (one := old or new)]
+        keyed_changes = []
+        for old, new in changes:
+            if entry := old or new:
+                keyed_changes.append((entry.key, old, new))
         with self.database.writing("writing to the outbox", run) as db:
-            for key, old, _ in keyed:
+            for key, old, _ in keyed_changes:
                 rows = db.execute("SELECT entry FROM outbox WHERE key = ?", (key,)).fetchall()
-                if _parsed(rows) != ([old] if old else []):
+                if _parse_entries(rows) != ([old] if old else []):
                     return False
-            for key, _, new in keyed:
+            for key, _, new in keyed_changes:
                 db.execute("DELETE FROM outbox WHERE key = ?", (key,))
                 if new:
                     values = key, run, new.state, json.dumps(asdict(new))
@@ -102,6 +118,7 @@ def receipt_name(documents: Iterable[str], receipt: JsonObject) -> str:
     return f"{RECEIPTS}{number:05}-{sha256_hex(canonical(receipt))[:8]}"
 
 
-def _parsed(rows: Sequence[Any]) -> list[Entry]:
-    found = (json.loads(text) for (text,) in rows)  # a later version may have added members
-    return [Entry(*(one[each.name] for each in fields(Entry))) for one in found]
+def _parse_entries(rows: Sequence[Any]) -> list[Entry]:
+    docs = (json.loads(text) for (text,) in rows)
+    # Only known members are read, because a later release may have added others.
+    return [Entry(*(doc[member.name] for member in fields(Entry))) for doc in docs]

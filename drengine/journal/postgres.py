@@ -1,9 +1,9 @@
 """Store journals in a PostgreSQL database, for the processes of many hosts.
 
 A process has a session in the database, which it renews, and the runs that it took belong to that
-session. The database's clock decides when a session has ended. An append is one statement: it
+session. The database's clock decides when a session has ended. An append is one statement, which
 checks the session, the token of the lease and the end of the chain. So a process that was frozen
-or cut off for too long writes nothing afterwards, whatever it believes.
+or disconnected for too long can write nothing afterwards, even if it hasn't noticed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from drengine.model.records import Draft, Head, Lease, Record
 from drengine.shell import command
 
 SESSION_SECONDS: Final = 30.0
-"""A session ends so long after it was renewed last."""
+"""A session ends this long after its last renewal."""
 
 LAB_SCHEMA: Final = "drengine_lab_"
 
@@ -55,7 +55,7 @@ _MOVE_HEAD: Final = f"""
 _APPEND_MANY: Final = (
     f"{_MOVE_HEAD} last + n, line FROM run, unnest($7::bytea[]) WITH ORDINALITY new(line, n)"
 )
-# Nearly every append has one record, and an array costs as much as all the rest.
+# Nearly every append has one record, and an array would cost as much as the rest of the statement.
 _APPEND_ONE: Final = f"{_MOVE_HEAD} last + 1, $7::bytea FROM run"
 _LEASE: Final = (
     "SELECT token, session IS NOT NULL AND session IN (SELECT session FROM living)"
@@ -89,8 +89,8 @@ _SHARE_OUTBOX: Final = """
 """
 
 
-def _append_of(lines: Sequence[bytes]) -> tuple[str, bytes | str]:
-    """Return the statement that appends these lines, and its last value."""
+def _append_statement(lines: Sequence[bytes]) -> tuple[str, bytes | str]:
+    """Return the statement that appends these lines, and the lines as its parameter `$7`."""
     if len(lines) == 1:
         return _APPEND_ONE, lines[0]
     return _APPEND_MANY, "{" + ",".join(rf"\\x{line.hex()}" for line in lines) + "}"
@@ -98,10 +98,10 @@ def _append_of(lines: Sequence[bytes]) -> tuple[str, bytes | str]:
 
 @dataclass(frozen=True, slots=True)
 class _Holder:
-    """The process that has a run.
+    """The process that holds a run.
 
     Attributes:
-        processes: where its number is unique: a container has numbers of its own.
+        processes: its PID namespace. A process id is unique only within a namespace.
     """
 
     session: int
@@ -114,11 +114,11 @@ class _Holder:
         return f"{self.owner}; if that host failed, it loses the run in {SESSION_SECONDS:g} seconds"
 
     def is_dead(self) -> bool:
-        """Whether it ran on this host and has ended: then its session need not run out."""
+        """Return whether the process ran on this host and has ended. Its session is then void."""
         is_here = (
             bool(self.owner.boot_id and self.owner.started_ticks and self.processes)
             and self.owner.boot_id == this_process("").boot_id
-            and self.processes == _processes()
+            and self.processes == _pid_namespace()
         )
         return is_here and not is_running(replace(self.owner, host=socket.gethostname()))
 
@@ -147,7 +147,7 @@ class PostgresStore(JournalStore):
         self.home = home
         with suppress(OSError):  # a host that only reads has nothing to keep there
             home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._again: Final = url, home, schema, token
+        self._open_arguments: Final = url, home, schema, token
         self._database: PostgresDatabase = PostgresDatabase(
             url, schema, token, only_reads=only_reads
         )
@@ -163,7 +163,7 @@ class PostgresStore(JournalStore):
 
     def open_again(self) -> PostgresStore:
         """Open the same store once more, for another thread."""
-        return PostgresStore(*self._again)
+        return PostgresStore(*self._open_arguments)
 
     def close(self) -> None:
         """Release every run and close the connection."""
@@ -175,9 +175,10 @@ class PostgresStore(JournalStore):
 
     def remove_lab(self) -> None:
         """Remove the journals of a lab, when the lab itself is removed."""
+        _, _, schema, _ = self._open_arguments
         with self._database.writing("removing the journals of a lab") as db:
-            if self._again[2].startswith(LAB_SCHEMA):
-                db.execute(f"DROP SCHEMA {self._again[2]} CASCADE")
+            if schema.startswith(LAB_SCHEMA):
+                db.execute(f"DROP SCHEMA {schema} CASCADE")
 
     # runs and leases
 
@@ -185,21 +186,21 @@ class PostgresStore(JournalStore):
         """Take the run for this process.
 
         Raises:
-            Locked: a process has it whose session has not ended; the message names it.
+            Locked: a process whose session has not ended holds the run; the message names it.
         """
-        holds = json.dumps({**asdict(this_process(owner)), "processes": _processes()})
+        owner_json = json.dumps({**asdict(this_process(owner)), "processes": _pid_namespace()})
         with self._database.writing(f"taking run {run}", run) as db:
-            tables.run_row(db, run)
+            tables.run_row(db, run)  # raises if there is no such run
             self._check_free(db, run)
-            number, token = tables.next_token(db, run, holds)
-            session = self._living_session(db)
+            number, token = tables.next_token(db, run, owner_json)
+            session = self._ensure_session(db)
             db.execute("UPDATE runs SET session = ? WHERE run = ?", (session, run))
         self._leases[run] = number, token
         return Lease(run, owner, token)
 
     def release(self, lease: Lease) -> None:
         """Release the run; a lease that has already ended is not an error."""
-        if self._holds(lease):
+        if self._holds_lease(lease):
             del self._leases[lease.run]
             with self._database.reading(f"releasing run {lease.run}") as db:
                 sql = "UPDATE runs SET session = NULL WHERE run = ? AND token = ?"
@@ -209,33 +210,38 @@ class PostgresStore(JournalStore):
         """Check that this process's session has not ended.
 
         Raises:
-            Fenced: it has; another process may have taken its runs.
+            Fenced: the session has ended; another process may have taken its runs.
         """
         for run, (_, token) in self._leases.items():
             with self._database.reading("checking this process's session") as db:
-                living = "SELECT 1 FROM living WHERE session = ?"
-                if not db.execute(living, (self._session,)).fetchall():
+                sql = "SELECT 1 FROM living WHERE session = ?"
+                if not db.execute(sql, (self._session,)).fetchall():
                     raise errors.expired(run, token, SESSION_SECONDS)
-            return
+            return  # all leases belong to one session, so one check is enough
 
     def living_owner(self, run: RunId) -> str | None:
         """Name the host and process that have the run, None if there is none."""
         with self._database.reading(f"finding the owner of run {run}") as db:
-            holder = _holder(db, run)
+            holder = _find_holder(db, run)
         return str(holder) if holder else None
 
     def end_owner(self, run: RunId) -> str | None:
-        """End the process that has the run; return which it was and how it ended, or None.
+        """End the process that holds the run; return which it was and how it ended, or None.
 
         Raises:
-            Locked: it cannot be ended from here. If its host has failed, its session ends soon.
+            Locked: the process can't be ended from here. If its host has failed, its session ends
+                soon.
         """
 
-        def living() -> _Holder | None:
+        def read_holder() -> _Holder | None:
             with self._database.reading(f"finding the owner of run {run}") as db:
-                return _holder(db, run)
+                return _find_holder(db, run)
 
-        holder = living()
+        def read_owner() -> Owner | None:
+            current_holder = read_holder()
+            return current_holder.owner if current_holder else None
+
+        holder = read_holder()
         if holder is not None and holder.owner.host != socket.gethostname():
             raise Locked(
                 f"taking run {run} from {holder}: it cannot be ended from here; nothing was"
@@ -244,7 +250,7 @@ class PostgresStore(JournalStore):
                     "End it on its host. If that host has failed: drengine resume {}", run
                 ),
             )
-        return end_owner(lambda: found.owner if (found := living()) else None)
+        return end_owner(read_owner)
 
     # the chain
 
@@ -261,18 +267,24 @@ class PostgresStore(JournalStore):
         failpoints.reach("journal.before_write")
         with self._database.reading(f"appending to run {lease.run}") as db:
             number, token = self._leases.get(lease.run, (0, 0))
-            sql, new = _append_of(lines)
-            values = number, token, expect.seq, expect.sha256, end.seq, end.sha256, new
+            sql, lines_parameter = _append_statement(lines)
+            values = number, token, expect.seq, expect.sha256, end.seq, end.sha256, lines_parameter
             if not (token == lease.token and lines and db.write(sql, values)):
-                self._check_end(db, lease, expect, is_empty=not lines)
+                self._raise_why_not_appended(db, lease, expect, is_empty=not lines)
         failpoints.reach("journal.after_sync")
         return records
 
-    def _check_end(self, db: Connection, lease: Lease, expect: Head, *, is_empty: bool) -> None:
-        """Raise why nothing was appended."""
+    def _raise_why_not_appended(
+        self, db: Connection, lease: Lease, expect: Head, *, is_empty: bool
+    ) -> None:
+        """Raise the error that explains why nothing was appended.
+
+        This returns only if there was nothing to append, and the lease and the head are valid.
+        """
         self._check_lease(db, lease)
-        if (found := tables.checked_head(db, lease.run)) != expect:
-            raise errors.head_moved(lease.run, found, expect)
+        head = tables.checked_head(db, lease.run)
+        if head != expect:
+            raise errors.head_moved(lease.run, head, expect)
         if not is_empty:  # the session ended in between
             raise errors.expired(lease.run, lease.token, SESSION_SECONDS)
 
@@ -295,11 +307,11 @@ class PostgresStore(JournalStore):
             sql = "INSERT INTO objects VALUES (?, ?) ON CONFLICT DO NOTHING"
             is_new = db.execute(sql, (sha256, data)).rowcount
         if not is_new:
-            self.get_object(sha256)  # checks what is there
+            self.get_object(sha256)  # checks the stored content
         return sha256
 
     def get_object(self, sha256: str) -> bytes:
-        """Return the bytes of that digest, checked.
+        """Return the object with a digest, after checking its content.
 
         Raises:
             JournalDamaged: it is missing, or its content has changed.
@@ -311,8 +323,9 @@ class PostgresStore(JournalStore):
         if not rows:
             raise errors.no_object(sha256, "is not here")
         data = bytes(rows[0][0])
-        if (found := sha256_hex(data)) != sha256:
-            raise errors.no_object(sha256, f"its bytes have the digest {found}")
+        actual_sha256 = sha256_hex(data)
+        if actual_sha256 != sha256:
+            raise errors.no_object(sha256, f"its bytes have the digest {actual_sha256}")
         return data
 
     def has_object(self, sha256: str) -> bool:
@@ -321,53 +334,57 @@ class PostgresStore(JournalStore):
             return bool(db.execute("SELECT 1 FROM objects WHERE sha256 = ?", (sha256,)).fetchall())
 
     def object_path(self, sha256: str) -> Path:
-        """Return a file with the object, in the home of this host."""
+        """Copy an object to this host's state directory, and return the path of that file."""
         folder = self.home / "objects"
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         files = ObjectFolder(folder)
         return files.path(files.put(self.get_object(sha256)))
 
-    # inside
+    # helpers
 
-    def _holds(self, lease: Lease) -> bool:
+    def _holds_lease(self, lease: Lease) -> bool:
         return self._leases.get(lease.run, (0, 0))[1] == lease.token
 
     def _check_lease(self, db: Connection, lease: Lease) -> None:
         rows = db.execute(_LEASE, (lease.run,)).fetchall()
-        newest, lives = rows[0] if rows else (0, False)
-        if newest != lease.token:
-            raise errors.fenced(lease.run, lease.token, newest)
-        if not self._holds(lease):
+        newest_token, is_session_alive = rows[0] if rows else (0, False)
+        if newest_token != lease.token:
+            raise errors.fenced(lease.run, lease.token, newest_token)
+        if not self._holds_lease(lease):
             raise errors.not_leased(lease.run, lease.token)
-        if not lives:
+        if not is_session_alive:
             raise errors.expired(lease.run, lease.token, SESSION_SECONDS)
 
     def _check_free(self, db: Connection, run: RunId) -> None:
-        """Check that no living process has the run, and take it from one that has ended.
+        """Check that no running process holds the run, and detach it from an ended session.
 
         Raises:
-            Locked: a process has it.
+            Locked: a running process holds the run.
         """
-        if holder := _holder(db, run):
+        if holder := _find_holder(db, run):
             raise errors.locked(run, str(holder))
         db.execute("UPDATE runs SET session = NULL WHERE run = ?", (run,))
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
-        if targets:  # of two runs that want one target at once, the second sees the first
+        if targets:  # if two runs claim a target at once, the lock makes the second see the first
             db.execute("LOCK TABLE claims IN SHARE ROW EXCLUSIVE MODE")
         super()._claim(db, run, targets)
 
     # sessions
 
-    def _living_session(self, db: Connection) -> int:
-        """Return this process's session; begin one if there is none, or if it has ended."""
+    def _ensure_session(self, db: Connection) -> int:
+        """Return this process's session, and begin a new one if there is none or it has ended.
+
+        Raises:
+            Fenced: the session has ended while this process held other runs.
+        """
         if self._session is not None and self._renew(db, self._session):
             return self._session
-        for run, (_, token) in self._leases.items():  # the others are lost with the old session
+        for run, (_, token) in self._leases.items():  # these runs were lost with the old session
             raise errors.expired(run, token, SESSION_SECONDS)
-        begins = str(this_process("")), SESSION_SECONDS
-        (row,) = db.execute(_BEGIN_SESSION, begins).fetchall()
-        is_first, self._session = self._session is None, int(row[0])
+        (row,) = db.execute(_BEGIN_SESSION, (str(this_process("")), SESSION_SECONDS)).fetchall()
+        is_first = self._session is None
+        self._session = int(row[0])
         if is_first:
             threading.Thread(target=self._keep_alive, name="journal-session", daemon=True).start()
         return self._session
@@ -385,15 +402,16 @@ class PostgresStore(JournalStore):
     def _end_session(self) -> None:
         if self._session is not None:
             with self._database.writing("ending this process's session") as db:
-                mine = self._session, list(self._leases)
+                session_and_runs = self._session, list(self._leases)
                 db.execute(
-                    "UPDATE runs SET session = NULL WHERE session = ? AND run = ANY(?)", mine
+                    "UPDATE runs SET session = NULL WHERE session = ? AND run = ANY(?)",
+                    session_and_runs,
                 )
                 db.execute("DELETE FROM sessions WHERE session = ?", (self._session,))
 
 
-def _holder(db: Connection, run: RunId) -> _Holder | None:
-    """Return the living process that has a run, None if there is none."""
+def _find_holder(db: Connection, run: RunId) -> _Holder | None:
+    """Return the running process that holds a run, or None if there is none."""
     for session, text in db.execute(_HOLDER, (run,)).fetchall():
         fields: dict[str, Any] = json.loads(text)
         processes = str(fields.pop("processes"))
@@ -402,8 +420,8 @@ def _holder(db: Connection, run: RunId) -> _Holder | None:
     return None
 
 
-def _processes() -> str:
-    """Return which processes this one sees: those of its container, or of the host."""
+def _pid_namespace() -> str:
+    """Return this process's PID namespace, or empty if unknown. Each container has its own."""
     try:
         return str(Path("/proc/self/ns/pid").readlink())
     except OSError:

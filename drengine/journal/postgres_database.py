@@ -1,4 +1,4 @@
-"""Connect to PostgreSQL, create the store's tables, and stop for good at the first error.
+"""Connect to PostgreSQL, create the store's tables, and stop permanently at the first error.
 
 As with SQLite, nothing more is tried on a connection that had an error: no one knows whether its
 last commit is durable. A new connection reads what is really there.
@@ -25,7 +25,7 @@ from drengine.model.ids import RunId, root_of
 
 VERSION: Final = 1
 WAIT_SECONDS: Final = 10
-"""How long a connection, or a commit that waits for another one, may take."""
+"""The time limit for connecting, and for a commit that waits for another commit."""
 
 _TEXT: Final = 'text COLLATE "C" NOT NULL'  # compared by bytes, as SQLite does
 _TABLES: Final = (
@@ -35,7 +35,7 @@ _TABLES: Final = (
          ends timestamptz NOT NULL
        )""",
     "CREATE VIEW living AS SELECT session FROM sessions WHERE ends > clock_timestamp()",
-    # An append changes its run's row: room on the page spares it a new entry in each index.
+    # Every append updates its run's row. Free space on the page avoids new index entries for that.
     f"""CREATE TABLE runs (
          number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, run {_TEXT} UNIQUE, root {_TEXT},
          title {_TEXT}, run_class {_TEXT}, created_at_ms bigint NOT NULL, status {_TEXT},
@@ -75,79 +75,88 @@ _CONNECTION: Final = {
     "keepalives_interval": "2",
     "keepalives_count": "3",
 }
-_SAFE: Final = "verify-full"
+_VERIFY_FULL: Final = "verify-full"
 _NOT_PREPARED: Final = b"26000"
-"""Nothing was run: psycopg removes all prepared statements after a rollback."""
+"""The SQLSTATE of an unknown prepared statement. psycopg removes them all after a rollback."""
 
 
 def connection_options(url: str) -> dict[str, str]:
-    """Return what to connect with: the URL, and TLS where the database is on another host.
+    """Return the connection options in a URL, with verified TLS if the server is on another host.
 
-    What the URL leaves out comes from the environment, as with every client of PostgreSQL.
+    Options that the URL leaves out come from the environment, as with every PostgreSQL client.
 
     Raises:
-        InputError: it is not such a URL, contains a password, or would not verify the server.
+        InputError: the URL is invalid, contains a password, names a service, or would not verify
+            the server.
     """
     try:
-        given: dict[str, str] = {name: str(at) for name, at in conninfo_to_dict(url).items()}
+        options = {name: str(setting) for name, setting in conninfo_to_dict(url).items()}
     except psycopg.ProgrammingError:  # its text may contain the password
-        raise _refused("is not a URL of PostgreSQL", "Write postgresql://HOST/DATABASE.") from None
-    if "password" in given or "sslpassword" in given:
-        raise _refused(
+        raise _url_error(
+            "is not a URL of PostgreSQL", "Write postgresql://HOST/DATABASE."
+        ) from None
+    if "password" in options or "sslpassword" in options:
+        raise _url_error(
             "contains a password, which other processes could read",
             "Put it into a file that PGPASSFILE names (HOST:PORT:DATABASE:USER:PASSWORD, mode"
             " 0600), or sign in with a certificate (sslcert, sslkey).",
         )
-    if "service" in given:
-        raise _refused("names a service", "Name it in PGSERVICE, and write postgresql://")
-    defaults = _defaults()
-    if not _is_local(defaults | given):
-        mode = given.get("sslmode", defaults.get("sslmode", ""))
-        if mode not in (_SAFE, "") and (mode != "prefer" or "sslmode" in given):
-            raise _refused(
-                f"is on another host, and sslmode is {mode}: someone between could read and change"
-                " the journals",
-                f"Use sslmode={_SAFE}, with the certificate of its authority in sslrootcert"
-                " (for public ones on Debian: /etc/ssl/certs/ca-certificates.crt).",
-            )
-        given["sslmode"] = _SAFE
-    return given
+    if "service" in options:
+        raise _url_error("names a service", "Name it in PGSERVICE, and write postgresql://")
+    defaults = _libpq_defaults()
+    if _is_local(defaults | options):
+        return options
+    mode = options.get("sslmode", defaults.get("sslmode", ""))
+    is_libpq_default = mode == "prefer" and "sslmode" not in options
+    if mode not in (_VERIFY_FULL, "") and not is_libpq_default:
+        raise _url_error(
+            f"is on another host, and sslmode is {mode}: someone between could read and change"
+            " the journals",
+            f"Use sslmode={_VERIFY_FULL}, with the certificate of its authority in sslrootcert"
+            " (for public ones on Debian: /etc/ssl/certs/ca-certificates.crt).",
+        )
+    options["sslmode"] = _VERIFY_FULL
+    return options
 
 
-def _defaults() -> dict[str, str]:
-    return {_text(each.keyword): _text(each.val) for each in pq.Conninfo.get_defaults()}
+def _libpq_defaults() -> dict[str, str]:
+    return {_decode(option.keyword): _decode(option.val) for option in pq.Conninfo.get_defaults()}
 
 
 def _with_token(options: dict[str, str], token: Callable[[], str]) -> dict[str, str]:
-    """Add a token, which is valid for other servers too, and so only goes to a verified one."""
-    used = _defaults() | options
+    """Return the options with a Microsoft Entra token as the password.
+
+    Raises:
+        InputError: the server would not be verified. The token is also valid for other servers.
+    """
+    effective = _libpq_defaults() | options
     # On a Unix socket, libpq ignores sslmode.
-    if used["sslmode"] != _SAFE or any(
-        one[:1] in ("", "/", "@") for one in used["host"].split(",")
+    if effective["sslmode"] != _VERIFY_FULL or any(
+        host[:1] in ("", "/", "@") for host in effective["host"].split(",")
     ):
-        raise _refused(
+        raise _url_error(
             "is not reached over verified TLS, which DRENGINE_DATABASE_AUTH requires",
-            f"Use a host name and sslmode={_SAFE}, or unset DRENGINE_DATABASE_AUTH.",
+            f"Use a host name and sslmode={_VERIFY_FULL}, or unset DRENGINE_DATABASE_AUTH.",
         )
     return options | {"password": token(), "gssencmode": "disable"}
 
 
-def _refused(reason: str, hint: str) -> InputError:
+def _url_error(reason: str, hint: str) -> InputError:
     return InputError(f"the database in DRENGINE_DATABASE {reason}; nothing was sent", hint=hint)
 
 
-def _text(value: bytes | None) -> str:
+def _decode(value: bytes | None) -> str:
     return (value or b"").decode()
 
 
 def _is_local(options: Mapping[str, str]) -> bool:
-    """Whether every server that is named is this host."""
+    """Return whether every server in the options is a Unix socket or a loopback address."""
     names = f"{options.get('host', '')},{options.get('hostaddr', '')}".split(",")
     return all(not name or name[0] in "/@" or is_loopback(name) for name in names)
 
 
-class _Sql:
-    """The connection as `journal/tables` uses it: with `?` in the place of values."""
+class _SqlConnection:
+    """The connection as `journal/tables` uses it, with `?` as the placeholder for values."""
 
     __slots__ = ("_db", "_names")
 
@@ -155,29 +164,33 @@ class _Sql:
         self._db = db
         self._names: dict[str, bytes] = {}
 
-    # Through libpq itself: a cursor makes an append a tenth slower.
     def write(self, sql: str, values: Sequence[int | str | bytes]) -> int:
-        """Run a frequent statement with `$1` for its first value; return how many rows it wrote."""
-        binary = [int(type(value) is bytes) for value in values]
-        sent = [value if isinstance(value, bytes) else str(value).encode() for value in values]
+        """Run a frequent statement with the placeholders `$1`, `$2`, ...; return the rows written.
+
+        This calls libpq directly, because a cursor makes an append a tenth slower.
+        """
+        formats = [int(type(value) is bytes) for value in values]
+        parameters = [
+            value if isinstance(value, bytes) else str(value).encode() for value in values
+        ]
         name = self._names.get(sql) or self._prepare(sql)
-        result = self._db.pgconn.exec_prepared(name, sent, binary)
+        result = self._db.pgconn.exec_prepared(name, parameters, formats)
         if result.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PREPARED:
-            result = self._db.pgconn.exec_prepared(self._prepare(sql), sent, binary)
-        return _checked(result).command_tuples or 0
+            result = self._db.pgconn.exec_prepared(self._prepare(sql), parameters, formats)
+        return _require_success(result).command_tuples or 0
 
     def _prepare(self, sql: str) -> bytes:
-        name = self._names[sql] = f"drengine_{_key(sql)}".encode()
-        _checked(self._db.pgconn.prepare(name, sql.encode()))
+        name = self._names[sql] = f"drengine_{_hash_name(sql)}".encode()
+        _require_success(self._db.pgconn.prepare(name, sql.encode()))
         return name
 
     def execute(self, sql: str, values: Sequence[Any] = (), /) -> Rows:
-        return cast("Rows", self._db.execute(_with_places(sql), values, binary=True))
+        return cast("Rows", self._db.execute(_with_placeholders(sql), values, binary=True))
 
 
-def _checked(result: pq.abc.PGresult) -> pq.abc.PGresult:
+def _require_success(result: pq.abc.PGresult) -> pq.abc.PGresult:
     if result.status != pq.ExecStatus.COMMAND_OK:
-        state = _text(result.error_field(pq.DiagnosticField.SQLSTATE))
+        state = _decode(result.error_field(pq.DiagnosticField.SQLSTATE))
         is_denied = state == InsufficientPrivilege.sqlstate
         kind = InsufficientPrivilege if is_denied else psycopg.OperationalError
         raise kind(result.error_message.decode(errors="replace"))
@@ -189,12 +202,12 @@ def _first_line(error: Exception) -> str:
 
 
 @cache
-def _with_places(sql: str) -> bytes:
+def _with_placeholders(sql: str) -> bytes:
     return sql.replace("?", "%s").encode()
 
 
 class PostgresDatabase:
-    """The connection of one store object.
+    """The PostgreSQL connection of one store object.
 
     Attributes:
         location: the database, for messages.
@@ -226,77 +239,90 @@ class PostgresDatabase:
             text = make_conninfo(**(_CONNECTION | attributes | options))
             self._db = psycopg.connect(text, autocommit=True)
         except psycopg.Error as error:
-            raise self._unfit(f"{error}".strip()) from error
+            raise self._unusable_store_error(f"{error}".strip()) from error
         info = self._db.info
         self.role: Final = info.user
-        where = f"/{info.dbname}?host={info.host}" if info.host[:1] in "/@" else ""
-        self.location = f"postgresql://{where or f'{info.host}:{info.port}/{info.dbname}'}"
+        if info.host[:1] in "/@":  # a Unix socket
+            address = f"/{info.dbname}?host={info.host}"
+        else:
+            address = f"{info.host}:{info.port}/{info.dbname}"
+        self.location = f"postgresql://{address}"
         try:
             self._set_up(only_reads=only_reads)
         except BaseException as error:
             self._db.close()
             if isinstance(error, InsufficientPrivilege):
-                raise self._denied("opening the journal store", _first_line(error)) from error
+                raise self._missing_grant_error(
+                    "opening the journal store", _first_line(error)
+                ) from error
             if isinstance(error, psycopg.Error):
-                raise self._unfit(f"{error}".strip()) from error
+                raise self._unusable_store_error(f"{error}".strip()) from error
             raise
-        self.db: Final = _Sql(self._db)
+        self.db: Final = _SqlConnection(self._db)
 
     def _set_up(self, *, only_reads: bool) -> None:
-        # A pooler names a process of its own, and would give our settings to other clients.
-        if self._one("SELECT pg_backend_pid()") != self._db.info.backend_pid:
-            raise self._unfit("a pooler such as PgBouncer answers: use the server's own port")
+        # A pooler reports a process id of its own, and would give our settings to other clients.
+        if self._query_value("SELECT pg_backend_pid()") != self._db.info.backend_pid:
+            raise self._unusable_store_error(
+                "a pooler such as PgBouncer answers: use the server's own port"
+            )
         for name, value in _SETTINGS.items():
             self._db.execute("SELECT set_config(%s, %s, false)", (name, value or self._schema))
-        if self._setting("fsync") != "on":
-            raise self._unfit("its setting fsync is off, so a crash would lose records")
-        if self._setting("synchronous_commit") in ("off", "local"):
+        if self._read_setting("fsync") != "on":
+            raise self._unusable_store_error(
+                "its setting fsync is off, so a crash would lose records"
+            )
+        if self._read_setting("synchronous_commit") in ("off", "local"):
             self._db.execute("SET synchronous_commit = on")
         if not self._has_tables():
             # Only one process creates them; the others wait and then find them.
             with self._db.transaction():
-                self._db.execute("SELECT pg_advisory_xact_lock(%s)", (_key(self._schema),))
+                self._db.execute("SELECT pg_advisory_xact_lock(%s)", (_hash_name(self._schema),))
                 if not self._has_tables():
-                    self._make_tables()
+                    self._create_tables()
         if only_reads:
             self._db.execute("SET default_transaction_read_only = on")
 
-    def _setting(self, name: str) -> str:
-        return str(self._one("SELECT current_setting(%s)", name))
+    def _read_setting(self, name: str) -> str:
+        return str(self._query_value("SELECT current_setting(%s)", name))
 
     def _has_tables(self) -> bool:
         # Not `to_regclass`: it may remember from before the wait that there is no such table.
-        found = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'store'"
-        if self._one(found, self._schema) is None:
+        find_table = "SELECT 1 FROM pg_tables WHERE schemaname = %s AND tablename = 'store'"
+        if self._query_value(find_table, self._schema) is None:
             return False
         # Without this grant, PostgreSQL reports that the tables don't exist.
-        if not self._one("SELECT has_schema_privilege(%s, 'USAGE')", self._schema):
+        if not self._query_value("SELECT has_schema_privilege(%s, 'USAGE')", self._schema):
             raise InsufficientPrivilege(f"permission denied for schema {self._schema}")
-        version = self._one("SELECT max(version) FROM store")
+        version = self._query_value("SELECT max(version) FROM store")
         if version != VERSION:
-            raise self._unfit(
+            raise self._unusable_store_error(
                 f"its schema {self._schema} has format {version}, but this version only reads"
                 f" {VERSION}: install the version of drengine that the other hosts have"
             )
         return True
 
-    def _make_tables(self) -> None:
-        there = "SELECT count(*) FROM pg_namespace WHERE nspname = %s"
-        others = "SELECT count(*) FROM pg_class WHERE relnamespace = %s::regnamespace"
-        if not self._one(there, self._schema):
+    def _create_tables(self) -> None:
+        count_schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = %s"
+        count_tables = "SELECT count(*) FROM pg_class WHERE relnamespace = %s::regnamespace"
+        if not self._query_value(count_schemas, self._schema):
             self._db.execute(f'CREATE SCHEMA "{self._schema}"'.encode())
-        elif self._one(others, self._schema):
-            raise self._unfit(f"its schema {self._schema} belongs to another program")
+        elif self._query_value(count_tables, self._schema):
+            raise self._unusable_store_error(
+                f"its schema {self._schema} belongs to another program"
+            )
         for statement in _TABLES:
             self._db.execute(statement.encode())
         self._db.execute("INSERT INTO store VALUES (%s)", (VERSION,))
 
-    def _one(self, sql: str, *values: object) -> Any:
+    def _query_value(self, sql: str, *values: object) -> Any:
+        """Return the first column of a query's first row, or None if there is no row."""
         row = self._db.execute(sql.encode(), values).fetchone()
         return row[0] if row else None
 
-    def _denied(self, doing: str, reason: str) -> StoreFailed:
-        role, schema = '"{}"'.format(self.role.replace('"', '""')), self._schema
+    def _missing_grant_error(self, doing: str, reason: str) -> StoreFailed:
+        role = '"{}"'.format(self.role.replace('"', '""'))
+        schema = self._schema
         return StoreFailed(
             f"{self.location}: {doing}: the database role {role} lacks a grant ({reason})",
             hint="The database's owner creates the tables by starting a worker, and then runs:\n"
@@ -306,7 +332,7 @@ class PostgresDatabase:
             f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role};",
         )
 
-    def _unfit(self, reason: str) -> JournalError:
+    def _unusable_store_error(self, reason: str) -> JournalError:
         return JournalError(
             f"opening the journal store in {self.location}: {reason}; no journal was changed",
             hint="Check the server, and DRENGINE_DATABASE. Another database does not contain"
@@ -314,16 +340,16 @@ class PostgresDatabase:
         )
 
     @contextmanager
-    def writing(self, doing: str, run: str = "") -> Iterator[_Sql]:
-        """Give the connection inside a transaction that commits when the block ends.
+    def writing(self, doing: str, run: str = "") -> Iterator[_SqlConnection]:
+        """Yield the connection inside a transaction that commits when the block ends.
 
-        Of the transactions for a run and its children only one is open at a time, in all
-        processes; appends do not wait for them.
+        Across all processes, only one transaction for a run and its children is open at a time.
+        Appends don't wait for these transactions.
 
         Raises:
             StoreFailed: the database failed; whether the commit is durable is not known.
         """
-        key = _key(f"{self._schema} {root_of(RunId(run))}")
+        key = _hash_name(f"{self._schema} {root_of(RunId(run))}")
         with self.reading(doing):
             self._db.execute(f"BEGIN; SELECT pg_advisory_xact_lock({key})".encode())
             try:
@@ -333,10 +359,11 @@ class PostgresDatabase:
                 raise
             self._db.execute("COMMIT")
 
-    # One statement sees one state, and a chain only grows: reading needs no transaction.
     @contextmanager
-    def reading(self, doing: str) -> Iterator[_Sql]:
-        """Give the connection for reading, or for a statement that is a commit of its own.
+    def reading(self, doing: str) -> Iterator[_SqlConnection]:
+        """Yield the connection for reading, or for a statement that is a commit of its own.
+
+        Reading needs no transaction: one statement sees one state, and a chain only grows.
 
         Raises:
             StoreFailed: the database failed.
@@ -352,13 +379,13 @@ class PostgresDatabase:
                 raise
 
     def fail(self, doing: str, error: Exception) -> NoReturn:
-        """Close for good and raise `StoreFailed`."""
+        """Close the connection permanently and raise `StoreFailed`."""
         with self.turn:
             reason = f"{error}".strip()
             self._why_closed = f"{doing} failed: {reason}"
             self._db.close()
         if isinstance(error, InsufficientPrivilege):
-            raise self._denied(doing, _first_line(error)) from error
+            raise self._missing_grant_error(doing, _first_line(error)) from error
         raise StoreFailed(
             f"{self.location}: {doing} failed: {reason}; it is not known whether it was saved, and"
             " this process writes nothing more",
@@ -389,6 +416,6 @@ class PostgresDatabase:
             self._db.execute("ROLLBACK")
 
 
-def _key(name: str) -> int:
-    """Return the number of a lock; two names with one number only wait for each other."""
+def _hash_name(name: str) -> int:
+    """Return a number for a lock or a statement. Locks that collide only wait for each other."""
     return zlib.crc32(name.encode())

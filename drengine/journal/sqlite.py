@@ -28,9 +28,11 @@ from drengine.shell import command
 
 @dataclass(slots=True)
 class _OwnLease:
-    """A run that this object has locked; `last` is the line that it appended last.
+    """A run that this store object has locked.
 
-    None equals no line in SQL, so that the first append of a lease reads the real one.
+    Attributes:
+        last: the line that was appended last. It starts as None, which equals no line in SQL, so
+            that the first append of a lease reads and checks the stored line.
     """
 
     number: int
@@ -47,17 +49,19 @@ class SqliteStore(JournalStore):
         only_reads: whether nothing is written, as on a disk that is full or read-only.
 
     Raises:
-        JournalError: the home or the file cannot be used; the message says why.
+        JournalError: the state directory or the file cannot be used; the message says why.
     """
 
     def __init__(
         self, home: Path, connect: Connect = connect_file, *, only_reads: bool = False
     ) -> None:
         self.home = prepare_home(home, only_reads=only_reads)
-        locks, objects = self.home / "locks", self.home / "objects"
+        locks = self.home / "locks"
+        objects = self.home / "objects"
         try:
-            for folder in () if only_reads else (locks, objects):
-                folder.mkdir(mode=0o700, exist_ok=True)
+            if not only_reads:
+                locks.mkdir(mode=0o700, exist_ok=True)
+                objects.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise JournalError(
                 f"opening the journal store in {home}: {error}", hint=way_on(self.home)
@@ -71,8 +75,8 @@ class SqliteStore(JournalStore):
 
     def close(self) -> None:
         """Release every run and close the file."""
-        for own in self._leases.values():
-            own.lock.free()
+        for own_lease in self._leases.values():
+            own_lease.lock.free()
         self._leases.clear()
         self._database.close()
 
@@ -88,7 +92,7 @@ class SqliteStore(JournalStore):
     # runs and leases
 
     def acquire(self, run: RunId, owner: str) -> Lease:
-        """Lock the run for this process; on one host an OS file lock says who is alive.
+        """Lock the run for this process, with a file lock that ends when the process does.
 
         Raises:
             Locked: a running process has locked it; the message names it.
@@ -107,9 +111,10 @@ class SqliteStore(JournalStore):
 
     def release(self, lease: Lease) -> None:
         """Release the run; a lease that has already ended is not an error."""
-        if (own := self._holding(lease)) is not None:
+        own_lease = self._own_lease(lease)
+        if own_lease is not None:
             del self._leases[lease.run]
-            own.lock.free()
+            own_lease.lock.free()
 
     def check_process(self) -> None:
         """Do nothing: a process keeps its locks while it is frozen."""
@@ -141,15 +146,17 @@ class SqliteStore(JournalStore):
         lines, records, end = extend(lease.run, expect, drafts)
         failpoints.reach("journal.before_write")
         with self._database.writing(f"appending to run {lease.run}") as db:
-            own = self._holding(lease)
-            if own is None or not tables.grow(
-                db, own.number, own.token, expect, own.last, lines, end
+            own_lease = self._own_lease(lease)
+            if own_lease is None or not tables.grow(
+                db, own_lease.number, own_lease.token, expect, own_lease.last, lines, end
             ):
-                own = self._fit_to_append(db, lease, expect)
+                # The fast path did not apply. Check the lease and the head separately.
+                own_lease = self._check_can_append(db, lease, expect)
                 tables.add_lines(db, lease.run, zip(records, lines, strict=True))
             failpoints.reach("journal.torn")
         failpoints.reach("journal.after_sync")
-        own.last = lines[-1] if lines else own.last
+        if lines:
+            own_lease.last = lines[-1]
         return records
 
     def adopt(
@@ -172,7 +179,7 @@ class SqliteStore(JournalStore):
             self._database.fail("keeping an object", error)
 
     def get_object(self, sha256: str) -> bytes:
-        """Return the bytes of that digest, checked.
+        """Return the object with a digest, after checking its content.
 
         Raises:
             JournalDamaged: it is missing, or its content has changed.
@@ -187,10 +194,10 @@ class SqliteStore(JournalStore):
         return self._objects.has(sha256)
 
     def object_path(self, sha256: str) -> Path:
-        """Return the file of an object; only its readers use it, and no one writes to it."""
+        """Return the file of an object. The caller must not write to it."""
         return self._objects.path(sha256)
 
-    # inside
+    # helpers
 
     def _take_lock(self, run: RunId, owner: str) -> RunLock:
         try:
@@ -207,20 +214,22 @@ class SqliteStore(JournalStore):
     def _check_lease(self, db: Connection, lease: Lease) -> None:
         self._check_token(tables.newest_token(db, lease.run), lease)
 
-    def _check_token(self, newest: int, lease: Lease) -> _OwnLease:
-        if newest != lease.token:
-            raise errors.fenced(lease.run, lease.token, newest)
-        if (own := self._holding(lease)) is None:
+    def _check_token(self, newest_token: int, lease: Lease) -> _OwnLease:
+        if newest_token != lease.token:
+            raise errors.fenced(lease.run, lease.token, newest_token)
+        own_lease = self._own_lease(lease)
+        if own_lease is None:
             raise errors.not_leased(lease.run, lease.token)
-        return own
+        return own_lease
 
-    def _holding(self, lease: Lease) -> _OwnLease | None:
-        own = self._leases.get(lease.run)
-        return own if own is not None and own.token == lease.token else None
+    def _own_lease(self, lease: Lease) -> _OwnLease | None:
+        """Return this store object's record of a lease, or None if it doesn't hold that lease."""
+        own_lease = self._leases.get(lease.run)
+        return own_lease if own_lease is not None and own_lease.token == lease.token else None
 
-    def _fit_to_append(self, db: Connection, lease: Lease, expect: Head) -> _OwnLease:
-        token, found = tables.checked_end(db, lease.run)
-        own = self._check_token(token, lease)
-        if found != expect:
-            raise errors.head_moved(lease.run, found, expect)
-        return own
+    def _check_can_append(self, db: Connection, lease: Lease, expect: Head) -> _OwnLease:
+        token, head = tables.checked_end(db, lease.run)
+        own_lease = self._check_token(token, lease)
+        if head != expect:
+            raise errors.head_moved(lease.run, head, expect)
+        return own_lease

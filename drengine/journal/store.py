@@ -1,11 +1,11 @@
-"""Store the journals of runs, and what belongs to them, with SQL.
+"""Define the journal store, with the logic that its two SQL implementations share.
 
-`journal/sqlite` keeps them in the home folder, for the processes of one host, and
-`journal/postgres` in a database, for many hosts. They differ in how a process takes a run, in how
-it appends, and in where objects are.
+`journal/sqlite` stores journals in the state directory, for the processes of one host.
+`journal/postgres` stores them in a database, for many hosts. They differ in how a process takes a
+run, in how it appends, and in where objects are stored.
 
-After a failed commit no one knows whether it is durable. The process must then end, and a new one
-reads what is there. Calls block, so they must be short.
+After a failed commit, no one knows whether it is durable. The process must then end, and a new one
+reads what was saved. Calls block, so they must be short.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class JournalStore(ABC):
     ) -> Head:
         """Write record 0, and reserve targets for the run in the same commit (see `claim`).
 
-        To create the same run again is accepted and changes nothing.
+        Creating the same run again is accepted and changes nothing.
 
         Raises:
             Locked: the run exists with another first record, or another run has a target; then
@@ -98,8 +98,11 @@ class JournalStore(ABC):
         lines, records, head = extend(run, BEFORE_FIRST_RECORD, [first_record])
         with self._database.writing(f"creating run {run}", run) as db:
             if tables.has_run(db, run):
-                first = tables.line_at(db, run, 0) or b""
-                if codec.decode(first, 0, BEFORE_FIRST_RECORD.sha256, run).body != records[0].body:
+                first_line = tables.line_at(db, run, 0) or b""
+                if (
+                    codec.decode(first_line, 0, BEFORE_FIRST_RECORD.sha256, run).body
+                    != records[0].body
+                ):
                     raise errors.other_first_record(run)
                 return tables.checked_head(db, run)
             self._claim(db, run, targets)
@@ -117,7 +120,7 @@ class JournalStore(ABC):
         """Take the run for this process.
 
         Raises:
-            Locked: a running process has it; the message names it.
+            Locked: a running process holds the run; the message names it.
         """
 
     @abstractmethod
@@ -129,25 +132,24 @@ class JournalStore(ABC):
         """Check that this process has not lost the runs that it took, for example while frozen.
 
         Raises:
-            Fenced: it has; another process may have taken them.
+            Fenced: it has lost them; another process may have taken them.
         """
 
     @abstractmethod
     def living_owner(self, run: RunId) -> str | None:
-        """Name the host and process that have the run, None if there is none."""
+        """Name the host and process that hold the run; None if no running process does."""
 
     @abstractmethod
     def end_owner(self, run: RunId) -> str | None:
-        """End the process that has the run; return which it was and how it ended, or None.
+        """End the process that holds the run.
+
+        Returns:
+            Which process it was and how it ended, or None if no process held the run.
 
         Raises:
-            Locked: it cannot be ended from here.
+            Locked: the process cannot be ended from here.
         """
 
-    # A reconciler asks this every few seconds, and hands each run to a worker: whatever a message
-    # broker lost, a run without a living owner is picked up again. Two reconcilers may return the
-    # same run, because `acquire` lets only one process have it. Whether a run is the fleet's at
-    # all is for the caller to know, for example by a document next to it.
     # the chain
 
     @abstractmethod
@@ -175,13 +177,13 @@ class JournalStore(ABC):
                 if line is None:
                     codec.damaged(run, after, f"is missing: the chain ends at record {end.seq}")
                 start = Head(after, sha256_hex(line))
-        return records_until(self._stored(run, start.seq), run, start, end)
+        return records_until(self._stored_lines(run, start.seq), run, start, end)
 
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
         """Yield the stored lines after seq `after`, byte for byte, newline included, unchecked."""
         if not self.exists(run):
             raise errors.no_run(run)
-        return self._stored(run, after)
+        return self._stored_lines(run, after)
 
     def head(self, run: RunId) -> Head:
         """Return the end of the chain, checked against its last line."""
@@ -209,10 +211,10 @@ class JournalStore(ABC):
         return [run for run, line in lowered if any(part.lower() in line for part in parts)]
 
     def check_lease(self, lease: Lease) -> None:
-        """Check that no other process has locked the run since.
+        """Check that this process still holds a lease.
 
         Raises:
-            Fenced: another lease is newer.
+            Fenced: the lease is not the newest, was released or has expired.
         """
         with self._database.reading(f"reading the lease of run {lease.run}") as db:
             self._check_lease(db, lease)
@@ -228,16 +230,16 @@ class JournalStore(ABC):
     ) -> Head:
         """Import a run and its children from another host, all in one commit.
 
-        The arriving chain must start with what is already here. Every lease
-        of these runs ends: each token increases.
+        Each arriving chain must start with the records that are already here. Every lease of these
+        runs ends, because each token increases.
 
         Parameters:
             chains: the run first, then its children.
-            take_over: makes the record that the run's chain then ends with, from its new token.
+            take_over: receives the run's new token, and returns the record to append to its chain.
 
         Raises:
-            Locked: a living process holds one of the runs.
-            JournalDamaged: an arriving chain does not follow; nothing was imported.
+            Locked: a running process holds one of the runs.
+            JournalDamaged: an arriving chain is broken; nothing was imported.
             JournalError: a different or longer chain is here, or nothing is new.
         """
         root = chains[0].run
@@ -267,7 +269,7 @@ class JournalStore(ABC):
         """
         check_signal(signal)
         with self._database.writing(f"sending a signal to run {signal.run}", signal.run) as db:
-            tables.run_row(db, root_of(signal.run))
+            tables.run_row(db, root_of(signal.run))  # raises if there is no such run
             tables.put_signal(db, signal)
 
     def peek_signals(self, run: RunId) -> Sequence[Signal]:
@@ -276,7 +278,7 @@ class JournalStore(ABC):
             return tables.signals_of(db, run)
 
     def delete_signals(self, lease: Lease, ids: Sequence[str]) -> None:
-        """Remove signals that the chain contains by now."""
+        """Remove signals from the inbox after the chain has recorded them."""
         failpoints.reach("signals.before_delete")
         with self._database.writing(f"deleting signals of run {lease.run}", lease.run) as db:
             self._check_lease(db, lease)
@@ -285,12 +287,12 @@ class JournalStore(ABC):
     def claim(self, run: RunId, targets: Sequence[str]) -> None:
         """Reserve targets (an HSM's or failover group's resource id, lower case) for a run.
 
-        All or none. Reservations of the same run, its parent, siblings and children do not
-        conflict. Those of a run that has finished or was cancelled are ignored, and
-        those of a run without record 0: its process ended before it started.
+        Either all targets are reserved, or none. Reservations of the same run, its parent, siblings
+        and children don't conflict. Reservations of a run that has finished or was cancelled are
+        ignored. So are those of a run without record 0, whose process ended before the run started.
 
         Raises:
-            Locked: another unfinished run has one of them; the message names both.
+            Locked: another unfinished run has reserved a target; the message names both runs.
         """
         with self._database.writing(f"claiming targets for run {run}", run) as db:
             self._claim(db, run, targets)
@@ -298,12 +300,14 @@ class JournalStore(ABC):
     def holders(self, run: RunId, targets: Sequence[str]) -> list[RunId]:
         """Return the other unfinished root runs that have reserved one of the targets."""
         with self._database.reading(f"reading the reservations for run {run}") as db:
-            found = {
+            claimants = {
                 holder
                 for target in targets
                 for holder in tables.other_claims(db, target.lower(), root_of(run))
             }
-            return sorted({root_of(one) for one in found if self._is_alive(db, one)})
+            return sorted(
+                {root_of(claimant) for claimant in claimants if self._is_alive(db, claimant)}
+            )
 
     def release_claims(self, run: RunId, only: Sequence[str] | None = None) -> None:
         """Release the reservations of a run and of its children: all, or only some targets."""
@@ -318,7 +322,7 @@ class JournalStore(ABC):
 
     @abstractmethod
     def get_object(self, sha256: str) -> bytes:
-        """Return the bytes of that digest, checked.
+        """Return the object with a digest, after checking its content.
 
         Raises:
             JournalDamaged: it is missing, or its content has changed.
@@ -330,10 +334,10 @@ class JournalStore(ABC):
 
     @abstractmethod
     def object_path(self, sha256: str) -> Path:
-        """Return a file of this host with an object; no one writes to it."""
+        """Return the path of an object's file on this host. The caller must not write to it."""
 
     def put_document(self, run: RunId, name: str, doc: JsonObject) -> None:
-        """Save a document (the plan) of the run; it is written only once.
+        """Save a document of a run, such as its plan. A document is written only once.
 
         The run need not exist yet.
 
@@ -345,7 +349,7 @@ class JournalStore(ABC):
             tables.put_document(db, run, name, doc)
 
     def get_document(self, run: RunId, name: str) -> JsonObject:
-        """Return that document.
+        """Return a run's document by name.
 
         Raises:
             JournalDamaged: it is missing or cannot be read.
@@ -358,25 +362,25 @@ class JournalStore(ABC):
         with self._database.reading(f"listing the documents of run {run}") as db:
             return tables.document_names(db, run)
 
-    # inside
+    # helpers
 
     @abstractmethod
     def _check_lease(self, db: Connection, lease: Lease) -> None:
-        """Check that this process still has the run.
+        """Check that this process still holds the run.
 
         Raises:
-            Fenced: it has not.
+            Fenced: the lease is not the newest, was released or has expired.
         """
 
     @abstractmethod
     def _check_free(self, db: Connection, run: RunId) -> None:
-        """Check that no living process has a run that is imported.
+        """Check that no running process holds a run that is being imported.
 
         Raises:
-            Locked: one has it.
+            Locked: a running process holds the run.
         """
 
-    def _stored(self, run: RunId, after: int) -> Iterator[bytes]:
+    def _stored_lines(self, run: RunId, after: int) -> Iterator[bytes]:
         while True:
             with self._database.reading(f"reading run {run}") as db:
                 rows = tables.lines_after(db, run, after, _BATCH)
@@ -386,14 +390,15 @@ class JournalStore(ABC):
             after = rows[-1][0]
 
     def _adopt_chain(self, db: Connection, chain: ArrivingChain) -> bool:
+        """Add the records of an arriving chain that are missing; return whether there were any."""
         if tables.has_run(db, chain.run):
-            tables.checked_head(db, chain.run)
+            tables.checked_head(db, chain.run)  # raises if the end of the local chain is damaged
         else:
             tables.add_run(
                 db, chain.run, chain.title, chain.run_class, chain.created_at_ms, "imported"
             )
-        new = arriving(chain, self._stored(chain.run, -1))
-        return tables.add_lines(db, chain.run, new) is not None
+        missing_records = arriving(chain, self._stored_lines(chain.run, -1))
+        return tables.add_lines(db, chain.run, missing_records) is not None
 
     def _claim(self, db: Connection, run: RunId, targets: Sequence[str]) -> None:
         for target in (target.lower() for target in targets):
@@ -403,9 +408,16 @@ class JournalStore(ABC):
             tables.add_claim(db, target, run)
 
     def _is_alive(self, db: Connection, run: RunId) -> bool:
-        """Whether a run has started and not ended: only then its reservations are valid."""
-        return tables.has_run(db, root_of(run)) and not any(
-            codec.ends_chain(tables.line_at(db, each, tables.run_row(db, each).head.seq))
-            for each in (run, root_of(run))
-            if tables.has_run(db, each)
-        )
+        """Return whether a run has started and not ended. Only then are its reservations valid.
+
+        A child run that doesn't exist yet is alive while its root run is.
+        """
+        root = root_of(run)
+        if not tables.has_run(db, root):
+            return False
+        for run_or_root in (run, root):
+            if tables.has_run(db, run_or_root):
+                last_seq = tables.run_row(db, run_or_root).head.seq
+                if codec.ends_chain(tables.line_at(db, run_or_root, last_seq)):
+                    return False
+        return True

@@ -18,43 +18,45 @@ from drengine.model.records import Head, Record, Signal
 from drengine.model.run import OVER
 
 PLACE_BITS: Final = 32
-"""Record `seq` of a run has the key `(number << 32) + seq`, in SQL as here, so that one
-integer finds it."""
+"""Record `seq` of a run has the key `place = (number << 32) + seq`, where `number` is the run's.
 
-_RUN_ROW: Final = (
+One integer thus finds a record. The SQL statements use the same formula.
+"""
+
+_SELECT_RUNS: Final = (
     "SELECT run, title, run_class, created_at_ms, status, wake_at_ms, head_seq, head_sha256"
     " FROM runs"
 )
-_END: Final = (
+_SELECT_END: Final = (
     "SELECT number, token, head_seq, head_sha256, place, line FROM runs LEFT JOIN records"
     " ON place = (SELECT max(place) FROM records"
     " WHERE place >= number << 32 AND place < (number + 1) << 32) WHERE run = ?"
 )
 
-_MOVE: Final = (
+_MOVE_HEAD: Final = (
     "UPDATE runs SET head_seq = ?, head_sha256 = ? WHERE number = ? AND token = ?"
     " AND head_seq = ? AND head_sha256 = ? AND (?, ?) = ("
     "SELECT place, line FROM records WHERE place < ? ORDER BY place DESC LIMIT 1)"
 )
 
-_INSERT: Final = "INSERT INTO records VALUES (?, ?)"
+_INSERT_RECORD: Final = "INSERT INTO records VALUES (?, ?)"
 
 
 class Rows(Protocol):
-    """What a statement returned."""
+    """The result of an SQL statement."""
 
     @property
     def rowcount(self) -> int:
-        """How many rows it wrote."""
+        """The number of rows that the statement wrote."""
         ...
 
     def fetchall(self) -> list[Any]:
-        """Return the rows that it read."""
+        """Return the rows that the statement read."""
         ...
 
 
 class Connection(Protocol):
-    """A connection to a database whose statements have `?` in the place of values."""
+    """A connection to a database whose statements use `?` as the placeholder for values."""
 
     def execute(self, sql: str, values: Sequence[Any] = ..., /) -> Rows:
         """Run one statement."""
@@ -65,9 +67,9 @@ class Transactions(Protocol):
     """The connection of one store object; it refuses everything after an error."""
 
     def writing(self, doing: str, run: str = "") -> AbstractContextManager[Connection]:
-        """Give the connection inside a transaction that commits when the block ends.
+        """Return a context manager for a transaction that commits when the block ends.
 
-        Of the transactions for a run and its children only one is open at a time.
+        Only one transaction for a run and its children is open at a time.
 
         Raises:
             StoreFailed: the database failed; whether the commit is durable is not known.
@@ -75,7 +77,7 @@ class Transactions(Protocol):
         ...
 
     def reading(self, doing: str) -> AbstractContextManager[Connection]:
-        """Give the connection for reading.
+        """Return a context manager that provides the connection for reading.
 
         Raises:
             StoreFailed: the database failed.
@@ -95,8 +97,8 @@ def add_run(
 
 
 def has_run(db: Connection, run: RunId) -> bool:
-    """Whether the run is there."""
-    return bool(_all(db, "SELECT 1 FROM runs WHERE run = ?", run))
+    """Return whether the run exists."""
+    return bool(_fetch_all(db, "SELECT 1 FROM runs WHERE run = ?", run))
 
 
 def run_rows(db: Connection, of: str = "") -> list[RunRow]:
@@ -104,38 +106,42 @@ def run_rows(db: Connection, of: str = "") -> list[RunRow]:
     # "0" is the character after "/": this range is every id that begins with `<run>/`.
     where = " WHERE run = ? OR (run > ? AND run < ?)" if of else ""
     values = (of, f"{of}/", f"{of}0") if of else ()
-    rows = _all(db, f"{_RUN_ROW}{where} ORDER BY created_at_ms, number", *values)
+    rows = _fetch_all(db, f"{_SELECT_RUNS}{where} ORDER BY created_at_ms, number", *values)
     return [read_run_row(row) for row in rows]
 
 
 def root_rows(db: Connection, *, routine: bool, only_open: bool, limit: int) -> list[RunRow]:
     """Return the routine root runs or the others, newest first."""
-    over = OVER if only_open else []
-    sql = f"{_RUN_ROW} WHERE run_class {'=' if routine else '<>'} 'routine' AND run = root"
-    sql += " AND status <> ?" * len(over) + " ORDER BY created_at_ms DESC, number DESC LIMIT ?"
-    return [read_run_row(row) for row in _all(db, sql, *over, limit)]
+    excluded_statuses = OVER if only_open else []
+    sql = f"{_SELECT_RUNS} WHERE run_class {'=' if routine else '<>'} 'routine' AND run = root"
+    for _ in excluded_statuses:
+        sql += " AND status <> ?"
+    sql += " ORDER BY created_at_ms DESC, number DESC LIMIT ?"
+    return [read_run_row(row) for row in _fetch_all(db, sql, *excluded_statuses, limit)]
 
 
 def first_lines(db: Connection, *, with_routine: bool) -> list[tuple[RunId, bytes]]:
-    """Return record 0 of the root runs, newest last."""
+    """Return the id and the line of record 0 of each root run, newest last."""
     sql = (
         "SELECT run, line FROM runs JOIN records ON place = number << 32 WHERE run = root"
         " AND run_class <> ? ORDER BY created_at_ms, number"
     )
-    return [(run, bytes(line)) for run, line in _all(db, sql, "" if with_routine else "routine")]
+    return [
+        (run, bytes(line)) for run, line in _fetch_all(db, sql, "" if with_routine else "routine")
+    ]
 
 
 def run_row(db: Connection, run: RunId) -> RunRow:
     """Return one run.
 
     Raises:
-        JournalError: there is none of that id.
+        JournalError: there is no such run.
     """
-    return read_run_row(_one(db, run, f"{_RUN_ROW} WHERE run = ?", run))
+    return read_run_row(_fetch_run_row(db, run, f"{_SELECT_RUNS} WHERE run = ?", run))
 
 
 def read_run_row(row: Sequence[Any]) -> RunRow:
-    """Return a row with the columns that a listing needs."""
+    """Convert an SQL row with the columns of `_SELECT_RUNS` to a `RunRow`."""
     run, title, run_class, at_ms, status, wake_at_ms, seq, sha256 = row
     return RunRow(run, title, run_class, at_ms, status, wake_at_ms, Head(seq, sha256))
 
@@ -156,22 +162,22 @@ def checked_end(db: Connection, run: RunId) -> tuple[int, Head]:
     Raises:
         JournalError, JournalDamaged: as for `checked_head`.
     """
-    number, token, seq, sha256, place, line = _one(db, run, _END, run)
-    last = -1 if place is None else place - (number << PLACE_BITS)
-    found = "" if line is None else sha256_hex(line)
-    if (last, found) != (seq, sha256):
-        ends = f"record {last} ({found[:12]}…)" if found else "nothing"
-        reason = f"the chain should end with it ({sha256[:12]}…), but ends with {ends}"
+    number, token, seq, sha256, place, line = _fetch_run_row(db, run, _SELECT_END, run)
+    last_seq = -1 if place is None else place - (number << PLACE_BITS)
+    last_sha256 = "" if line is None else sha256_hex(line)
+    if (last_seq, last_sha256) != (seq, sha256):
+        actual_end = f"record {last_seq} ({last_sha256[:12]}…)" if last_sha256 else "nothing"
+        reason = f"the chain should end with it ({sha256[:12]}…), but ends with {actual_end}"
         codec.damaged(run, seq, reason)
     return int(token), Head(seq, sha256)
 
 
 def add_lines(db: Connection, run: RunId, records: Iterable[tuple[Record, bytes]]) -> Head | None:
-    """Add lines to the chain and move its head; return the new head if there is one."""
+    """Add lines to the chain and move its head; return the new head, or None without lines."""
     head: Head | None = None
-    begin = _number(db, run) << PLACE_BITS
+    first_place = _run_number(db, run) << PLACE_BITS
     for record, line in records:
-        db.execute(_INSERT, (begin + record.seq, line))
+        db.execute(_INSERT_RECORD, (first_place + record.seq, line))
         head = Head(record.seq, record.sha256)
     if head is not None:
         db.execute(
@@ -192,46 +198,48 @@ def grow(
 ) -> bool:
     """Add lines if the lease is the newest and the chain ends at `expect`, with the line `last`.
 
-    Returns False if not; then nothing was changed, and `checked_end`
-    shows why. One statement checks and moves the head: an append is what a run does most.
+    One statement checks all that and moves the head, because a run appends very often.
 
     Parameters:
-        number: the run's, as `next_token` returned it.
-        end: where the chain ends after the lines.
+        number: the run's number, as `next_token` returned it.
+        end: the head of the chain after the lines.
+
+    Returns:
+        Whether the lines were added. If not, nothing was changed, and `checked_end` shows why.
     """
     place = (number << PLACE_BITS) + expect.seq
-    was = number, token, expect.seq, expect.sha256, place, last, (number + 1) << PLACE_BITS
-    if db.execute(_MOVE, (end.seq, end.sha256, *was)).rowcount != 1:
+    conditions = number, token, expect.seq, expect.sha256, place, last, (number + 1) << PLACE_BITS
+    if db.execute(_MOVE_HEAD, (end.seq, end.sha256, *conditions)).rowcount != 1:
         return False
     for line in lines:
         place += 1
-        db.execute(_INSERT, (place, line))
+        db.execute(_INSERT_RECORD, (place, line))
     return True
 
 
 def lines_after(db: Connection, run: RunId, after: int, limit: int) -> list[tuple[int, bytes]]:
-    """Return the next lines with their seq."""
-    number = _number(db, run)
-    begin = number << PLACE_BITS
+    """Return at most `limit` lines after seq `after`, each with its seq."""
+    number = _run_number(db, run)
+    first_place = number << PLACE_BITS
     sql = "SELECT place - ?, line FROM records WHERE place > ? AND place < ? ORDER BY place LIMIT ?"
-    return _all(db, sql, begin, begin + after, (number + 1) << PLACE_BITS, limit)
+    return _fetch_all(db, sql, first_place, first_place + after, (number + 1) << PLACE_BITS, limit)
 
 
 def line_at(db: Connection, run: RunId, seq: int) -> bytes | None:
     """Return one line, None if it does not exist."""
-    place = (_number(db, run) << PLACE_BITS) + seq
-    rows = _all(db, "SELECT line FROM records WHERE place = ?", place)
+    place = (_run_number(db, run) << PLACE_BITS) + seq
+    rows = _fetch_all(db, "SELECT line FROM records WHERE place = ?", place)
     return bytes(rows[0][0]) if rows else None
 
 
 def next_token(db: Connection, run: RunId, owner: str) -> tuple[int, int]:
-    """Raise the run's token; return the run's number and the token.
+    """Increment the run's lease token and set its owner; return the run's number and the token.
 
     Raises:
         JournalError: there is no such run.
     """
     sql = "UPDATE runs SET token = token + 1, owner = ? WHERE run = ? RETURNING number, token"
-    number, token = _one(db, run, sql, owner, run)
+    number, token = _fetch_run_row(db, run, sql, owner, run)
     return int(number), int(token)
 
 
@@ -241,7 +249,7 @@ def newest_token(db: Connection, run: RunId) -> int:
     Raises:
         JournalError: there is no such run.
     """
-    return int(_one(db, run, "SELECT token FROM runs WHERE run = ?", run)[0])
+    return int(_fetch_run_row(db, run, "SELECT token FROM runs WHERE run = ?", run)[0])
 
 
 def set_status(db: Connection, run: RunId, status: str, wake_at_ms: int | None) -> None:
@@ -252,7 +260,7 @@ def set_status(db: Connection, run: RunId, status: str, wake_at_ms: int | None) 
 
 
 def put_signal(db: Connection, signal: Signal) -> None:
-    """Add a signal unless its id is there."""
+    """Add a signal to its run's inbox, unless the inbox has a signal with that id."""
     db.execute(
         "INSERT INTO signals (run, id, kind, actor, body, at_ms) VALUES (?, ?, ?, ?, ?, ?)"
         " ON CONFLICT (run, id) DO NOTHING",
@@ -271,30 +279,30 @@ def signals_of(db: Connection, run: RunId) -> list[Signal]:
     """Return the inbox of a run in order of arrival."""
     sql = "SELECT id, kind, actor, body, at_ms FROM signals WHERE run = ? ORDER BY arrival"
     return [
-        Signal(id_, run, kind, actor, _signal_body(run, id_, body), at_ms)
-        for id_, kind, actor, body, at_ms in _all(db, sql, run)
+        Signal(signal_id, run, kind, actor, _parse_signal_body(run, signal_id, body), at_ms)
+        for signal_id, kind, actor, body, at_ms in _fetch_all(db, sql, run)
     ]
 
 
-def _signal_body(run: RunId, id_: str, body: bytes) -> dict[str, Any]:
+def _parse_signal_body(run: RunId, signal_id: str, body: bytes) -> dict[str, Any]:
     try:
         return parse_canonical(body)
     except ValueError as error:
         raise JournalDamaged(
-            f"run {run}: signal {id_!r} in the inbox: {error}; nothing was changed"
+            f"run {run}: signal {signal_id!r} in the inbox: {error}; nothing was changed"
         ) from error
 
 
 def delete_signals(db: Connection, run: RunId, ids: Sequence[str]) -> None:
     """Remove signals from the inbox of a run."""
-    for id_ in ids:
-        db.execute("DELETE FROM signals WHERE run = ? AND id = ?", (run, id_))
+    for signal_id in ids:
+        db.execute("DELETE FROM signals WHERE run = ? AND id = ?", (run, signal_id))
 
 
 def other_claims(db: Connection, target: str, root: str) -> list[RunId]:
-    """Return the other runs, not related to `root`, that have reserved a target."""
+    """Return the runs that have reserved a target, except `root` and its children."""
     sql = "SELECT run FROM claims WHERE target = ? AND root <> ? ORDER BY run"
-    return [RunId(run) for (run,) in _all(db, sql, target, root)]
+    return [RunId(run) for (run,) in _fetch_all(db, sql, target, root)]
 
 
 def add_claim(db: Connection, target: str, run: RunId) -> None:
@@ -317,13 +325,13 @@ def delete_claims(db: Connection, run: RunId, only: Iterable[str] | None = None)
 
 
 def put_document(db: Connection, run: RunId, name: str, doc: JsonObject) -> None:
-    """Add a document, once.
+    """Add a document, unless the same document exists.
 
     Raises:
-        JournalError: another document has that name.
+        JournalError: a different document has that name.
     """
     content = canonical(doc)
-    rows = _all(db, "SELECT doc FROM documents WHERE run = ? AND name = ?", run, name)
+    rows = _fetch_all(db, "SELECT doc FROM documents WHERE run = ? AND name = ?", run, name)
     if rows and rows[0][0] != content:
         raise errors.other_document(run, name)
     if not rows:
@@ -333,13 +341,13 @@ def put_document(db: Connection, run: RunId, name: str, doc: JsonObject) -> None
 
 
 def document(db: Connection, run: RunId, name: str) -> dict[str, Any]:
-    """Return a document.
+    """Return a document of a run.
 
     Raises:
-        JournalDamaged: absent, or not what was written.
+        JournalDamaged: the document is missing, or its content has changed.
     """
     sql = "SELECT doc, sha256 FROM documents WHERE run = ? AND name = ?"
-    rows = _all(db, sql, run, name)
+    rows = _fetch_all(db, sql, run, name)
     if not rows:
         raise errors.no_document(run, name, "is not here")
     content, sha256 = rows[0]
@@ -351,19 +359,20 @@ def document(db: Connection, run: RunId, name: str) -> dict[str, Any]:
 def document_names(db: Connection, run: RunId) -> list[str]:
     """Return the names of a run's documents in order."""
     sql = "SELECT name FROM documents WHERE run = ? ORDER BY name"
-    return [name for (name,) in _all(db, sql, run)]
+    return [name for (name,) in _fetch_all(db, sql, run)]
 
 
-def _number(db: Connection, run: RunId) -> int:
-    return int(_one(db, run, "SELECT number FROM runs WHERE run = ?", run)[0])
+def _run_number(db: Connection, run: RunId) -> int:
+    return int(_fetch_run_row(db, run, "SELECT number FROM runs WHERE run = ?", run)[0])
 
 
-def _one(db: Connection, run: RunId, sql: str, *values: object) -> Any:
-    rows = _all(db, sql, *values)
+def _fetch_run_row(db: Connection, run: RunId, sql: str, *values: object) -> Any:
+    """Return the first row of a query about a run; raise `JournalError` if there is no such run."""
+    rows = _fetch_all(db, sql, *values)
     if not rows:
         raise errors.no_run(run)
     return rows[0]
 
 
-def _all(db: Connection, sql: str, *values: object) -> list[Any]:
+def _fetch_all(db: Connection, sql: str, *values: object) -> list[Any]:
     return db.execute(sql, values).fetchall()

@@ -31,7 +31,7 @@ class Problem:
     """A reason not to rely on a journal.
 
     Attributes:
-        place: the run or file it is about.
+        place: the run or file that has the problem.
     """
 
     place: str
@@ -41,14 +41,14 @@ class Problem:
         return f"{self.place}: {self.reason}"
 
 
-class Follower(Protocol):
-    """Reads chains while they are checked, so that no line is read twice.
+class ChainFollower(Protocol):
+    """A receiver of the records that are being checked, so that no line is read twice.
 
     Chains come in order of run ids, a parent before its children.
     """
 
     def take(self, record: Record) -> None:
-        """Read a record that follows from those before it."""
+        """Receive a record that follows from the records before it."""
         ...
 
     def broken(self, run: RunId) -> None:
@@ -58,7 +58,12 @@ class Follower(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Pin:
-    """The head of a chain as another source names it."""
+    """A record that a chain must contain, according to another source.
+
+    Attributes:
+        source: the record, manifest or store that names it, for messages.
+        is_end: whether the chain must end with that record.
+    """
 
     head: Head
     source: str
@@ -66,28 +71,28 @@ class _Pin:
 
 
 def verify_run(store: JournalStore, run: RunId) -> list[Problem]:
-    """Check a run and its children in a store; an empty list means that all is well."""
+    """Check a run and its children in a store, and return the problems, if there are any."""
     rows = list(store.runs(run))
     if not any(row.run == run for row in rows):
         return [Problem(run, "there is no such run in this store")]
     pins = {row.run: [_Pin(row.head, "the store", is_end=False)] for row in rows}
     chains: dict[RunId, Lines] = {row.run: partial(store.lines, row.run) for row in rows}
-    return _verify(chains, pins)
+    return _verify_all(chains, pins)
 
 
-def verify_folder(path: Path, follower: Follower | None = None) -> list[Problem]:
+def verify_folder(path: Path, follower: ChainFollower | None = None) -> list[Problem]:
     """Check exported journals, `<path>/journals/*.jsonl` or `<path>/*.jsonl`.
 
     A `manifest.json` of an export next to them is compared with them.
     """
     journals = path / "journals" if (path / "journals").is_dir() else path
     try:
-        found = sorted(journals.iterdir())
+        files = sorted(journals.iterdir())
     except OSError as error:
         return [Problem(str(path), f"cannot be read: {error.strerror or error}")]
     chains: dict[RunId, Lines] = {}
     problems: list[Problem] = []
-    for file in found:
+    for file in files:
         if is_litter(file) or (journals == path and file.name == manifest.FILE_NAME):
             continue
         if run := _run_of_file(file):
@@ -101,22 +106,22 @@ def verify_folder(path: Path, follower: Follower | None = None) -> list[Problem]
     except ValueError as error:
         problems.append(Problem(manifest.FILE_NAME, str(error)))
         pins = {}
-    return problems + _verify(chains, pins, follower)
+    return problems + _verify_all(chains, pins, follower)
 
 
 def verify_chains(chains: Mapping[RunId, Lines], ends: Mapping[RunId, Head]) -> list[Problem]:
-    """Check chains that must end exactly where `ends` says."""
+    """Check chains that must end exactly at the heads in `ends`, and return the problems."""
     pins = {run: [_Pin(head, "the manifest", is_end=True)] for run, head in ends.items()}
-    return _verify(chains, pins)
+    return _verify_all(chains, pins)
 
 
-def _verify(
+def _verify_all(
     chains: Mapping[RunId, Lines],
     pins: dict[RunId, list[_Pin]],
-    follower: Follower | None = None,
+    follower: ChainFollower | None = None,
 ) -> list[Problem]:
     problems: list[Problem] = []
-    # In order of ids a parent comes before its children, which its records pin.
+    # In the order of ids, a parent comes before the children that its records pin.
     for run in sorted(chains):
         problems += _verify_chain(run, chains[run], pins, follower)
     for run in sorted(pins.keys() - chains.keys()):
@@ -126,19 +131,20 @@ def _verify(
 
 
 def _verify_chain(
-    run: RunId, lines: Lines, pins: dict[RunId, list[_Pin]], follower: Follower | None
+    run: RunId, lines: Lines, pins: dict[RunId, list[_Pin]], follower: ChainFollower | None
 ) -> list[Problem]:
+    """Check one chain against its pins, and add the pins that its records contain to `pins`."""
     problems: list[Problem] = []
-    by_seq: dict[int, list[_Pin]] = {}
+    unreached_pins: dict[int, list[_Pin]] = {}
     for pin in pins.get(run, []):
-        by_seq.setdefault(pin.head.seq, []).append(pin)
-    last = -1
+        unreached_pins.setdefault(pin.head.seq, []).append(pin)
+    last_seq = -1
     try:
         for record in codec.records_of(lines(), run):
-            last = record.seq
-            if last in by_seq:
-                problems += _missed(record, by_seq.pop(last))
-            if record.type in _PINNING:
+            last_seq = record.seq
+            if last_seq in unreached_pins:
+                problems += _check_pins(record, unreached_pins.pop(last_seq))
+            if record.type in _PINNING_TYPES:
                 problems += _collect_pins(record, pins)
             if follower is not None:
                 follower.take(record)
@@ -146,33 +152,32 @@ def _verify_chain(
         if follower is not None:
             follower.broken(run)
         return [*problems, Problem(run, error.message)]
-    problems += [
-        Problem(
-            run,
-            f"ends at record {last}, but {pin.source} names record {seq}: its last records are"
-            " missing",
-        )
-        for seq in sorted(by_seq)
-        for pin in by_seq[seq]
-    ]
-    problems += [
-        Problem(run, f"continues to record {last}, but {pin.source} says that it ends at {seq}")
-        for pin in pins.get(run, [])
-        if pin.is_end and (seq := pin.head.seq) < last
-    ]
-    if last >= 0:
+    for seq in sorted(unreached_pins):
+        for pin in unreached_pins[seq]:
+            reason = (
+                f"ends at record {last_seq}, but {pin.source} names record {seq}: its last records"
+                " are missing"
+            )
+            problems.append(Problem(run, reason))
+    for pin in pins.get(run, []):
+        seq = pin.head.seq
+        if pin.is_end and seq < last_seq:
+            reason = f"continues to record {last_seq}, but {pin.source} says that it ends at {seq}"
+            problems.append(Problem(run, reason))
+    if last_seq >= 0:
         return problems
     if follower is not None:
         follower.broken(run)
     return [*problems, Problem(run, "there is no record at all")]
 
 
-_PINNING: Final = frozenset(
+_PINNING_TYPES: Final = frozenset(
     {RecordType.CHILD_STARTED, RecordType.CHILD_FINISHED, RecordType.RUN_IMPORTED}
 )
 
 
-def _missed(record: Record, pins: Sequence[_Pin]) -> list[Problem]:
+def _check_pins(record: Record, pins: Sequence[_Pin]) -> list[Problem]:
+    """Return a problem for each pin that has another hash than the record."""
     return [
         Problem(record.run, f"record {record.seq} is not the one that {pin.source} names")
         for pin in pins
@@ -180,9 +185,12 @@ def _missed(record: Record, pins: Sequence[_Pin]) -> list[Problem]:
     ]
 
 
-# The hash in `child.finished` must be the end of the child's chain, unless a later `child.started`
-# began the child again. The hashes in `run.imported` must be on the chains that they name.
 def _collect_pins(record: Record, pins: dict[RunId, list[_Pin]]) -> list[Problem]:
+    """Add the heads that a record names to `pins`, and return a problem for each invalid head.
+
+    The hash in `child.finished` must be the end of the child's chain, unless a later
+    `child.started` began the child again. The hashes in `run.imported` must be on their chains.
+    """
     source = f"record {record.seq} of {record.run}"
     match record.type:
         case RecordType.CHILD_STARTED:
@@ -191,44 +199,59 @@ def _collect_pins(record: Record, pins: dict[RunId, list[_Pin]]) -> list[Problem
                 pins[child] = [replace(pin, is_end=False) for pin in pins[child]]
             return []
         case RecordType.CHILD_FINISHED:
-            return _pin(record.body, source, f"{record.run}/", pins, is_end=True)
+            return _add_pin(record.body, source, f"{record.run}/", pins, is_end=True)
         case RecordType.RUN_IMPORTED:
             heads = record.body.get("chains")
-            return [
-                problem
-                for head in (heads if isinstance(heads, list) else [])
-                for problem in _pin(head, source, record.run, pins, is_end=False)
-                if not (isinstance(head, dict) and head.get("run") == record.run)
-            ]
+            if not isinstance(heads, list):
+                return []
+            problems = []
+            for head in heads:
+                head_problems = _add_pin(head, source, record.run, pins, is_end=False)
+                is_own_head = isinstance(head, dict) and head.get("run") == record.run
+                if not is_own_head:
+                    problems += head_problems
+            return problems
         case _:
             return []
 
 
-def _pin(
-    body: object, source: str, beginning: str, pins: dict[RunId, list[_Pin]], *, is_end: bool
+def _add_pin(
+    body: object, source: str, run_prefix: str, pins: dict[RunId, list[_Pin]], *, is_end: bool
 ) -> list[Problem]:
+    """Add the head in `body` to `pins`, or return a problem if it is invalid.
+
+    The head's run id must start with `run_prefix`. A new end of a chain supersedes earlier ends,
+    which then only have to be on the chain.
+    """
     doc: Mapping[str, Any] = body if isinstance(body, Mapping) else {}
-    run, seq, sha256 = doc.get("run"), doc.get("seq"), doc.get("sha256")
+    run = doc.get("run")
+    seq = doc.get("seq")
+    sha256 = doc.get("sha256")
     if not isinstance(run, str) or type(seq) is not int or not isinstance(sha256, str):
         return [Problem(source, "does not name a run, a seq and a SHA-256")]
-    if not run.startswith(beginning):
+    if not run.startswith(run_prefix):
         return [Problem(source, f"names {run!r}, which is not its child")]
     pin = _Pin(Head(seq, sha256), source, is_end)
-    earlier = [replace(old, is_end=old.is_end and not is_end) for old in pins.get(RunId(run), [])]
-    pins[RunId(run)] = [*earlier, pin]
+    earlier_pins = [
+        replace(earlier_pin, is_end=earlier_pin.is_end and not is_end)
+        for earlier_pin in pins.get(RunId(run), [])
+    ]
+    pins[RunId(run)] = [*earlier_pins, pin]
     return []
 
 
 def _pins_of_manifest(path: Path) -> dict[RunId, list[_Pin]]:
-    found = manifest.read_if_export(path)
-    if found is None:
+    run_manifest = manifest.read_if_export(path)
+    if run_manifest is None:
         return {}
     return {
-        journal.run: [_Pin(journal.head, "the manifest", is_end=True)] for journal in found.journals
+        journal.run: [_Pin(journal.head, "the manifest", is_end=True)]
+        for journal in run_manifest.journals
     }
 
 
 def _run_of_file(file: Path) -> RunId | None:
+    """Return the run whose journal a file is, by its name; None for any other file."""
     if not stat.S_ISREG(file.lstat().st_mode) or not file.name.endswith(_SUFFIX):
         return None
     try:

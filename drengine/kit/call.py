@@ -16,12 +16,12 @@ MAX_CALL_FILE_BYTES: Final = 64 << 20
 
 
 class Stage(StrEnum):
-    """How far an unverified person's run is. The kit has no journal that would show it."""
+    """The progress of an unverified person's run. The kit has no journal that would show it."""
 
     RECOVERING = "recovering"
     RECOVERED = "recovered"
-    FOLLOWING_UP = "following-up"  # also after its end
-    WORKING = "working"  # any other run that is open
+    FOLLOWING_UP = "following-up"  # also after the follow-up run has ended
+    WORKING = "working"  # any other unfinished run
     ENDED = "ended"  # without having put an HSM into service
 
 
@@ -31,7 +31,7 @@ class GateCall:
 
     Attributes:
         request: the document that `drengine approval request` writes.
-        people: the names of those whose approval would count now.
+        people: the names of the people whose approval would count now.
     """
 
     request: JsonObject
@@ -63,11 +63,11 @@ class UnverifiedCaller:
     """Someone who signed a call with a key that isn't an operator's.
 
     Attributes:
-        name: the name that they gave themselves.
-        code_digest: that of their request to join; its words are their code.
-        confirmed_by: the admitted people who have passed a gate of the run for this key.
-        confirmed_ms: when the last of them approved.
-        source, target: the HSMs that this gate showed them, in lower case; empty if it showed none.
+        name: the name that the caller chose.
+        code_digest: the digest of the caller's request to join. Its words are the caller's code.
+        confirmed_by: the admitted people who have approved a gate of the run for this key.
+        confirmed_ms: the time of the latest of these approvals.
+        source, target: the HSMs that the gate showed, in lower case; empty if it showed none.
     """
 
     name: str
@@ -81,11 +81,11 @@ class UnverifiedCaller:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What a root run and its child runs need from people.
+    """The decisions and ceremonies that a root run and its child runs need from people.
 
     Attributes:
-        operator, at_ms: who signed it, and when. They are set when a call is read.
-        unverified: None if an operator has signed it.
+        operator, at_ms: who signed the call, and when. They are set when a call is read.
+        unverified: the signer, if that is not an operator; otherwise None.
         stage: a `Stage`, once two people have confirmed an unverified person; otherwise empty.
     """
 
@@ -101,39 +101,55 @@ class Call:
 
     @property
     def needs_code(self) -> bool:
-        """Whether only its sender's spoken code can show who sent it."""
+        """Whether the sender is unverified and unconfirmed, so must read out a code."""
         return self.unverified is not None and not self.unverified.confirmed_by
 
     @property
     def sender(self) -> str:
-        """Who signed it: an operator's name in the kit, or else the key, since a name is free."""
+        """The operator's name, or the key of an unverified caller, who can choose any name."""
         return f"key {self.unverified.keyid}" if self.unverified else self.operator
 
     @property
     def is_open(self) -> bool:
-        """Whether anyone is needed."""
+        """Whether a gate or a ceremony waits for people."""
         return bool(self.gates or self.ceremonies)
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as it is signed."""
-        return {
+        """Return the call as the JSON object that is signed."""
+        gates = [
+            {"request": plain(gate.request), "people": list(gate.people)} for gate in self.gates
+        ]
+        doc: dict[str, Any] = {
             "run": self.run,
             "class": self.run_class,
             "title": self.title,
-            "gates": [
-                {"request": plain(one.request), "people": list(one.people)} for one in self.gates
-            ],
-            "ceremonies": [asdict(one) for one in self.ceremonies],
-            **({"stage": str(self.stage)} if self.stage else {}),
+            "gates": gates,
+            "ceremonies": [asdict(ceremony) for ceremony in self.ceremonies],
         }
+        if self.stage:
+            doc["stage"] = str(self.stage)
+        return doc
 
     @classmethod
     def from_json(cls, doc: Any, operator: str, at_ms: int) -> Call:
-        """Return what `to_json` wrote. Keys of newer versions are ignored."""
-        gates = (GateCall(one["request"], tuple(map(str, one["people"]))) for one in doc["gates"])
-        keys = ("run", "step", "target", "domain", "certificate", "rejected")
-        listed = ({"rejected": "", **one} for one in doc["ceremonies"])
-        ceremonies = (CeremonyCall(*(str(one[key]) for key in keys)) for one in listed)
-        run, run_class, title = (str(doc[key]) for key in ("run", "class", "title"))
-        needs, stage = (tuple(gates), tuple(ceremonies)), str(doc.get("stage", ""))
-        return cls(run, run_class, title, *needs, operator, at_ms, stage=stage)
+        """Read a call that `to_json` wrote. Keys that newer releases add are ignored."""
+        gates = (
+            GateCall(gate["request"], tuple(map(str, gate["people"]))) for gate in doc["gates"]
+        )
+        ceremonies = map(_read_ceremony, doc["ceremonies"])
+        return cls(
+            run=str(doc["run"]),
+            run_class=str(doc["class"]),
+            title=str(doc["title"]),
+            gates=tuple(gates),
+            ceremonies=tuple(ceremonies),
+            operator=operator,
+            at_ms=at_ms,
+            stage=str(doc.get("stage", "")),
+        )
+
+
+def _read_ceremony(doc: Any) -> CeremonyCall:
+    with_defaults = {"rejected": "", **doc}
+    keys = ("run", "step", "target", "domain", "certificate", "rejected")
+    return CeremonyCall(*(str(with_defaults[key]) for key in keys))

@@ -12,17 +12,17 @@ from drengine.model.canonical import canonical, parse_file
 from drengine.text import utf8_bytes
 from drengine.trust.dsse import parse_json, read_envelope
 
-_SCHEMA: Final = "drengine/call/v1"
+_CALL_FILE_SCHEMA: Final = "drengine/call/v1"
 
 
 @dataclass(frozen=True, slots=True)
 class CallFile:
-    """What a carried file says. Nothing of it is verified.
+    """The unverified content of a call's file for offline transfer.
 
     Attributes:
         call: the signed call, as it is stored in the kit.
         kit_id: the kit that the call names.
-        versions: those that the operator's machine knew, by digest.
+        versions: the kit's versions that the operator's machine knew, by digest.
     """
 
     call: bytes
@@ -31,20 +31,23 @@ class CallFile:
 
 
 def pack_call(call: bytes, chain: Chain) -> bytes:
-    """Return a signed call as a file. With the chain, the kit's words are enough to verify it."""
+    """Return a file for offline transfer with a signed call and the kit's versions.
+
+    With these versions, a recipient needs only the kit's words to verify the call.
+    """
     versions = [version.envelope.to_json() for version in chain]
-    return canonical({"schema": _SCHEMA, "call": parse_json(call), "versions": versions})
+    return canonical({"schema": _CALL_FILE_SCHEMA, "call": parse_json(call), "versions": versions})
 
 
 def unpack_call(data: bytes) -> CallFile:
-    """Read what `pack_call` wrote, in any encoding and layout.
+    """Read a file that `pack_call` wrote, even if its encoding or layout has changed.
 
     Raises:
         ValueError: it is another kind of file, or is damaged.
     """
     with untrusted():
         doc = parse_file(utf8_bytes(data).decode())
-        if not isinstance(doc, dict) or doc.get("schema") != _SCHEMA:
+        if not isinstance(doc, dict) or doc.get("schema") != _CALL_FILE_SCHEMA:
             raise ValueError("it is another kind of file")
         envelope = read_envelope(doc["call"], doc["call"]["payloadType"])
         versions = [read_version(canonical(version)) for version in doc["versions"]]

@@ -1,8 +1,9 @@
 """Decide which versions of a kit count, as in the root rotation of The Update Framework.
 
-A chain grows from an *anchor*: what a machine has seen, or the version that words name. A later
-version counts only if owners of the one before it have signed it. An earlier one counts because its
-successor has its digest. Files count by their content, never by their names or where they are from.
+A chain grows from an *anchor*: the versions that this machine has verified before, or the version
+whose words someone typed. A later version counts only if owners of the previous version have signed
+it. An earlier version counts because its successor contains its digest. Only the content of a file
+matters, never its name or its source.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ Each has the kit's id in `kit_id`. The newest one's number is `chain[-1].number`
 """
 
 Skip: TypeAlias = Callable[[str, str], None]
-"""Gets the name of a file that is not used, and the reason."""
+"""A callback that receives the name of a file that is not used, and the reason."""
 
 # No message shows the words that the kit itself has: people would copy them from there.
 ASK_AN_OWNER: Final = (
@@ -39,9 +40,9 @@ class Verified:
     """The result of `verify_chain`.
 
     Attributes:
-        anchor: the newest version that was seen before, or else the one that the words name.
+        anchor: the newest version that was verified before, or else the version with the words.
         unused: name -> why that version doesn't count.
-        forks: the names among them that are validly signed, but on another branch.
+        forks: the names of unused versions that are validly signed, but on another branch.
         outdated: why newer words are needed before the chain is relied on; empty if they aren't.
     """
 
@@ -60,54 +61,75 @@ def verify_chain(
     kit_id: str = "",
     by_earlier_rule: bool = False,
 ) -> Verified:
-    """Return the longest chain through an anchor. At a fork, it ends or keeps the anchor's branch.
+    """Return the longest valid chain through an anchor.
+
+    At a fork, the chain follows the branch of the anchor or the words. Otherwise it ends there.
 
     Parameters:
         versions: name -> unverified version, from any number of sources.
         seen: a chain that was verified before. The result contains all of it.
-        words: the anchor if nothing was seen. Otherwise they only choose a branch after `seen`.
+        words: name the anchor if `seen` is empty. Otherwise they only choose a branch after `seen`.
         kit_id: used only if no version shows the id, because the first two are missing and an
             earlier release signed the others. Without it, that chain's id is empty.
         by_earlier_rule: the version with the words may be half-signed, because this machine has
             already accepted it.
 
     Raises:
-        KitRefused: nothing was seen, and no valid version has these words.
+        KitRefused: `seen` is empty, and no valid version has these words.
     """
     candidates = list(versions.values())
-    named = _named_chain(candidates, words, by_earlier_rule=by_earlier_rule)
-    if not seen and not named:
-        refused = with_words(candidates, words)
-        if refused and (
-            waiting := find_half_signed(_with_earlier(refused, candidates), candidates)
-        ):
-            raise KitRefused(waiting.describe(), hint=SIGN_IT)
-        digests = [version.digest for version in candidates]
-        mistake = compare_words(words, digests, accept_digits=True).describe_mistake()
-        raise KitRefused(
-            "no version of the kit has these words: they are mistyped, or the kit is older, forked"
-            " or foreign",
-            hint=f"{mistake} {ASK_AN_OWNER}".strip(),
-        )
-    chain = (*_with_earlier(seen[0], candidates), *seen[1:]) if seen else named
+    chain_for_words = _chain_for_words(candidates, words, by_earlier_rule=by_earlier_rule)
+    if seen:
+        chain = (*_with_predecessors(seen[0], candidates), *seen[1:])
+    elif chain_for_words:
+        chain = chain_for_words
+    else:
+        raise _no_anchor_error(candidates, words)
     chain = _with_all_signatures(chain, candidates)
-    anchor, chosen = chain[-1], {version.digest for version in named}
-    while len(successors := _successors(chain, candidates, chosen)) == 1:
-        chain = (*chain, *successors)
-    kit_id = _id_of(chain) or kit_id
+    anchor = chain[-1]
+
+    chosen_digests = {version.digest for version in chain_for_words}
+    successors = _successors(chain, candidates, chosen_digests)
+    while len(successors) == 1:
+        chain = (*chain, successors[0])
+        successors = _successors(chain, candidates, chosen_digests)
+    ends_at_fork = bool(successors)
+
+    kit_id = _kit_id_of(chain) or kit_id
     chain = tuple(replace(version, kit_id=kit_id) for version in chain)
 
     outdated = "" if seen else why_outdated(since(chain, anchor))
-    if successors and not outdated:
+    if ends_at_fork and not outdated:
         outdated = _why_fork_matters(chain[-1], candidates)
-    unused, forks = _unused(chain, versions)
+    unused, forks = _explain_unused(chain, versions)
     return Verified(chain, anchor, unused, forks, outdated)
 
 
+def _no_anchor_error(candidates: Collection[Version], words: str) -> KitRefused:
+    """Return the error for words that name no valid version."""
+    if refused_version := with_words(candidates, words):
+        half_signed = find_half_signed(_with_predecessors(refused_version, candidates), candidates)
+        if half_signed:
+            return KitRefused(half_signed.describe(), hint=SIGN_IT)
+    digests = [version.digest for version in candidates]
+    mistake = compare_words(words, digests, accept_digits=True).describe_mistake()
+    return KitRefused(
+        "no version of the kit has these words: they are mistyped, or the kit is older, forked"
+        " or foreign",
+        hint=f"{mistake} {ASK_AN_OWNER}".strip(),
+    )
+
+
 def signatures_needed(before: Content, after: Content, *, protects_runbooks: bool = True) -> int:
-    """Return how many owners must sign a change."""
+    """Return how many owners must sign a change.
+
+    A change of people needs two owners, unless the kit has fewer. With `protects_runbooks`, so does
+    a change of runbooks. Any other change needs one owner.
+    """
     is_protected = needs_two(before, after) if protects_runbooks else after.people != before.people
-    return min(2, len(before.people.with_role(OWNER))) if is_protected else 1
+    if not is_protected:
+        return 1
+    return min(2, len(before.people.with_role(OWNER)))
 
 
 def needs_two(before: Content, after: Content) -> bool:
@@ -118,17 +140,23 @@ def needs_two(before: Content, after: Content) -> bool:
 
 
 def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = False) -> str:
-    """Return why a version doesn't continue a chain, or can't be the first; empty if it does."""
+    """Return why a version can't continue a chain, or start an empty chain; empty if it can.
+
+    Parameters:
+        by_earlier_rule: judge as an earlier release does, which lets one owner change runbooks.
+            The version's own `protects_runbooks` still applies.
+    """
     expected = (chain[-1].number + 1, chain[-1].digest) if chain else (1, "")
     if (version.number, version.previous) != expected:
         return _NOT_OF_THIS_KIT
-    if version.kit_id and _id_of(chain) not in ("", version.kit_id):
+    if version.kit_id and _kit_id_of(chain) not in ("", version.kit_id):
         return "it has the id of another kit"
     before = chain[-1].content if chain else version.content
-    # An owner can't end the rule by leaving it out, or by signing with an earlier release.
+    # Once a version protects runbooks, an owner can't end that protection by leaving the flag out,
+    # or by signing with an earlier release.
     links = (version,) if by_earlier_rule else (*chain, version)
-    has_rule = any(link.protects_runbooks for link in links)
-    needed = signatures_needed(before, version.content, protects_runbooks=has_rule)
+    protects_runbooks = any(link.protects_runbooks for link in links)
+    needed = signatures_needed(before, version.content, protects_runbooks=protects_runbooks)
     signers = version.signed_by(before.people)
     if len(signers) < needed:
         return f"it needs the signature of {counted(needed, 'owner')}, and has {len(signers)}"
@@ -138,7 +166,8 @@ def why_not_after(chain: Chain, version: Version, *, by_earlier_rule: bool = Fal
 def find_half_signed(chain: Chain, candidates: Collection[Version]) -> HalfSigned | None:
     """Return the first version in or after a chain that waits for a second signature.
 
-    It is valid for an earlier release, which lets one owner change runbooks.
+    Such a version is valid for an earlier release, which lets one owner change runbooks. The result
+    is None if no version waits.
     """
     while successors := [
         version for version in candidates if not why_not_after(chain, version, by_earlier_rule=True)
@@ -155,7 +184,7 @@ def find_half_signed(chain: Chain, candidates: Collection[Version]) -> HalfSigne
 
 
 def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, Version]:
-    """Return the versions in files by file name, unverified."""
+    """Return the unverified versions by file name, and report unreadable files to `skip`."""
     versions = {}
     for name, data in files:
         try:
@@ -166,7 +195,7 @@ def read_versions(files: Iterable[tuple[str, bytes]], skip: Skip) -> dict[str, V
 
 
 def with_words(versions: Iterable[Version], words: str) -> Version | None:
-    """Return the version whose words someone typed."""
+    """Return the version whose words someone typed, or None if no version has them."""
     if not words:
         return None
     by_digest = {version.digest: version for version in reversed(list(versions))}
@@ -174,82 +203,97 @@ def with_words(versions: Iterable[Version], words: str) -> Version | None:
 
 
 def why_words_outdated(chain: Chain, words: str) -> str:
-    """Return why an empty machine would need newer words than these; empty if it wouldn't."""
-    named = with_words(chain, words)
-    return why_outdated(since(chain, named)) if named else "their version no longer exists"
+    """Return why a machine that has never seen the kit needs newer words; empty if it doesn't."""
+    version = with_words(chain, words)
+    return why_outdated(since(chain, version)) if version else "their version no longer exists"
 
 
 def since(chain: Chain, first: Version) -> Chain:
-    """Return the part of a chain that starts with one of its versions."""
+    """Return the part of a chain from the version `first` on."""
     return tuple(version for version in chain if version.number >= first.number)
 
 
-def _id_of(chain: Chain) -> str:
+def _kit_id_of(chain: Chain) -> str:
     return next((version.kit_id for version in chain if version.kit_id), "")
 
 
-def _named_chain(candidates: Collection[Version], words: str, *, by_earlier_rule: bool) -> Chain:
-    """Return the chain that ends with the version that has these words; empty if there is none."""
-    named = with_words(candidates, words)
-    if named is None:
+def _chain_for_words(
+    candidates: Collection[Version], words: str, *, by_earlier_rule: bool
+) -> Chain:
+    """Return the chain that ends with the version that has these words.
+
+    The chain is empty if no version has the words, or if that version is invalid.
+    """
+    named_version = with_words(candidates, words)
+    if named_version is None:
         return ()
     # Words prove a version by themselves. Its signatures are still checked where that is possible.
-    chain = _with_all_signatures(_with_earlier(named, candidates), candidates)
-    if named.number == 1 or any(version.digest == named.previous for version in candidates):
-        return (
-            () if why_not_after(chain[:-1], chain[-1], by_earlier_rule=by_earlier_rule) else chain
-        )
-    return () if named.content.people.problem() else chain
+    chain = _with_all_signatures(_with_predecessors(named_version, candidates), candidates)
+    has_predecessor = any(version.digest == named_version.previous for version in candidates)
+    if named_version.number == 1 or has_predecessor:
+        problem = why_not_after(chain[:-1], chain[-1], by_earlier_rule=by_earlier_rule)
+    else:
+        problem = named_version.content.people.problem()
+    return () if problem else chain
 
 
-def _with_earlier(last: Version, candidates: Collection[Version]) -> Chain:
-    """Return a version after as many of its predecessors as there are without a gap."""
+def _with_predecessors(last: Version, candidates: Collection[Version]) -> Chain:
+    """Return the chain that ends with `last` and goes back as far as it can without a gap."""
     chain: Chain = ()
     while True:
         predecessor = tuple(other for other in candidates if other.digest == last.previous)[:1]
         # A digest doesn't cover the signatures, so one copy of a version may lack them.
         copies = [last, *(other for other in candidates if other.digest == last.digest)]
         # A half-signed version is no gap: the digest in its successor proves it.
-        valid = (
+        valid_copies = (
             copy for copy in copies if not why_not_after(predecessor, copy, by_earlier_rule=True)
         )
-        signed = next(valid, None)
-        chain = (signed or last, *chain)
-        if signed is None or not predecessor:
+        valid_copy = next(valid_copies, None)
+        chain = (valid_copy or last, *chain)
+        if valid_copy is None or not predecessor:
             return chain
         last = predecessor[0]
 
 
 def _with_all_signatures(chain: Chain, candidates: Collection[Version]) -> Chain:
-    """Return a chain in which a copy with enough signatures replaces each version without them."""
+    """Replace each version that lacks signatures with a sufficiently signed copy, if one exists."""
     links = list(chain)
     for index, link in enumerate(chain):
         copies = [copy for copy in candidates if copy.digest == link.digest and copy != link]
         if copies and why_not_after(chain[:index], link):
-            valid = (copy for copy in copies if not why_not_after(chain[:index], copy))
-            links[index] = next(valid, link)
+            valid_copies = (copy for copy in copies if not why_not_after(chain[:index], copy))
+            links[index] = next(valid_copies, link)
     return tuple(links)
 
 
-def _successors(chain: Chain, candidates: Collection[Version], chosen: set[str]) -> list[Version]:
-    """Return the different valid versions after a chain; only the chosen one, if there is one."""
+def _successors(
+    chain: Chain, candidates: Collection[Version], chosen_digests: set[str]
+) -> list[Version]:
+    """Return the distinct versions that validly continue a chain. Several of them are a fork.
+
+    If a successor's digest is in `chosen_digests`, the other successors are left out.
+    """
     valid = {version.digest: version for version in candidates if not why_not_after(chain, version)}
-    return [valid[digest] for digest in chosen.intersection(valid) or valid]
+    return [valid[digest] for digest in chosen_digests.intersection(valid) or valid]
 
 
 def _why_fork_matters(last: Version, candidates: Collection[Version]) -> str:
-    """Return why a chain can't simply end at a fork: that would let a fork undo a removal."""
-    later = (version for version in candidates if version.number > last.number)
-    if any(why_outdated((last, version)) for version in later):
+    """Return why a chain that ends at a fork needs newer words; empty if it doesn't.
+
+    Ignoring the branches would let a fork undo the removal of a person or key.
+    """
+    later_versions = (version for version in candidates if version.number > last.number)
+    if any(why_outdated((last, version)) for version in later_versions):
         return f"the kit is forked after version {last.number}, and its branches differ in people"
     return ""
 
 
-def _unused(
+def _explain_unused(
     chain: Chain, versions: Mapping[str, Version]
 ) -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return why each version outside a chain doesn't count, and which of them are forks."""
-    unused, forks = {}, []
+    """Return why each version outside a chain doesn't count, by name, and the names of forks."""
+    unused = {}
+    forks = []
     links = {version.number: version for version in chain}
     for name, version in versions.items():
         link = links.get(version.number)

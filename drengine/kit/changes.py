@@ -13,18 +13,26 @@ from drengine.trust.approvers import TrustedKey
 
 
 def describe_changes(before: Content, after: Content) -> list[str]:
-    """Return one line for each subject that gains something (+), and each that loses something."""
-    old, new = list(_facts(before)), list(_facts(after))
-    lines: dict[tuple[str, str], list[str]] = {}
-    for sign, facts, others in (("-", old, set(new)), ("+", new, set(old))):
+    """Describe every difference between two versions, for the owner who is asked to sign.
+
+    Each subject gets one line for what it loses (-) and one for what it gains (+).
+    """
+    old_facts = list(_facts(before))
+    new_facts = list(_facts(after))
+    changes: dict[tuple[str, str], list[str]] = {}
+    comparisons = (("-", old_facts, set(new_facts)), ("+", new_facts, set(old_facts)))
+    for sign, facts, other_facts in comparisons:
         for subject, fact in facts:
-            if (subject, fact) not in others:
-                lines.setdefault((subject, sign), []).append(" ".join(fact.split()))
-    ordered = sorted(lines.items(), key=lambda item: item[0][0])
-    return [f"{sign} {subject}: {', '.join(facts)}" for (subject, sign), facts in ordered]
+            if (subject, fact) not in other_facts:
+                changes.setdefault((subject, sign), []).append(" ".join(fact.split()))
+    by_subject = sorted(changes, key=lambda subject_and_sign: subject_and_sign[0])
+    return [
+        f"{sign} {subject}: {', '.join(changes[subject, sign])}" for subject, sign in by_subject
+    ]
 
 
 def _facts(content: Content) -> Iterator[tuple[str, str]]:
+    """Yield everything that a version states, as pairs of a subject and a fact about it."""
     yield from _people_facts(content.people)
     for name, value in content.config.signed_part().items():
         yield f"setting {name}", json.dumps(value, ensure_ascii=False, sort_keys=True)
@@ -36,22 +44,25 @@ def _facts(content: Content) -> Iterator[tuple[str, str]]:
         yield "the estate", "is in a lab"
     for name, text in content.runbooks.items():
         yield f"runbook {name}", _checksum(text)
-    for one in content.known:
-        yield "known to the owners", one
+    for identifier in content.known:
+        yield "known to the owners", identifier
 
 
 def _people_facts(people: People) -> Iterator[tuple[str, str]]:
-    for one in people.register.people:
-        yield from ((one.name, f"role {role}") for role in one.roles)
-        yield from _keys(one.name, one.keys)
-        yield from ((one.name, f"account {account}") for account in one.accounts)
-        if one.simulated:
-            yield one.name, "is simulated"
-    for entry in custodians(people).values():
-        yield entry.name, f"custodian of {entry.x5t_256[:8]} (signs as {entry.key.hex()[:24]})"
+    for person in people.register.people:
+        yield from ((person.name, f"role {role}") for role in person.roles)
+        yield from _key_facts(person.name, person.keys)
+        yield from ((person.name, f"account {account}") for account in person.accounts)
+        if person.simulated:
+            yield person.name, "is simulated"
+    for enrolment in custodians(people).values():
+        yield (
+            enrolment.name,
+            f"custodian of {enrolment.x5t_256[:8]} (signs as {enrolment.key.hex()[:24]})",
+        )
     yield from ((name, f"contact {text}") for name, text in people.contacts.items())
-    yield from _keys("sealing evidence", people.sealers)
-    yield from _keys("the daily job", people.job_keys)
+    yield from _key_facts("sealing evidence", people.sealers)
+    yield from _key_facts("the daily job", people.job_keys)
     yield from (("pages for passkeys", address) for address in people.register.addresses)
     if people.tsa:
         yield "time-stamp authorities", _checksum(people.tsa)
@@ -59,14 +70,18 @@ def _people_facts(people: People) -> Iterator[tuple[str, str]]:
         yield "the custodians' register", _checksum(people.custodians)
 
 
-def _keys(subject: str, keys: Iterable[TrustedKey]) -> Iterator[tuple[str, str]]:
+def _key_facts(subject: str, keys: Iterable[TrustedKey]) -> Iterator[tuple[str, str]]:
     for key in keys:
         name = f"key {key.keyid[:24]}"
         yield subject, name
-        ends = {"starts": key.not_before_ms, "ends": key.not_after_ms, "is revoked": key.revoked_ms}
-        for what, at_ms in ends.items():
+        limits = {
+            "starts": key.not_before_ms,
+            "ends": key.not_after_ms,
+            "is revoked": key.revoked_ms,
+        }
+        for event, at_ms in limits.items():
             if at_ms is not None:
-                yield subject, f"{name} {what} at {utc_seconds(at_ms)}"
+                yield subject, f"{name} {event} at {utc_seconds(at_ms)}"
 
 
 def _checksum(value: str | Mapping[str, str]) -> str:

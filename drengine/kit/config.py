@@ -22,26 +22,26 @@ SIGNED_ONLY: Final = ("hsm", "standby", "consumers", "runbooks", "ceremony", "co
 OFFLINE: Final = "offline"
 CONNECTED: Final = "connected"
 
-_LOCATES_KIT: Final = ("kit", "fingerprint")
-_REQUIRED: Final = (*_LOCATES_KIT, "hsm", "container_url")
+_KIT_LOCATION_KEYS: Final = ("kit", "fingerprint")
+_REQUIRED_KEYS: Final = (*_KIT_LOCATION_KEYS, "hsm", "container_url")
 _HINT: Final = "Correct that line; 'drengine explain kit' lists the keys."
 _SECRET_HINT: Final = (
     "Remove it, and replace the secret if the file was shared. Refer to a secret as env:NAME or"  # noqa: S105 - advice
     " file:PATH."
 )
 _NUMBERED_ESCAPES: Final = {r"\t": r"\u0009", r"\n": r"\u000a", r"\r": r"\u000d"}
-_FREE_TEXT: Final = ("kit", "runbooks", "notify", "heartbeat", "contacts", "storage_sas")
-_PLAIN: Final = re.compile(r"(?!(?:true|false|null)$)[A-Za-z/](?:[\w./() -]|:(?! ))*\w")
+_FREE_TEXT_KEYS: Final = ("kit", "runbooks", "notify", "heartbeat", "contacts", "storage_sas")
+_PLAIN_SCALAR: Final = re.compile(r"(?!(?:true|false|null)$)[A-Za-z/](?:[\w./() -]|:(?! ))*\w")
 
 
 @dataclass(frozen=True, slots=True)
-class _Named:
-    """A mapping whose keys the user chooses."""
+class _AnyKeys:
+    """The shape of a mapping whose keys the user chooses; `values` is the shape of its values."""
 
     values: object
 
 
-def _key(shape: object, comment: str) -> dict[str, object]:
+def _key_metadata(shape: object, comment: str) -> dict[str, object]:
     return {"shape": shape, "comment": comment}
 
 
@@ -50,42 +50,50 @@ class Config:
     """The content of `drengine.yaml`. Durations and paths are kept as they were written."""
 
     kit: str = field(
-        default="", metadata=_key(InputType.STRING, "The kit: a blob container or a shared folder")
+        default="",
+        metadata=_key_metadata(InputType.STRING, "The kit: a blob container or a shared folder"),
     )
     fingerprint: str = field(
         default="",
-        metadata=_key(
+        metadata=_key_metadata(
             InputType.STRING, "The words of the kit's newest version; updated automatically"
         ),
     )
-    hsm: str = field(default="", metadata=_key(InputType.RESOURCE_ID, "The protected Managed HSM"))
+    hsm: str = field(
+        default="", metadata=_key_metadata(InputType.RESOURCE_ID, "The protected Managed HSM")
+    )
     container_url: str = field(
-        default="", metadata=_key(InputType.URL, "The blob container of its backups")
+        default="", metadata=_key_metadata(InputType.URL, "The blob container of its backups")
     )
     storage_identity: str = field(
-        default="", metadata=_key(InputType.RESOURCE_ID, "The identity that writes the backups")
+        default="",
+        metadata=_key_metadata(InputType.RESOURCE_ID, "The identity that writes the backups"),
     )
     storage_sas: str = field(
-        default="", metadata=_key(InputType.SECRET, "Where the container's SAS comes from")
+        default="", metadata=_key_metadata(InputType.SECRET, "Where the container's SAS comes from")
     )
     objectives: Mapping[str, str] = field(
         default_factory=dict,
-        metadata=_key(
+        metadata=_key_metadata(
             {"rto": InputType.DURATION, "rpo": InputType.DURATION}, "The recovery objectives"
         ),
     )
-    standby: str = field(default="", metadata=_key(InputType.HSM_NAME, "The standby HSM"))
+    standby: str = field(default="", metadata=_key_metadata(InputType.HSM_NAME, "The standby HSM"))
     consumers: Mapping[str, str] = field(
         default_factory=dict,
-        metadata=_key(_Named(InputType.GUID), "Applications that use keys: name and principal id"),
+        metadata=_key_metadata(
+            _AnyKeys(InputType.GUID), "Applications that use keys: name and principal id"
+        ),
     )
     runbooks: Mapping[str, str] = field(
         default_factory=dict,
-        metadata=_key(_Named(InputType.STRING), "Your own files in place of shipped runbooks"),
+        metadata=_key_metadata(
+            _AnyKeys(InputType.STRING), "Your own files in place of shipped runbooks"
+        ),
     )
     check: Mapping[str, Any] = field(
         default_factory=dict,
-        metadata=_key(
+        metadata=_key_metadata(
             {
                 "check_restore": InputType.BOOL,
                 "warn_before": InputType.DURATION,
@@ -97,25 +105,33 @@ class Config:
     )
     notify: list[dict[str, Any]] = field(
         default_factory=list,
-        metadata=_key(InputType.OBJECT_LIST, "Who is notified: drengine explain notifications"),
+        metadata=_key_metadata(
+            InputType.OBJECT_LIST, "Who is notified: drengine explain notifications"
+        ),
     )
     heartbeat: str = field(
-        default="", metadata=_key(InputType.STRING, "Where the check's heartbeat URL comes from")
+        default="",
+        metadata=_key_metadata(InputType.STRING, "Where the check's heartbeat URL comes from"),
     )
     fleet_database: str = field(
-        default="", metadata=_key(InputType.STRING, "The fleet's database: host or resource id")
+        default="",
+        metadata=_key_metadata(InputType.STRING, "The fleet's database: host or resource id"),
     )
     contacts: Mapping[str, str] = field(
         default_factory=dict,
-        metadata=_key(_Named(InputType.STRING), "For the recovery plan: name and phone number"),
+        metadata=_key_metadata(
+            _AnyKeys(InputType.STRING), "For the recovery plan: name and phone number"
+        ),
     )
     operator_id: str = field(
         default="",
-        metadata=_key(InputType.GUID, "Object id of the user or group that would run a recovery"),
+        metadata=_key_metadata(
+            InputType.GUID, "Object id of the user or group that would run a recovery"
+        ),
     )
     ceremony: str = field(
         default="",
-        metadata=_key(
+        metadata=_key_metadata(
             InputType.STRING,
             "offline: sealed shares are carried; connected: they pass through the kit",
         ),
@@ -127,17 +143,21 @@ class Config:
         return hsm_name(self.hsm)
 
     def signed_part(self) -> dict[str, Any]:
-        """Return what a version of the kit contains. Its address may differ between machines."""
-        names = (each.name for each in fields(self) if each.name not in _LOCATES_KIT)
+        """Return the non-empty settings that a version of the kit contains.
+
+        The kit's address and words are left out: the address may differ between machines.
+        """
+        names = (setting.name for setting in fields(self) if setting.name not in _KIT_LOCATION_KEYS)
         return {name: getattr(self, name) for name in names if getattr(self, name)}
 
     def changes_from(self, base: Config) -> dict[str, Any]:
         """Return the keys of the signed part that differ from `base`, with their values here."""
-        own, other = self.signed_part(), base.signed_part()
+        own_settings = self.signed_part()
+        base_settings = base.signed_part()
         return {
             name: getattr(self, name)
-            for name in {**own, **other}
-            if own.get(name) != other.get(name)
+            for name in {**own_settings, **base_settings}
+            if own_settings.get(name) != base_settings.get(name)
         }
 
 
@@ -151,9 +171,9 @@ def read_config(tree: Tree) -> Config:
         if looks_secret(line):
             message = "this line contains a secret (a SAS, an account key or a private key)"
             raise RunbookError(message, file=tree.file, line=number, column=1, hint=_SECRET_HINT)
-    shapes = {each.name: each.metadata["shape"] for each in fields(Config)}
-    config = Config(**_read(tree, (), tree.value, shapes))
-    for name in _REQUIRED:
+    shapes = {setting.name: setting.metadata["shape"] for setting in fields(Config)}
+    config = Config(**_read_value(tree, (), tree.value, shapes))
+    for name in _REQUIRED_KEYS:
         if not getattr(config, name):
             refuse(tree, (name,), f"the key '{name}' is missing", "Restore the file from git.")
     if typo := compare_words(config.fingerprint, ()).typo:
@@ -161,7 +181,8 @@ def read_config(tree: Tree) -> Config:
         refuse(tree, ("fingerprint",), "fingerprint: expected the twelve words of a version", hint)
     if config.hsm_name == config.hsm:
         refuse(tree, ("hsm",), "hsm: expected the resource id of a Managed HSM")
-    heartbeat, database = config.heartbeat.strip(), config.fleet_database.strip()
+    heartbeat = config.heartbeat.strip()
+    database = config.fleet_database.strip()
     if heartbeat and not re.fullmatch(r"env:\w+|file:.+", heartbeat):
         message = "heartbeat: expected env:NAME or file:PATH, because the URL is a secret"
         refuse(tree, ("heartbeat",), message, _SECRET_HINT)
@@ -175,90 +196,112 @@ def read_config(tree: Tree) -> Config:
 
 
 def ambiguities_in(tree: Tree) -> list[RunbookError]:
-    """Return the ambiguous values. After a duration or an id, `#4711` can only be a comment."""
+    """Return an error for each free-text value that YAML may read differently than intended.
+
+    Other keys are left out: after a duration or an id, `#4711` can only be a comment.
+    """
     return [
         error
         for path, error in tree.ambiguous.items()
-        if path[0] in _FREE_TEXT or path[:2] == ("check", "expires")
+        if path[0] in _FREE_TEXT_KEYS or path[:2] == ("check", "expires")
     ]
 
 
 def refuse(tree: Tree, path: Path, message: str, hint: str = _HINT) -> NoReturn:
-    """Raise an error that names the line of a key."""
+    """Raise a `RunbookError` that names the line of the key at `path`."""
     line, column = tree.place(path).key
     raise RunbookError(message, file=tree.file, line=line, column=column, hint=hint) from None
 
 
-def _read(tree: Tree, path: Path, value: Any, shape: Any) -> Any:
+def _read_value(tree: Tree, path: Path, value: Any, shape: Any) -> Any:
+    """Return the value at `path`, checked against its shape. Keys without a value are dropped.
+
+    Parameters:
+        shape: an `InputType`, a `_AnyKeys`, or a mapping from each allowed key to its shape.
+
+    Raises:
+        RunbookError: the value has the wrong type or an unknown key.
+    """
     name = ".".join(map(str, path)) or "the file"
     if isinstance(shape, InputType):
         is_duration = shape is InputType.DURATION
         try:
-            given = str(value) if is_duration else value  # a bare number has no unit
-            typed = typed_value(InputSpec(name, shape), given, now="", allow_lab_names=True)
+            raw_value = str(value) if is_duration else value  # a bare number has no unit
+            typed = typed_value(InputSpec(name, shape), raw_value, now="", allow_lab_names=True)
         except MistypedInput as error:
             refuse(tree, path, f"{name}: {error}")
         return value if is_duration else typed
     if not isinstance(value, dict):
-        line = "mhsm-full-recovery: our-recovery.yaml" if name == "runbooks" else "key: value"
-        refuse(tree, path, f"{name}: expected a mapping, with lines such as '{line}'")
-    found = {}
-    for key, item in value.items():
-        inner = shape.values if isinstance(shape, _Named) else shape.get(key)
-        if inner is None:
+        example = "mhsm-full-recovery: our-recovery.yaml" if name == "runbooks" else "key: value"
+        refuse(tree, path, f"{name}: expected a mapping, with lines such as '{example}'")
+    settings = {}
+    for key, child in value.items():
+        child_shape = shape.values if isinstance(shape, _AnyKeys) else shape.get(key)
+        if child_shape is None:
             refuse(
                 tree, (*path, key), f"unknown key {shown(key)}{did_you_mean(key.lower(), shape)}"
             )
-        if item is not None:
-            found[key] = _read(tree, (*path, key), item, inner)
-    return found
+        if child is not None:
+            settings[key] = _read_value(tree, (*path, key), child, child_shape)
+    return settings
 
 
 def config_text(config: Config, existing: Tree | None = None) -> str:
     """Return the file's text. In an existing file, only the keys that differ are rewritten."""
-    header = "# Commit this file: it has no secrets. After you change it, run: drengine init"
-    before = read_config(existing) if existing else Config()
-    lines = existing.text.splitlines() if existing else [header]
-    starts = {
-        path[0]: place.key[0] - 1
-        for path, place in (existing.places.items() if existing else ())
-        if len(path) == 1
-    }
-    if existing and any(existing.place((name,)).key[1] != 1 for name in starts):
-        return config_text(config)  # flow style or indented: a key has no lines of its own
-    changed = [
-        one for one in fields(config) if getattr(config, one.name) != getattr(before, one.name)
+    before = Config()
+    lines = ["# Commit this file: it has no secrets. After you change it, run: drengine init"]
+    first_line_of = {}
+    if existing:
+        before = read_config(existing)
+        lines = existing.text.splitlines()
+        first_line_of = {
+            path[0]: place.key[0] - 1 for path, place in existing.places.items() if len(path) == 1
+        }
+        if any(existing.place((name,)).key[1] != 1 for name in first_line_of):
+            return config_text(config)  # flow style or indented: a key has no lines of its own
+    changed_settings = [
+        setting
+        for setting in fields(config)
+        if getattr(config, setting.name) != getattr(before, setting.name)
     ]
+
+    # Replace from the bottom up, so that the line numbers of earlier keys stay valid.
     end = len(lines)
-    for name, start in reversed(starts.items()):
-        if any(one.name == name for one in changed):
+    for name, start in reversed(first_line_of.items()):
+        if any(setting.name == name for setting in changed_settings):
             while lines[end - 1].startswith("#") or not lines[end - 1].strip():
-                end -= 1  # the comment above the next key
-            lines[start:end] = _lines(str(name), getattr(config, str(name)))
+                end -= 1  # keep the comment above the next key
+            lines[start:end] = _format_key(str(name), getattr(config, str(name)))
         end = start
-    for one in changed:
-        if one.name not in starts:
+
+    for setting in changed_settings:
+        if setting.name not in first_line_of:
             lines += [
                 "",
-                f"# {one.metadata['comment']}",
-                *_lines(one.name, getattr(config, one.name)),
+                f"# {setting.metadata['comment']}",
+                *_format_key(setting.name, getattr(config, setting.name)),
             ]
-    return ("\r\n" if existing and "\r\n" in existing.text else "\n").join([*lines, ""])
+    newline = "\r\n" if existing and "\r\n" in existing.text else "\n"
+    return newline.join([*lines, ""])
 
 
-def _lines(name: str, value: object) -> Iterator[str]:
+def _format_key(name: str, value: object) -> Iterator[str]:
+    """Yield the YAML lines of a top-level key and its value."""
     if isinstance(value, Mapping):
         yield f"{name}:"
-        yield from (f"  {_flow(key)}: {_flow(item)}" for key, item in value.items())
+        yield from (
+            f"  {_format_value(key)}: {_format_value(child)}" for key, child in value.items()
+        )
     elif isinstance(value, list):
         yield f"{name}:"
-        yield from (f"  - {_flow(item)}" for item in value)
+        yield from (f"  - {_format_value(child)}" for child in value)
     else:
-        yield f"{name}: {_flow(value)}" if value else f"{name}:"
+        yield f"{name}: {_format_value(value)}" if value else f"{name}:"
 
 
-def _flow(value: object) -> str:
-    if isinstance(value, str) and _PLAIN.fullmatch(value):
+def _format_value(value: object) -> str:
+    """Return a value as one line of YAML: unquoted if that is unambiguous, otherwise as JSON."""
+    if isinstance(value, str) and _PLAIN_SCALAR.fullmatch(value):
         return value
     # "K:\team" is reported as ambiguous, so a real tab or line break is written by its number.
     text = json.dumps(value, ensure_ascii=False)

@@ -15,21 +15,26 @@ from typing import Any, Final
 from drengine.kit.config import SIGNED_ONLY, Config
 from drengine.model.secret import USER_DELEGATION, SecretRef
 
-_STORAGE: Final = ("container_url", "storage_identity", "storage_sas")
-"""These count together or not at all: a part of such an edit could leave no access to backups."""
+_STORAGE_KEYS: Final = ("container_url", "storage_identity", "storage_sas")
+"""Edits of these keys apply together or not at all: a partial edit could cut off the backups."""
 
 _MESSAGE_SETTINGS: Final = ("mail", "from", "reminders", "reminder_minutes")
 """The members of a notification address that don't say where its secret goes."""
 
 
 def effective_edits(signed: Config, edits: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the edits that count without a signature."""
+    """Return the local edits of `drengine.yaml` that apply before an owner signs them.
+
+    Edits of the keys in `SIGNED_ONLY` never apply. Any other edit may use a secret only as an owner
+    signed it: the same reference for the same recipient. Otherwise, whoever can edit the file could
+    have any private file or variable of the machine sent to a server of their choice.
+    """
     ignored = {*SIGNED_ONLY, *keys_with_unsigned_secrets(signed, replace(signed, **edits))}
     return {key: value for key, value in edits.items() if key not in ignored}
 
 
 def without_secrets(config: Config) -> Config:
-    """Return what may be used of a file that can't be compared with any signed version."""
+    """Remove all references to secrets, for a file that no signed version can be compared with."""
     addresses = [address for address in config.notify if not names_secret(address)]
     return replace(
         config,
@@ -40,13 +45,13 @@ def without_secrets(config: Config) -> Config:
 
 
 def keys_with_unsigned_secrets(signed: Config, edited: Config) -> set[str]:
-    """Return the keys that name another secret than the signed ones, or send one elsewhere."""
+    """Return the keys whose edits use an unsigned secret, or send a signed secret elsewhere."""
     new_uses = set(_secret_uses(edited)) - set(_secret_uses(signed))
     return {key for keys, _ in new_uses for key in keys}
 
 
 def names_secret(value: object) -> bool:
-    """Return whether a value refers to a stored secret. A minted SAS is not stored."""
+    """Return whether a value refers to a stored secret. A user delegation SAS is not stored."""
     if isinstance(value, Mapping):
         return any(map(names_secret, value.values()))
     if isinstance(value, (list, tuple)):
@@ -57,20 +62,21 @@ def names_secret(value: object) -> bool:
 
 
 def _secret_uses(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield each use of a secret: the keys that decide it, and its reference with its recipient."""
-    for key in (field.name for field in fields(config)):
+    """Yield each use of a secret: the keys that control it, and its reference and recipient."""
+    for setting in fields(config):
+        key = setting.name
         value = getattr(config, key)
         if not names_secret(value):
             continue
         if key == "storage_sas":
-            yield _STORAGE, _as_text([value, config.container_url])
+            yield _STORAGE_KEYS, _comparable_text([value, config.container_url])
         elif key == "notify":
             for address in filter(names_secret, value):
                 route = {name: address[name] for name in address if name not in _MESSAGE_SETTINGS}
-                yield (key,), _as_text(route)
+                yield (key,), _comparable_text(route)
         else:
-            yield (key,), _as_text(value)
+            yield (key,), _comparable_text(value)
 
 
-def _as_text(value: object) -> str:
+def _comparable_text(value: object) -> str:
     return json.dumps(value, sort_keys=True)

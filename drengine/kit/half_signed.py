@@ -18,11 +18,11 @@ SIGN_IT: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HalfSigned:
-    """A change of runbooks that one owner signed.
+    """A change of runbooks that only one owner signed, because an earlier release allowed that.
 
     Attributes:
-        before: the versions that lead to it.
-        versions: the version itself, and those that wait behind it.
+        before: the versions before the half-signed version.
+        versions: the half-signed version, followed by the versions that it blocks.
     """
 
     before: tuple[Version, ...]
@@ -34,7 +34,7 @@ class HalfSigned:
         return self.versions[0]
 
     def describe(self) -> str:
-        """Return what happened, and which removals are not in effect for that reason."""
+        """Return a message that names the version, and the removals that it blocks."""
         text = (
             f"version {self.version.number} changes runbooks, and one owner signed it with an"
             " earlier release. Until a second owner signs it, machines at version"
@@ -51,9 +51,13 @@ class HalfSigned:
 
 
 def _removals(before: People, after: People) -> Iterator[str]:
+    """Yield a description of each key or role that was lost or revoked."""
     yield from losses(before, after)
     for person in before.register.people:
         for key in person.keys:
-            later = after.register.owner_of(key.keyid)
-            if later and key.revoked_ms is None and later[1].revoked_ms is not None:
+            owner_and_key = after.register.owner_of(key.keyid)
+            if owner_and_key is None:
+                continue
+            _, later_key = owner_and_key
+            if key.revoked_ms is None and later_key.revoked_ms is not None:
                 yield f"a key of {person.name} was revoked as compromised"

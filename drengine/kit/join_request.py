@@ -24,7 +24,7 @@ from drengine.trust.approvers import TrustedKey
 from drengine.trust.register import NAME, key_from_json, not_a_name
 from drengine.trust.signatures import Signer
 
-_KIND: Final = "join"
+_JOIN_KIND: Final = "join"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +38,14 @@ class Custody:
 
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
-    """A person's name and public key.
+    """A person's request to join a kit, with which a custodian also repeats the yearly proof.
+
+    The request is signed with the key that it contains, which proves only that the sender has that
+    key. The code that the person reads to an owner proves who the sender is.
 
     Attributes:
-        roles: those that the person expects; an owner decides.
-        digest: of the signed content; empty before it is signed.
+        roles: the roles that the person expects; an owner decides.
+        digest: the digest of the signed content; empty before the request is signed.
     """
 
     name: str
@@ -60,7 +63,7 @@ class JoinRequest:
         return words_of(self.digest)
 
     def signed(self, signer: Signer) -> bytes:
-        """Return the request's file."""
+        """Sign the request and return the content of its file."""
         doc: dict[str, Any] = {
             "name": self.name,
             "key": self.key.to_json(),
@@ -75,17 +78,17 @@ class JoinRequest:
                 "proof": self.custody.proof.to_bytes().decode(),
                 "domain": self.custody.domain,
             }
-        return file_bytes(sign_document(_KIND, doc, signer))
+        return file_bytes(sign_document(_JOIN_KIND, doc, signer))
 
 
 def read_request(data: bytes) -> JoinRequest:
-    """Read a request, and check its signatures.
+    """Read a request to join, and check its signatures.
 
     Raises:
-        ValueError: it is not one, or was changed.
+        ValueError: the data is not such a request, or was changed.
     """
     with untrusted():
-        envelope, doc = read_unverified(_KIND, data)
+        envelope, doc = read_unverified(_JOIN_KIND, data)
         request = JoinRequest(
             name=doc["name"],
             key=key_from_json(doc["key"]),
@@ -99,10 +102,12 @@ def read_request(data: bytes) -> JoinRequest:
             raise ValueError(not_a_name(request.name))
         if not is_signed(envelope, [request.key]):
             raise ValueError("it isn't signed with the key that it contains")
-        if (given := doc.get("custody")) is None:
+        custody = doc.get("custody")
+        if custody is None:
             return request
-        entry = verified_enrolment(given["enrolment"].encode())
-        proof = verified_proof(given["proof"].encode())
-        if (entry.name, entry.x5t_256, entry.key) != (request.name, proof.x5t_256, proof.key):
+        enrolment = verified_enrolment(custody["enrolment"].encode())
+        proof = verified_proof(custody["proof"].encode())
+        expected = (request.name, proof.x5t_256, proof.key)
+        if (enrolment.name, enrolment.x5t_256, enrolment.key) != expected:
             raise ValueError("its register entry and its proof aren't this person's")
-        return replace(request, custody=Custody(entry, proof, str(given["domain"])))
+        return replace(request, custody=Custody(enrolment, proof, str(custody["domain"])))

@@ -14,22 +14,27 @@ from drengine.kit.version import OWNER, People, Version, has_end, signing_keys
 
 
 def why_outdated(versions: Sequence[Version]) -> str:
-    """Return why the words of the first of these versions no longer suffice; empty if they do."""
-    has_rule = False
+    """Return why the words of the first of these versions no longer suffice; empty if they do.
+
+    A machine that has only older words can be shown a kit without the later versions. That is
+    harmless if those versions only add people or change settings, but not if they take something
+    away. Cards with outdated words must be printed again.
+    """
+    was_protected = False
     for before, after in pairwise(versions):
         people = after.content.people
-        has_rule = has_rule or before.protects_runbooks
+        was_protected = was_protected or before.protects_runbooks
         if loss := next(losses(before.content.people, people), ""):
             return f"in version {after.number}, {loss}"
         if changes_owners(before, after):
             return f"in version {after.number}, the owners or their keys changed"
-        if after.protects_runbooks and not has_rule and len(people.with_role(OWNER)) > 1:
+        if after.protects_runbooks and not was_protected and len(people.with_role(OWNER)) > 1:
             return f"since version {after.number}, a change of runbooks needs two signatures"
     return ""
 
 
 def first_loss_after(versions: Sequence[Version], number: int) -> str:
-    """Return the first key or role that someone lost after a version; empty if there is none."""
+    """Describe the first key or role that someone lost after version `number`; empty if none."""
     for before, after in pairwise(versions):
         loss = next(losses(before.content.people, after.content.people), "")
         if loss and after.number > number:
@@ -38,23 +43,23 @@ def first_loss_after(versions: Sequence[Version], number: int) -> str:
 
 
 def changes_owners(before: Version, after: Version) -> bool:
-    """Return whether other keys can sign versions afterwards."""
+    """Return whether the owners, or the keys with which they sign versions, differ."""
     return _owner_keys(before.content.people) != _owner_keys(after.content.people)
 
 
 def losses(before: People, after: People) -> Iterator[str]:
-    """Yield each key and role that someone had before, and no longer has."""
+    """Yield a description of each key and role that someone had before, and no longer has."""
     for person in before.register.people:
-        later = after.named(person.name)
-        if later is None or not set(person.keys) <= set(later.keys):
+        later_person = after.named(person.name)
+        if later_person is None or not set(person.keys) <= set(later_person.keys):
             yield f"{person.name} lost a key"
         for role in person.roles:
-            if later is None or role not in later.roles:
+            if later_person is None or role not in later_person.roles:
                 yield f"{person.name} lost the role {role}"
     later_custodians = custodians(after)
-    for thumbprint, entry in custodians(before).items():
-        if thumbprint not in later_custodians or later_custodians[thumbprint].key != entry.key:
-            yield f"{entry.name} lost a custodian's key"
+    for thumbprint, enrolment in custodians(before).items():
+        if thumbprint not in later_custodians or later_custodians[thumbprint].key != enrolment.key:
+            yield f"{enrolment.name} lost a custodian's key"
     if not set(before.job_keys) <= set(after.job_keys):
         yield "the daily job's key was replaced"
     if not set(before.sealers) <= set(after.sealers):
@@ -62,7 +67,7 @@ def losses(before: People, after: People) -> Iterator[str]:
 
 
 def revives_a_key(before: People, after: People) -> bool:
-    """Return whether a key that was retired or revoked before has no end afterwards."""
+    """Return whether a key that was retired or revoked in `before` has no end date in `after`."""
     return not _key_ids(before, is_ended=True).isdisjoint(_key_ids(after, is_ended=False))
 
 

@@ -19,7 +19,7 @@ from drengine.runbook.suggest import did_you_mean, shown
 from drengine.trust.approvers import Approver, TrustedKey
 
 
-def _entries(people: People) -> dict[str, Enrolment]:
+def _enrolments_by_file(people: People) -> dict[str, Enrolment]:
     files = people.custodians.items()
     return {
         name: parse_enrolment(text.encode())
@@ -30,67 +30,92 @@ def _entries(people: People) -> dict[str, Enrolment]:
 
 def custodians(people: People) -> dict[str, Enrolment]:
     """Return the newest register entry of each certificate, by its thumbprint."""
-    return {one.x5t_256: one for one in sorted(_entries(people).values(), key=lambda e: e.at_ms)}
+    oldest_first = sorted(
+        _enrolments_by_file(people).values(), key=lambda enrolment: enrolment.at_ms
+    )
+    return {enrolment.x5t_256: enrolment for enrolment in oldest_first}
 
 
 def share_holders(people: People, domain: Mapping[str, Any]) -> list[Enrolment]:
     """Return the newest register entry of each certificate that has a share of a domain."""
-    listed = domain.get("custodians", ())
-    return [entry for entry in custodians(people).values() if entry.is_among(listed)]
+    domain_custodians = domain.get("custodians", ())
+    return [
+        enrolment
+        for enrolment in custodians(people).values()
+        if enrolment.is_among(domain_custodians)
+    ]
 
 
 def is_admitted(people: People, request: JoinRequest) -> bool:
-    """Return whether owners have signed every key that a request brings."""
+    """Return whether owners have already admitted every key in a request."""
     person = people.named(request.name)
     if person is None or all(key.keyid != request.key.keyid for key in signing_keys(person)):
         return False
     if request.custody is None:
         return True
-    entry = custodians(people).get(request.custody.enrolment.x5t_256)
-    return entry is not None and entry.key == request.custody.enrolment.key
+    enrolment = custodians(people).get(request.custody.enrolment.x5t_256)
+    return enrolment is not None and enrolment.key == request.custody.enrolment.key
 
 
 def admit(people: People, request: JoinRequest, now_ms: int) -> People:
-    """Add a request's keys, but none of its roles. A key replaces the person's one of that kind.
+    """Return the people with a request's keys, accounts and contact, but without its roles.
+
+    A new key retires the person's earlier keys of the same kind.
 
     Raises:
         InputError: the key is another person's, or was retired.
     """
     person = people.named(request.name) or Approver(request.name, (), ())
-    if known := people.register.owner_of(request.key.keyid):
-        if known[0] is not person or has_end(known[1]):
-            why = "was retired" if known[0] is person else f"belongs to {known[0].name}"
-            raise InputError(
-                f"the key of {request.name} {why}; nothing was changed",
-                hint="They need a new one: drengine join --new-key",
-            )
+    if owner_and_key := people.register.owner_of(request.key.keyid):
+        key_owner, existing_key = owner_and_key
+        if key_owner is not person:
+            raise _unusable_key_error(request.name, f"belongs to {key_owner.name}")
+        if has_end(existing_key):
+            raise _unusable_key_error(request.name, "was retired")
     else:
-        old = (
-            _retired(key, now_ms) if key.kind == request.key.kind else key for key in person.keys
+        earlier_keys = (
+            _retire_key(key, now_ms) if key.kind == request.key.kind else key for key in person.keys
         )
-        person = replace(person, keys=(*old, request.key))
+        person = replace(person, keys=(*earlier_keys, request.key))
     person = replace(person, accounts=tuple(dict.fromkeys((*person.accounts, *request.accounts))))
     if request.contact:
         people = replace(people, contacts={**people.contacts, person.name: request.contact})
     if request.custody:
-        people = _enrolled(people, request.custody)
+        people = _with_custodian(people, request.custody)
     return _with_person(people, person, now_ms)
 
 
-def _enrolled(people: People, custody: Custody) -> People:
-    new = custody.enrolment
-    current = custodians(people).get(new.x5t_256)
+def _unusable_key_error(name: str, reason: str) -> InputError:
+    return InputError(
+        f"the key of {name} {reason}; nothing was changed",
+        hint="They need a new one: drengine join --new-key",
+    )
+
+
+def _with_custodian(people: People, custody: Custody) -> People:
+    """Return the people with a custodian's entry and proof in the custodians' register."""
+    enrolment = custody.enrolment
+    current = custodians(people).get(enrolment.x5t_256)
     # Entries with different signing keys would contest each other. The owners keep the register.
-    if current and current.key != new.key:
-        people = _without_certificates(people, {new.x5t_256})
-    added = {file_name_of(one): one.to_bytes().decode() for one in (new, custody.proof)}
-    return replace(people, custodians={**people.custodians, **added})
+    if current and current.key != enrolment.key:
+        people = _without_certificates(people, {enrolment.x5t_256})
+    new_files = {
+        file_name_of(document): document.to_bytes().decode()
+        for document in (enrolment, custody.proof)
+    }
+    return replace(people, custodians={**people.custodians, **new_files})
 
 
 def _without_certificates(people: People, thumbprints: set[str]) -> People:
-    gone = {name for name, one in _entries(people).items() if one.x5t_256 in thumbprints}
-    kept = {name: text for name, text in people.custodians.items() if name not in gone}
-    return replace(people, custodians=kept)
+    removed_names = {
+        name
+        for name, enrolment in _enrolments_by_file(people).items()
+        if enrolment.x5t_256 in thumbprints
+    }
+    kept_files = {
+        name: text for name, text in people.custodians.items() if name not in removed_names
+    }
+    return replace(people, custodians=kept_files)
 
 
 def change_roles(
@@ -125,42 +150,57 @@ def remove(people: People, name: str, now_ms: int, *, is_compromised: bool = Fal
     Raises:
         InputError: there is no such person.
     """
-    held = {x for x, one in custodians(people).items() if comparable(one.name) == comparable(name)}
-    if (person := people.named(name)) is None and not held:
+    thumbprints = {
+        thumbprint
+        for thumbprint, enrolment in custodians(people).items()
+        if comparable(enrolment.name) == comparable(name)
+    }
+    person = people.named(name)
+    if person is None and not thumbprints:
         raise unknown_person(people, name)
-    people = _without_certificates(people, held)
+    people = _without_certificates(people, thumbprints)
     if person is None:
         return people
-    keys = [_retired(key, now_ms) for key in person.keys]
+    keys = [_retire_key(key, now_ms) for key in person.keys]
     if is_compromised:
         keys = [replace(key, revoked_ms=key.revoked_ms or now_ms) for key in keys]
-    contacts = {who: text for who, text in people.contacts.items() if who != person.name}
+    contacts = {
+        contact_name: text
+        for contact_name, text in people.contacts.items()
+        if contact_name != person.name
+    }
     person = replace(person, roles=(), keys=tuple(keys))
     return _with_person(replace(people, contacts=contacts), person, now_ms)
 
 
-def _retired(key: TrustedKey, now_ms: int) -> TrustedKey:
+def _retire_key(key: TrustedKey, now_ms: int) -> TrustedKey:
+    """Return the key with an end date of `now_ms`, unless it already ends earlier."""
     return replace(key, not_after_ms=min(key.not_after_ms or now_ms, now_ms))
 
 
 def _with_person(people: People, person: Approver, now_ms: int) -> People:
-    """Return the people with a new or changed person. An operator's key file seals evidence."""
-    before = people.named(person.name)
+    """Return the people with a new or changed person, and with the sealing keys updated.
+
+    An operator's key file seals evidence, until the key ends or the person loses the role.
+    """
+    earlier_person = people.named(person.name)
+    was_operator = earlier_person is not None and OPERATOR in earlier_person.roles
     sealers = {key.keyid: key for key in people.sealers}
     for key in person.keys:
         if key.kind == "p256" and OPERATOR in person.roles and not has_end(key):
             sealers[key.keyid] = key
-        elif key.keyid in sealers and (has_end(key) or (before and OPERATOR in before.roles)):
-            old = _retired(sealers[key.keyid], now_ms)
-            sealers[key.keyid] = replace(old, revoked_ms=old.revoked_ms or key.revoked_ms)
-    everyone = {**{one.name: one for one in people.register.people}, person.name: person}
-    register = replace(people.register, people=tuple(everyone.values()))
+        elif key.keyid in sealers and (has_end(key) or was_operator):
+            sealer = _retire_key(sealers[key.keyid], now_ms)
+            sealers[key.keyid] = replace(sealer, revoked_ms=sealer.revoked_ms or key.revoked_ms)
+    by_name = {member.name: member for member in people.register.people}
+    by_name[person.name] = person
+    register = replace(people.register, people=tuple(by_name.values()))
     return replace(people, register=register, sealers=tuple(sealers.values()))
 
 
 def unknown_person(people: People, name: str) -> InputError:
-    """Return the error for a name that no current person has, with a similar one if any."""
-    names = [one.name for one in people.register.people if one is not people.named(name)]
+    """Return the error for a name that no current person has. It suggests a similar name."""
+    names = [person.name for person in people.register.people if person is not people.named(name)]
     return InputError(
         f"{shown(name)} isn't one of the kit's people{did_you_mean(name, names)}",
         hint="A person first runs 'drengine join', and is then admitted with their code.",

@@ -22,7 +22,7 @@ from drengine.trust.dsse import Envelope
 from drengine.trust.signatures import Signer
 
 JOB: Final = "the daily job"
-"""The signer of a record that no person signed. No person's name has a blank."""
+"""The signer of a record that no person signed. No person's name can contain a space."""
 
 CHECKS: Final = "checks"
 """The kit's folder of check results."""
@@ -34,7 +34,7 @@ _MAX_AHEAD_MS: Final = HOUR_MS
 """A result that is dated further ahead isn't used: it would outrank all that follow it."""
 
 _RUN_FOLDERS: Final = ("calls", "runs", "journals")
-"""A run dates each record after its previous one, so these count whatever the clocks show."""
+"""A run dates each record after the previous one, so these count whatever the clocks show."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +42,8 @@ class KitRecord:
     """A verified record; `by` is the name of an operator, or `JOB`.
 
     Attributes:
-        is_retired: its key is no longer an operator's, so the record may be backdated.
-        is_revoked: its key was stolen, so the record alone proves nothing.
+        is_retired: the signing key is no longer an operator's, so the record may be backdated.
+        is_revoked: the signing key was stolen, so the record alone proves nothing.
     """
 
     name: str
@@ -74,15 +74,15 @@ def dated_name(folder: str, at_ms: int, envelope: Envelope) -> str:
 
 
 def record_name(data: bytes) -> str:
-    """Return the name that a carried, unverified record has in the kit."""
+    """Return the name in the kit of an unverified record from an offline transfer."""
     envelope, doc = read_unverified(_KIND, data)
     return dated_name(doc["folder"], int(doc["at_ms"]), envelope)
 
 
 def kit_id_in(name: str, data: bytes, people: People, *, by_job: bool) -> str:
-    """Return the kit's id in a record that the daily job, or else an operator, has signed.
+    """Return the kit's id from a record; empty if the file is not a validly signed record.
 
-    Only current keys count. It is empty for any other file.
+    The signer must be the daily job with `by_job`, otherwise an operator. Only current keys count.
     """
     if by_job:
         keys = [key for key in people.job_keys if not has_end(key)]
@@ -99,7 +99,7 @@ def kit_id_in(name: str, data: bytes, people: People, *, by_job: bool) -> str:
 def sign_record(
     kit_id: str, folder: str, body: JsonObject, at_ms: int, signer: Signer
 ) -> tuple[str, bytes]:
-    """Return the name and content of a record's file."""
+    """Sign a record, and return the name and content of its file."""
     doc = {"kit": kit_id, "folder": folder, "at_ms": at_ms, "body": body}
     envelope = sign_document(_KIND, doc, signer)
     return dated_name(folder, at_ms, envelope), file_bytes(envelope)
@@ -108,19 +108,23 @@ def sign_record(
 def verify_record(
     name: str, data: bytes, chain: Chain, now_ms: int, *, by_job: bool, with_revoked: bool = False
 ) -> KitRecord:
-    """Return a record that an operator has signed or, with `by_job`, the daily job.
+    """Verify a record that an operator has signed or, with `by_job`, the daily job.
 
-    A key counts until the version that ends it, or replacing a lost key would lose its records.
+    A key counts until the version that ends it. Otherwise, replacing a lost key would invalidate
+    all records that were signed with it.
 
     Parameters:
-        with_revoked: that also applies to a revoked key, which otherwise doesn't count at all.
+        with_revoked: also accept what a revoked key signed until then. By default, a revoked key
+            doesn't count at all.
 
     Raises:
-        ValueError: says why it doesn't count.
+        RevokedKeyError: the record is signed with a revoked key.
+        FutureRecordError: the record is dated too far ahead.
+        ValueError: the record doesn't count for another reason, which the message gives.
     """
     record = _verify_signature(name, data, chain, by_job=by_job, with_revoked=with_revoked)
-    is_of_a_run = name.partition("/")[0] in _RUN_FOLDERS
-    if record.at_ms > now_ms + _MAX_AHEAD_MS and not is_of_a_run:
+    is_run_record = name.partition("/")[0] in _RUN_FOLDERS
+    if record.at_ms > now_ms + _MAX_AHEAD_MS and not is_run_record:
         raise FutureRecordError(record, now_ms)
     return record
 
@@ -130,30 +134,37 @@ def _verify_signature(
 ) -> KitRecord:
     with untrusted():
         envelope, doc = read_unverified(_KIND, data)
-        at_ms, body = int(doc["at_ms"]), doc["body"]
+        at_ms = int(doc["at_ms"])
+        body = doc["body"]
         if doc["kit"] != chain[-1].kit_id:
             raise ValueError("it belongs to another kit")
         if name != dated_name(doc["folder"], at_ms, envelope):
             raise ValueError("it was changed or renamed")
-        found = _operator(envelope, chain)
+        signing_operator = _find_signing_operator(envelope, chain)
     people = chain[-1].content.people
-    if found:
-        by, keyid, until_ms = found
-        now = people.register.owner_of(keyid)
-        is_revoked = now is not None and now[1].revoked_ms is not None
+    if signing_operator:
+        by, keyid, until_ms = signing_operator
+        owner_and_key = people.register.owner_of(keyid)
+        is_revoked = owner_and_key is not None and owner_and_key[1].revoked_ms is not None
         is_late = until_ms is not None and at_ms > until_ms
         if is_revoked and (is_late or not with_revoked):
             raise RevokedKeyError(f"a revoked key of {by}")
         if is_late:
             raise ValueError(f"{by} signed it with a key that was no longer an operator's")
-        return KitRecord(name, at_ms, by, body, until_ms is not None, is_revoked)
+        return KitRecord(
+            name, at_ms, by, body, is_retired=until_ms is not None, is_revoked=is_revoked
+        )
     if by_job and is_signed(envelope, (key for key in people.job_keys if not key.refuses(at_ms))):
         return KitRecord(name, at_ms, JOB, body)
     raise ValueError(f"it isn't signed by an operator{' or the daily job' if by_job else ''}")
 
 
-def _operator(envelope: Envelope, chain: Chain) -> tuple[str, str, int | None] | None:
-    """Return the name and key id of the operator who signed, and when that key ceased to count."""
+def _find_signing_operator(envelope: Envelope, chain: Chain) -> tuple[str, str, int | None] | None:
+    """Return the name and key id of the operator who signed, and when that key ceased to count.
+
+    The time is None if the key still counts. The result is None if no operator of any version in
+    the chain has signed.
+    """
     until_ms = None
     for version in reversed(chain):
         for person in version.content.people.with_role(OPERATOR):

@@ -17,15 +17,17 @@ from drengine.trust.register import Register
 
 
 def version_label(version: Version) -> KitVersionLabel:
-    """Return how a record names a version."""
+    """Return the number and digest by which a journal record refers to a version."""
     return {"number": version.number, "digest": version.digest}
 
 
 def why_not_next(first_record: FirstRecord, earlier: Chain, version: Version) -> str:
-    """Return why a run can't follow a version next; empty if it can.
+    """Return why a run can't use a version of the kit as its next version; empty if it can.
+
+    The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
 
     Parameters:
-        earlier: the run's versions so far; empty before the one that it began with.
+        earlier: the run's versions so far. If it is empty, record 0 must name the version.
     """
     if earlier:
         return why_not_after(earlier, version)
@@ -36,12 +38,16 @@ def why_not_next(first_record: FirstRecord, earlier: Chain, version: Version) ->
 
 
 def judge_in_version(doc: object, terms: Terms, version: Version, register: Register) -> Judged:
-    """Check a signed decision in a chain that has recorded a version.
+    """Check a signed decision in a run whose journal has recorded a version of the kit.
+
+    The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
 
     Parameters:
         register: the version's people, as far as the caller trusts their keys.
     """
     judged = judge(doc, terms, register)
-    # A key that the version has ended counts no longer, even if the owner's clock was ahead.
+    if judged.why:
+        return judged
+    # A key that the version has ended no longer counts, even if the owner's clock was ahead.
     at_ms = max(terms.at_ms, version.at_ms + 1)
-    return replace(judged, why=judged.why or version.content.people.refuses(judged.keyid, at_ms))
+    return replace(judged, why=version.content.people.refuses(judged.keyid, at_ms))

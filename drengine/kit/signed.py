@@ -21,12 +21,12 @@ def _payload_type(kind: str) -> str:
 
 
 def sign_document(kind: str, document: JsonObject, signer: Signer) -> Envelope:
-    """Return a document with one signature."""
+    """Sign a document, and return it in an envelope with that one signature."""
     return signed(canonical(document), signer, _payload_type(kind))
 
 
 def file_bytes(envelope: Envelope) -> bytes:
-    """Return an envelope as it is stored."""
+    """Return the content of the file that stores an envelope."""
     return canonical(envelope.to_json()) + b"\n"
 
 

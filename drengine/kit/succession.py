@@ -1,4 +1,4 @@
-"""Decide which HSM serves after recoveries, from the approvals that people signed in them.
+"""Decide which HSM is the production HSM after recoveries, from their signed approvals.
 
 An approval signs the hash of its gate's request. The journal is a hash chain, so that also covers
 record 0, with the run's class, its register of approvers, its HSMs and its backup container.
@@ -28,8 +28,8 @@ class Succession:
     """A finished recovery. The names of its HSMs are in lower case.
 
     Attributes:
-        at_ms: when it was approved. Unlike the time of its end, an approver has signed this.
-        storage: the keys of the configuration that it has changed.
+        at_ms: when the recovery was approved. Unlike its end time, an approver has signed this.
+        storage: the storage settings that the recovery has changed, as key -> new value.
     """
 
     source: str
@@ -40,70 +40,88 @@ class Succession:
 
 @dataclass(frozen=True, slots=True)
 class Serving:
-    """The HSM that serves now, and where recoveries have moved its backups."""
+    """The current production HSM, and the storage settings that recoveries have changed."""
 
     hsm: str
     storage: Mapping[str, str]
 
 
 def read_succession(records: Sequence[Record], chain: Chain, operator: str) -> Succession:
-    """Return what the journal of a recovery proves. An operator has signed that journal.
+    """Return the recovery that a journal proves. The caller has checked `operator`'s signature.
 
     Raises:
-        ValueError: says why it proves nothing.
+        ValueError: the journal doesn't show a finished and validly approved recovery of this
+            estate. The message says why.
     """
-    first = as_first_record(records[0])
-    if first["class"] != RunClass.INCIDENT or first["cloud"]["lab"] != chain[-1].content.is_lab:
+    first_record = as_first_record(records[0])
+    if (
+        first_record["class"] != RunClass.INCIDENT
+        or first_record["cloud"]["lab"] != chain[-1].content.is_lab
+    ):
         raise ValueError("its run isn't an incident of this estate")
-    if all(one.type is not RecordType.RUN_FINISHED for one in records):
+    if all(record.type is not RecordType.RUN_FINISHED for record in records):
         raise ValueError("its run hasn't finished")
-    registers = [one.content.people.register for one in chain]
-    then = next((one for one in registers if one.digest == first.get("approvers")), None)
-    if then is None:
+    registers = [version.content.people.register for version in chain]
+    run_register = next(
+        (register for register in registers if register.digest == first_record.get("approvers")),
+        None,
+    )
+    if run_register is None:
         raise ValueError("its run's approvers aren't those of a version of the kit")
-    now = registers[-1]
-    # Someone with both keys could backdate a whole recovery.
-    revoked = [(one.name, key) for one in now.people for key in one.keys if key.revoked_ms]
-    stolen = {name for name, key in revoked if (key.revoked_ms or 0) >= records[0].at_ms}
-    approvals = _approvals(records, then, chain)
-    times = [at_ms for name, at_ms in approvals if not {name, operator} <= stolen]
-    if not times:
+    compromised_names = {
+        person.name
+        for person in registers[-1].people
+        for key in person.keys
+        if key.revoked_ms and key.revoked_ms >= records[0].at_ms
+    }
+    approval_times = []
+    for approver, approved_ms in _valid_approvals(records, run_register, chain):
+        # Someone who stole the keys of both could backdate a whole recovery.
+        if approver in compromised_names and operator in compromised_names:
+            continue
+        approval_times.append(approved_ms)
+    if not approval_times:
         raise ValueError("its run has no valid signed approval")
-    return stated_succession(first["inputs"], max(times))
+    return stated_succession(first_record["inputs"], max(approval_times))
 
 
 def stated_succession(inputs: Mapping[str, Any], at_ms: int) -> Succession:
-    """Return what the inputs of a recovery say. Nothing is verified."""
+    """Return the recovery that a run's inputs describe, without verifying anything."""
     storage = {}
     if container := inputs.get("target_container_url"):
         storage["container_url"] = str(container)
-    if identity := inputs.get("storage_identity"):  # the one that the recovery gave the HSM
+    if identity := inputs.get("storage_identity"):  # the identity that the recovery gave the HSM
         storage["storage_identity"] = str(identity)
     target = inputs["target_hsm"].lower()
     return Succession((inputs.get("source_hsm") or target).lower(), target, at_ms, storage)
 
 
-def _approvals(
-    records: Sequence[Record], then: Register, chain: Chain
+def _valid_approvals(
+    records: Sequence[Record], run_register: Register, chain: Chain
 ) -> Iterator[tuple[str, int]]:
-    """Yield the signer and time of each valid approval by someone who is more than an operator."""
-    first = as_first_record(records[0])
+    """Yield the signer and time of each valid approval by someone with a role other than operator.
+
+    Parameters:
+        run_register: the approvers at the start of the run. A later version of the kit replaces
+            them once the journal records it.
+    """
+    first_record = as_first_record(records[0])
     registers = {version.digest: version.content.people.register for version in chain}
-    now = chain[-1].content.people.register
+    current_register = chain[-1].content.people.register
     for record in records:
         if is_version_note(record):
             note: Any = record.body
-            then = registers.get(note[KIT_VERSION]["digest"], then)
+            run_register = registers.get(note[KIT_VERSION]["digest"], run_register)
         if record.type is not RecordType.GATE_APPROVED or "envelope" not in record.body:
             continue
-        _, said = read_approval(record.body["envelope"])
-        request = records[said.asked.seq]
-        asked = replace(said.asked, run_class=first["class"], sha256=request.sha256)
-        terms = terms_of(asked, request.body, first, record.at_ms)
-        found = judge(record.body["envelope"], terms, now.as_of(then))
-        is_approver = found.person and set(found.person.roles) - {OPERATOR}
-        if is_approver and not found.why and said.decision == "approve":
-            yield said.by, said.issued_ms
+        _, approval = read_approval(record.body["envelope"])
+        request = records[approval.asked.seq]
+        asked = replace(approval.asked, run_class=first_record["class"], sha256=request.sha256)
+        terms = terms_of(asked, request.body, first_record, record.at_ms)
+        judged = judge(record.body["envelope"], terms, current_register.as_of(run_register))
+        is_approver = judged.person and set(judged.person.roles) - {OPERATOR}
+        if is_approver and not judged.why and approval.decision == "approve":
+            yield approval.by, approval.issued_ms
 
 
 def changed_ms(chain: Chain) -> dict[str, int]:
@@ -116,7 +134,10 @@ def changed_ms(chain: Chain) -> dict[str, int]:
 
 
 def followed_successions(chain: Chain, successions: Iterable[Succession]) -> list[Succession]:
-    """Follow the recoveries from the configured HSM. An owner's later change takes precedence."""
+    """Return the recoveries that lead from the configured HSM to the production HSM, in order.
+
+    A recovery is ignored if owners changed the configured HSM after it was approved.
+    """
     configured_ms = changed_ms(chain).get("hsm", 0)
     later = [succession for succession in successions if succession.at_ms > configured_ms]
     later.sort(key=lambda succession: succession.at_ms)
@@ -124,11 +145,18 @@ def followed_successions(chain: Chain, successions: Iterable[Succession]) -> lis
 
 
 def serving_after(chain: Chain, successions: Iterable[Succession]) -> Serving:
-    """Return the HSM that serves after the recoveries, and where they have moved its backups."""
-    hsm, storage, changed = chain[-1].content.config.hsm_name, dict[str, str](), changed_ms(chain)
+    """Return the production HSM after the recoveries, and the storage settings that they changed.
+
+    An owner's later change of a setting takes precedence.
+    """
+    hsm = chain[-1].content.config.hsm_name
+    storage: dict[str, str] = {}
+    changed_by_owners_ms = changed_ms(chain)
     for succession in followed_successions(chain, successions):
-        hsm, at_ms = succession.target, succession.at_ms
+        hsm = succession.target
         storage |= {
-            key: url for key, url in succession.storage.items() if at_ms > changed.get(key, 0)
+            key: setting
+            for key, setting in succession.storage.items()
+            if succession.at_ms > changed_by_owners_ms.get(key, 0)
         }
     return Serving(hsm, storage)

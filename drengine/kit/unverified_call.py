@@ -25,9 +25,9 @@ from drengine.trust.signatures import Signer
 
 UNVERIFIED_CALLS: Final = "unverified"
 
-_KIND: Final = "unverified-call"
+_UNVERIFIED_KIND: Final = "unverified-call"
 _CEREMONY_MS: Final = 7 * DAY_MS
-"""For how long after their approvals two people let an unverified person call the custodians."""
+"""How long after the confirming approvals an unverified person may call the custodians."""
 
 
 def caller_folder(run: str, keyid: str) -> str:
@@ -43,36 +43,42 @@ def sign_unverified_call(
     at_ms: int,
     signer: Signer,
 ) -> tuple[str, bytes]:
-    """Return the name and content of a call's file.
+    """Sign the call of a person who isn't an operator, and return its file's name and content.
 
     Parameters:
-        confirmation: the request that two people approved as `shown`, and their `approvals`.
+        join_request: the person's request to join, whose code they read to the approvers.
+        confirmation: the gate request (`shown`) that two people approved for this key, and their
+            `approvals`; None until they have.
     """
     doc: dict[str, Any] = {"kit": kit_id, "at_ms": at_ms, "body": call.to_json()}
     doc |= {"join": join_request.decode(), "confirmation": confirmation}
-    envelope = sign_document(_KIND, doc, signer)
+    envelope = sign_document(_UNVERIFIED_KIND, doc, signer)
     return dated_name(caller_folder(call.run, signer.keyid), at_ms, envelope), file_bytes(envelope)
 
 
 def is_unverified_call(data: bytes) -> bool:
-    """Return whether a signed file says that it is such a call; nothing else is checked."""
+    """Return whether a file claims to be an unverified person's call; nothing else is checked."""
     try:
         with untrusted():
-            read_unverified(_KIND, data)
+            read_unverified(_UNVERIFIED_KIND, data)
     except ValueError:
         return False
     return True
 
 
 def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) -> tuple[str, Call]:
-    """Return the name that a call has in the kit, and as much of the call as counts.
+    """Read the call of a person who isn't an operator; return its name in the kit, and the call.
+
+    Anyone who can write to the kit can sign such a call. Its ceremonies are therefore dropped
+    unless admitted people have recently approved a gate of the run for the caller's key.
 
     Raises:
-        ValueError: says why none of it counts.
+        ValueError: the whole call is refused. The message says why.
     """
     with untrusted():
-        envelope, doc = read_unverified(_KIND, data)
-        request, at_ms = read_request(doc["join"].encode()), int(doc["at_ms"])
+        envelope, doc = read_unverified(_UNVERIFIED_KIND, data)
+        request = read_request(doc["join"].encode())
+        at_ms = int(doc["at_ms"])
         keyid = request.key.keyid
         if not is_signed(envelope, [request.key]):
             raise ValueError("it isn't signed with the key that it contains")
@@ -81,8 +87,8 @@ def read_unverified_call(data: bytes, kit_id: str, people: People, now_ms: int) 
         # A wrong time zone must not hide a request, but a later date would never let it expire.
         if at_ms > now_ms + DAY_MS:
             raise ValueError(describe_clock_ahead(request.name, at_ms, now_ms))
-        known = people.register.owner_of(keyid)
-        if known and has_end(known[1]):
+        owner_and_key = people.register.owner_of(keyid)
+        if owner_and_key and has_end(owner_and_key[1]):
             raise ValueError("its key was retired")
         call = Call.from_json(doc["body"], f"{request.name} (unverified)", at_ms)
         if any(_root_of_gate(gate.request) != call.run for gate in call.gates):
@@ -109,32 +115,35 @@ def _root_of_gate(request: Any) -> str:
 def _confirming_approvals(
     confirmation: Any, call: Call, keyid: str, people: People, now_ms: int
 ) -> list[Approval]:
-    """Return one approval for each person who confirmed this key for this run; none if too few."""
+    """Return the approval of each person who confirmed this key for this run.
+
+    The list is empty unless two people did, or one person used a permitted break-glass approval.
+    """
     if confirmation is None:
         return []
-    shown = confirmation["shown"]
-    operator = unverified_operator(shown)
+    gate_request = confirmation["shown"]
+    operator = unverified_operator(gate_request)
     if operator is None or operator.keyid != keyid:
         return []
-    expected = ("approve", call.run, call.run_class, digest(shown))
+    expected = ("approve", call.run, call.run_class, digest(gate_request))
     by_person: dict[str, Approval] = {}
     for signed_approval in confirmation["approvals"]:
         envelope, approval = read_approval(signed_approval)
         asked = approval.asked
-        if (
-            approval.decision,
-            root_of(RunId(asked.run)),
-            asked.run_class,
-            asked.digest,
-        ) != expected:
+        actual = (approval.decision, root_of(RunId(asked.run)), asked.run_class, asked.digest)
+        if actual != expected:
             continue
         signer = signer_in(envelope, asked, people.register)
-        if isinstance(signer, str):
+        if isinstance(signer, str):  # the reason why the signature doesn't count
             continue
         person, key = signer
-        # Whoever has a retired key could backdate an approval.
+        # The key must be valid now: whoever has a retired key could backdate an approval.
         if approval.by == person.name and not key.refuses(now_ms):
             by_person[person.name] = approval
     approvals = list(by_person.values())
-    breaks_glass = shown.get("break_glass") is True and any(a.break_glass for a in approvals)
-    return approvals if breaks_glass or len(approvals) >= TWO_PEOPLE else []
+    if len(approvals) >= TWO_PEOPLE:
+        return approvals
+    allows_break_glass = gate_request.get("break_glass") is True
+    if allows_break_glass and any(approval.break_glass for approval in approvals):
+        return approvals
+    return []

@@ -1,4 +1,4 @@
-"""One version of a kit: the configuration and the people, as owners signed them."""
+"""Define, sign and read a version of a kit: its configuration and people, as owners signed them."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ def has_end(key: TrustedKey) -> bool:
 def signing_keys(person: Approver) -> list[TrustedKey]:
     """Return the keys with which a person may sign files of the kit.
 
-    A key with an end doesn't count at all, because the signer chooses a file's date.
+    A key with an end date doesn't count at all, because the signer chooses a file's date.
     """
     return [key for key in person.keys if not has_end(key) and key.kind != passkeys.KIND]
 
 
 @dataclass(frozen=True, slots=True)
 class People:
-    """Everything that says whose signatures count. Changing it takes two owners.
+    """The people and keys whose signatures count. Changing them takes two owners.
 
     Attributes:
         register, sealers, tsa: the content of the trust folder; `tsa` is PEM text.
@@ -59,24 +59,36 @@ class People:
 
     def with_role(self, role: str) -> list[Approver]:
         """Return the people who can sign files of the kit in a role."""
-        return [one for one in self.register.people if role in one.roles and signing_keys(one)]
+        return [
+            person
+            for person in self.register.people
+            if role in person.roles and signing_keys(person)
+        ]
 
     def signer_in_role(self, keyid: str, role: str) -> str:
         """Return the name of the person who signs in a role with a key; empty if no one does."""
-        found = (p.name for p in self.with_role(role) for k in signing_keys(p) if k.keyid == keyid)
-        return next(found, "")
+        for person in self.with_role(role):
+            if any(key.keyid == keyid for key in signing_keys(person)):
+                return person.name
+        return ""
 
     def refuses(self, keyid: str, at_ms: int) -> str:
-        """Return why a key that these people know is no longer valid; empty for any other key."""
-        found = self.register.owner_of(keyid)
-        return found[1].refuses(at_ms) if found else ""
+        """Return why a person's key is not valid at a time; empty if it is valid or unknown."""
+        owner_and_key = self.register.owner_of(keyid)
+        if owner_and_key is None:
+            return ""
+        _, key = owner_and_key
+        return key.refuses(at_ms)
 
     def named(self, name: str) -> Approver | None:
-        """Return the person with a name, in any letter case."""
-        return next((one for one in self.register.people if one.name.lower() == name.lower()), None)
+        """Return the person with a name, in any letter case, or None if there is no such person."""
+        for person in self.register.people:
+            if person.name.lower() == name.lower():
+                return person
+        return None
 
     def problem(self) -> str:
-        """Return why no version may have these people; empty if one may."""
+        """Return why a version with these people is invalid; empty if it is valid."""
         if not self.with_role(OWNER):
             return "the kit would have no owner"
         sealers = {key.keyid for key in self.sealers}
@@ -87,7 +99,7 @@ class People:
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a version says.
+    """The signed content of a version.
 
     Attributes:
         domain: the public description of the security domain: sha256, required, custodians.
@@ -110,7 +122,7 @@ class Content:
         object.__setattr__(self, "config", Config(**self.config.signed_part()))
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as it is signed."""
+        """Return the content as the JSON object that is signed."""
         people = self.people
         return {
             "config": self.config.signed_part(),
@@ -129,13 +141,13 @@ class Content:
 
     @classmethod
     def from_json(cls, doc: Any) -> Content:
-        """Return what `to_json` wrote."""
+        """Read content that `to_json` wrote."""
         people = People(
             Register.from_json(doc["approvers"]),
             tuple(map(key_from_json, doc["sealers"])),
             str(doc["tsa"]),
-            _by_name(doc["custodians"]),
-            _by_name(doc["contacts"]),
+            _read_named_texts(doc["custodians"]),
+            _read_named_texts(doc["contacts"]),
             tuple(map(key_from_json, doc["job_keys"])),
         )
         return cls(
@@ -143,13 +155,13 @@ class Content:
             people,
             dict(doc["domain"]),
             doc["has_domain_file"] is True,
-            _by_name(doc["runbooks"]),
+            _read_named_texts(doc["runbooks"]),
             tuple(map(str, doc["known"])),
             doc["lab"] is True,
         )
 
 
-def _by_name(doc: Any) -> dict[str, str]:
+def _read_named_texts(doc: Any) -> dict[str, str]:
     for name in doc:
         if not NAME.fullmatch(name):  # it becomes a file's name on every machine
             raise ValueError(f"{name[:70]!r} is not a plain name of at most 64 characters")
@@ -183,14 +195,14 @@ class Version:
         return words_of(self.digest)
 
     def signed_by(self, people: People) -> list[str]:
-        """Return the owners among `people` who have signed it."""
+        """Return the names of the owners among `people` who have signed this version."""
         owners = people.with_role(OWNER)
-        return [one.name for one in owners if is_signed(self.envelope, signing_keys(one))]
+        return [owner.name for owner in owners if is_signed(self.envelope, signing_keys(owner))]
 
     def countersigned(self, signer: Signer) -> Version:
-        """Return it with one more signature."""
-        more = Signature(signer.keyid, signer.sign(self.envelope.covered))
-        envelope = replace(self.envelope, signatures=(*self.envelope.signatures, more))
+        """Return this version with the signer's signature added."""
+        signature = Signature(signer.keyid, signer.sign(self.envelope.covered))
+        envelope = replace(self.envelope, signatures=(*self.envelope.signatures, signature))
         return replace(self, envelope=envelope)
 
 
@@ -198,12 +210,18 @@ def sign_version(previous: Version | None, content: Content, at_ms: int, signer:
     """Return the version after `previous`, with one signature.
 
     Raises:
-        ValueError: other machines could not read it.
+        ValueError: other machines could not read the new version.
     """
-    doc = {
-        "number": previous.number + 1 if previous else 1,
-        "previous": previous.digest if previous else "",
-        "kit": previous.kit_id if previous else "",
+    if previous:
+        position = {
+            "number": previous.number + 1,
+            "previous": previous.digest,
+            "kit": previous.kit_id,
+        }
+    else:
+        position = {"number": 1, "previous": "", "kit": ""}
+    doc: dict[str, Any] = {
+        **position,
         "protects_runbooks": True,
         "at_ms": at_ms,
         **content.to_json(),
@@ -215,14 +233,22 @@ def read_version(data: bytes) -> Version:
     """Read a version's file; its signatures are not checked yet.
 
     Raises:
-        ValueError: it is not one.
+        ValueError: the data is not a version.
     """
     with untrusted():
         envelope, doc = read_unverified(_KIND, data)
-        number, previous, at_ms = int(doc["number"]), str(doc["previous"]), int(doc["at_ms"])
+        number = int(doc["number"])
+        previous = str(doc["previous"])
+        at_ms = int(doc["at_ms"])
         content = Content.from_json(doc)
         digest = sha256_hex(envelope.payload)
-        kit_id = {1: digest, 2: previous}.get(number, doc.get("kit", ""))
+        # The kit's id is the digest of version 1.
+        if number == 1:
+            kit_id = digest
+        elif number == 2:  # noqa: PLR2004 - its predecessor is version 1
+            kit_id = previous
+        else:
+            kit_id = doc.get("kit", "")
         if number < 1 or not re.fullmatch("([0-9a-f]{64})?", kit_id):  # the id names a folder
             raise ValueError("its number or its kit's id is invalid")
         protects_runbooks = doc.get("protects_runbooks") is True

@@ -19,9 +19,9 @@ from drengine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_e
 
 APPROVAL: Final = "urn:drengine:approval:v1"
 DELIVER: Final = "deliver"
-"""The decision of those who bring a file, where they sign it at all."""
+"""The decision with which a person signs the delivery of a file, if it is signed at all."""
 NOTE: Final = "note"
-"""What those sign who note something on a page: it decides nothing."""
+"""The decision with which a person signs a note on a web page. It decides nothing."""
 REQUEST_SCHEMA: Final = "drengine/approval-request/v1"
 DECISIONS: Final = ("approve", "reject", "withdraw", DELIVER)
 _NONCE: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
@@ -33,8 +33,9 @@ class Asked:
     """The part of a gate request that a decision applies to.
 
     Attributes:
-        seq, digest, sha256: the number of the request's record, the digest of what it shows, and
-            the hash of its line.
+        seq: the number of the request's journal record.
+        digest: the digest of what the request shows.
+        sha256: the hash of the record's line.
         lab: whether the run acts in a lab.
     """
 
@@ -65,11 +66,13 @@ class Asked:
         """Return the request that `doc` describes.
 
         Raises:
-            ValueError: it is not a gate request.
+            ValueError: `doc` is not a gate request.
         """
-        _keys(doc, {"run", "plan", "class", "lab", "step", "request", "facts"}, "a gate request")
+        _require_exact_keys(
+            doc, {"run", "plan", "class", "lab", "step", "request", "facts"}, "a gate request"
+        )
         request = doc["request"]
-        _keys(request, {"seq", "digest", "sha256"}, "the request record")
+        _require_exact_keys(request, {"seq", "digest", "sha256"}, "the request record")
         texts = (doc["run"], doc["plan"], doc["class"], doc["step"])
         if not all(isinstance(text, str) for text in texts) or type(doc["lab"]) is not bool:
             raise ValueError("a gate request has fields of another type")
@@ -98,12 +101,12 @@ def asked_to_deliver(
     place: tuple[int, str],
     file: JsonObject,
 ) -> Asked:
-    """Return what people sign who deliver a file: the request, and the file that they bring.
+    """Return what a person signs to deliver a file: the delivery request and the file.
 
     Parameters:
-        first_record, request: bodies of the run's record 0 and of the request's record.
-        place: number and hash of the request's record.
-        file: its `sha256` and `size`.
+        first_record, request: the bodies of the run's record 0 and of the request's record.
+        place: the number and hash of the request's record.
+        file: the file's `sha256` and `size`.
     """
     return Asked(
         run=run,
@@ -119,15 +122,15 @@ def asked_to_deliver(
 
 
 def asked_to_note(
-    run: str, first_record: FirstRecord, first: str, text: str, said: JsonObject
+    run: str, first_record: FirstRecord, first_sha256: str, text: str, note: JsonObject
 ) -> Asked:
-    """Return what people sign who note something: no one asked, so record 0 is its request.
+    """Return what a person signs to add a note. A note has no request, so record 0 stands in.
 
     Parameters:
-        first_record, first: body and hash of the run's record 0.
-        said: has `sha256`, `size` and `file` where a file is attached.
+        first_record, first_sha256: the body and hash of the run's record 0.
+        note: has the keys `sha256`, `size` and `file` if a file is attached.
     """
-    file = {name: said[name] for name in ("sha256", "size", "file") if name in said}
+    file = {name: note[name] for name in ("sha256", "size", "file") if name in note}
     return Asked(
         run=run,
         plan=str(first_record["plan"]),
@@ -136,7 +139,7 @@ def asked_to_note(
         step="",
         seq=0,
         digest=digest(first_record),
-        sha256=first,
+        sha256=first_sha256,
         facts={"text": text, **file},
     )
 
@@ -191,14 +194,14 @@ class Terms:
     """What a gate requires of a decision.
 
     Attributes:
-        roles: empty if any approver may decide.
-        break_glass: whether the runbook allows it at this gate.
+        roles: the approver needs one of these roles; empty if any approver may decide.
+        break_glass: whether the runbook allows a break-glass approval at this gate.
         first_record: the run's record 0.
         at_ms: when the decision is used.
-        warnings: what the gate warned of, for which no standing approval is enough.
+        warnings: the gate's warnings. If there are any, no standing approval counts.
         begun_by: who counts as having started the run, besides the initiator in record 0.
         kit_version: the version of the kit whose people count; 0 for the register of record 0.
-        takes_any_role: an approval can be that of the second person, who needs none of `roles`.
+        takes_any_role: the approval can be that of the second person, who needs none of `roles`.
     """
 
     asked: Asked
@@ -217,8 +220,8 @@ class Judged:
     """The result of checking a signed decision.
 
     Attributes:
-        why: why it is not accepted; empty if it is.
-        stands: it was given for many runs: no nonce is new, and no record is covered.
+        why: why the decision is not accepted; empty if it is.
+        stands: it is a standing approval. Its nonce recurs in many runs, and it covers no record.
         page: the address of the page on which a passkey signed; empty for any other key.
     """
 
@@ -230,7 +233,7 @@ class Judged:
     page: str = ""
 
 
-_PREDICATE: Final = {
+_APPROVAL_KEYS: Final = {
     "asked",
     "decision",
     "by",
@@ -244,10 +247,10 @@ _PREDICATE: Final = {
 
 
 def read_approval(doc: object) -> tuple[Envelope, Approval]:
-    """Return envelope and statement of a signed approval, the signature not yet checked.
+    """Return the envelope and statement of a signed approval, without checking the signature.
 
     Raises:
-        ValueError: it is not valid, or not in canonical form.
+        ValueError: the approval is malformed, or not in canonical form.
     """
     envelope = read_envelope(doc, IN_TOTO)
     return envelope, read_statement(envelope.payload)
@@ -257,14 +260,16 @@ def read_statement(payload: bytes) -> Approval:
     """Return the decision that a statement contains.
 
     Raises:
-        ValueError: it is not valid, or not in canonical form.
+        ValueError: the statement is malformed, or not in canonical form.
     """
     statement = parse_json(payload)
-    _keys(statement, {"_type", "subject", "predicateType", "predicate"}, "an in-toto statement")
+    _require_exact_keys(
+        statement, {"_type", "subject", "predicateType", "predicate"}, "an in-toto statement"
+    )
     if statement["_type"] != STATEMENT or statement["predicateType"] != APPROVAL:
         raise ValueError("is not a statement about a gate request")
     predicate = statement["predicate"]
-    _keys(predicate, _PREDICATE, "an approval")
+    _require_exact_keys(predicate, _APPROVAL_KEYS, "an approval")
     texts = (predicate["by"], predicate["role"], predicate["reason"])
     if (
         not all(isinstance(text, str) for text in texts)
@@ -286,12 +291,12 @@ def read_statement(payload: bytes) -> Approval:
         nonce=predicate["nonce"],
         break_glass=predicate["break_glass"],
     )
-    # Also checks the subjects: the same values give the same bytes and no others.
+    # This also checks the subjects, because the same values always give the same bytes.
     if approval.to_bytes() != payload:
         raise ValueError("the statement is not in canonical form")
     return approval
 
 
-def _keys(doc: object, expected: set[str], what: str) -> None:
+def _require_exact_keys(doc: object, expected: set[str], what: str) -> None:
     if not isinstance(doc, dict) or doc.keys() != expected:
         raise ValueError(f"{what} must have exactly the keys {', '.join(sorted(expected))}")

@@ -12,7 +12,7 @@ from drengine.model.runbook import Gate
 from drengine.model.times import instant_ms, utc_text
 
 END_OF_TIME_MS: Final = 2**62
-"""The time at which to judge a kit's keys: an end counts at once, whatever its date is."""
+"""The time at which to judge a kit's keys, so that any end date counts as already reached."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,15 +44,15 @@ class TrustedKey:
         return ""
 
     def to_json(self) -> dict[str, Json]:
-        """Return the key with its text."""
+        """Return the key as a JSON object, including its public text."""
         doc: dict[str, Json] = {"kind": self.kind, "keyid": self.keyid, "public": self.public}
-        for name, ms in (
+        for name, limit_ms in (
             ("not_before", self.not_before_ms),
             ("not_after", self.not_after_ms),
             ("revoked", self.revoked_ms),
         ):
-            if ms is not None:
-                doc[name] = utc_text(ms)
+            if limit_ms is not None:
+                doc[name] = utc_text(limit_ms)
         return doc
 
 
@@ -61,7 +61,7 @@ class Approver:
     """A person who may approve.
 
     Attributes:
-        accounts: names under which this person starts runs, which the person cannot approve.
+        accounts: the accounts under which this person starts runs. They can't approve those runs.
         simulated: a drill simulates this person, whose decisions are valid only in a lab's drill.
     """
 
@@ -77,14 +77,18 @@ class Approver:
         return f"{'simulated:' if self.simulated else ''}approver:{self.name}"
 
     def is_initiator(self, *starters: str) -> bool:
-        """Whether this person is one of those who started the run."""
-        # Microsoft Entra ignores letter case. Sealed evidence compares the initiator exactly.
-        names = {name.lower() for name in (self.name, *self.accounts)}
-        kinds = ("planner:", "submitter:", "worker:", "driver:")
-        added = (starter for starter in starters if starter.startswith(kinds))
-        if any(starter.rpartition(":")[2].lower() in names for starter in added):
-            return True
-        return any(one.rpartition(":")[2] in (self.name, *self.accounts) for one in starters)
+        """Return whether one of the actors who started a run is this person or their account."""
+        names = (self.name, *self.accounts)
+        lowered_names = {name.lower() for name in names}
+        for starter in starters:
+            account = starter.rpartition(":")[2]
+            # Microsoft Entra ignores letter case. Sealed evidence compares the initiator exactly.
+            ignores_case = starter.startswith(("planner:", "submitter:", "worker:", "driver:"))
+            if ignores_case and account.lower() in lowered_names:
+                return True
+            if account in names:
+                return True
+        return False
 
     def to_json(self) -> dict[str, Json]:
         """Return the person with all keys."""
@@ -97,14 +101,15 @@ class Approver:
         }
 
 
-def read_unverified(entry: Mapping[str, Any]) -> Approver:
-    """Return a person of a stored register for display, without the slow check of the keys."""
+def read_unverified(person: Mapping[str, Any]) -> Approver:
+    """Read a person of a stored register for display, without the slow check of the keys."""
     keys = []
-    for key in entry["keys"]:
+    for key in person["keys"]:
         limits = (instant_ms(key.get(name)) for name in ("not_before", "not_after", "revoked"))
         keys.append(TrustedKey(key["kind"], key["keyid"], key["public"], *limits))
-    accounts, is_simulated = tuple(entry.get("accounts", ())), bool(entry.get("simulated"))
-    return Approver(entry["name"], tuple(entry["roles"]), tuple(keys), accounts, is_simulated)
+    accounts = tuple(person.get("accounts", ()))
+    is_simulated = bool(person.get("simulated"))
+    return Approver(person["name"], tuple(person["roles"]), tuple(keys), accounts, is_simulated)
 
 
 def who_may_approve(
@@ -119,27 +124,32 @@ def who_may_approve(
     """Return the people whose approval would count, each once. Ask no one else to approve.
 
     Parameters:
-        roles: a person needs one of them; without any, everyone counts.
-        starters, approved: the actors who have started the run, and who have already approved.
-        is_lab_drill: simulated people count only there.
+        roles: a person needs one of these roles. If there are none, no role is needed.
+        starters: the actors who started the run.
+        approved: the actors who have already approved.
+        is_lab_drill: simulated people count only in a drill in a lab.
     """
     approved_names = {actor.rpartition(":")[2] for actor in approved}
-    return [
-        person
-        for person in people
-        if (not roles or set(roles) & set(person.roles))
-        and any(not key.refuses(at_ms) for key in person.keys)
-        and not person.is_initiator(*starters)
-        and person.name not in approved_names
-        and (is_lab_drill or not person.simulated)
-    ]
+
+    def may_approve(person: Approver) -> bool:
+        if roles and set(roles).isdisjoint(person.roles):
+            return False
+        if all(key.refuses(at_ms) for key in person.keys):
+            return False
+        if person.is_initiator(*starters):
+            return False
+        if person.name in approved_names:
+            return False
+        return is_lab_drill or not person.simulated
+
+    return [person for person in people if may_approve(person)]
 
 
 def who_lacks(gate: Gate, people: Sequence[Approver]) -> str:
-    """Return how many people a gate needs and whom it has, empty if they are enough."""
-    fit = [each for each in people if not gate.roles or {*gate.roles} & {*each.roles}]
-    if len(fit) >= gate.approvals:
+    """Describe how many approvers a gate needs and who is eligible; empty if there are enough."""
+    eligible = [person for person in people if not gate.roles or {*gate.roles} & {*person.roles}]
+    if len(eligible) >= gate.approvals:
         return ""
     role = f" with the role {' or '.join(gate.roles)}" if gate.roles else ""
-    have = f"only {', '.join(each.name for each in fit)}" if fit else "none"
-    return f"needs {counted(gate.approvals, 'approver')}{role}, but has {have}"
+    available = f"only {', '.join(person.name for person in eligible)}" if eligible else "none"
+    return f"needs {counted(gate.approvals, 'approver')}{role}, but has {available}"

@@ -1,7 +1,7 @@
-"""Return whether a signed approval is accepted.
+"""Decide whether a signed approval, or the seal of a bundle, is accepted.
 
-The engine does this before it records a decision, and a verifier does it again with their own
-trust folder. All conditions are here, so that both use the same ones.
+The engine checks an approval before it records the decision, and a verifier checks it again with
+their own trust folder. All conditions are here, so that both use the same ones.
 """
 
 from __future__ import annotations
@@ -25,55 +25,71 @@ from drengine.trust.standing import is_standing, read_standing
 
 
 def judge(doc: object, terms: Terms, register: Register) -> Judged:
-    """Return whether a signed decision is accepted, and who made it."""
-    stands = is_standing(doc)
+    """Check a signed decision, and return who made it and, if it is refused, the first reason.
+
+    The checks are, in order: the format, the signature, the request that was signed, the signer's
+    name, the signer's permission to decide, and the dates.
+    """
+    is_standing_approval = is_standing(doc)
     try:
-        if stands:
+        if is_standing_approval:
             envelope, standing = read_standing(doc)
-            approval, not_about = standing.applied_to(terms), standing.why_not(terms)
+            approval = standing.applied_to(terms)
+            request_mismatch = standing.why_not(terms)
         else:
             envelope, approval = read_approval(doc)
-            not_about = _not_about(approval.asked, terms.asked)
+            request_mismatch = _why_other_request(approval.asked, terms.asked)
     except ValueError as error:
         return Judged(f"the signed approval {error}")
-    found = signer_in(envelope, approval.asked, register)
-    if isinstance(found, str):
-        return Judged(found, approval)
-    person, key = found
+    signer = signer_in(envelope, approval.asked, register)
+    if isinstance(signer, str):
+        return Judged(why=signer, approval=approval)
+    person, key = signer
     why = (
-        not_about
-        or _not_theirs(approval, person)
-        or _not_allowed(approval, person, terms)
-        or _not_in_time(approval, key, terms)
+        request_mismatch
+        or _why_other_signer(approval, person)
+        or _why_not_allowed(approval, person, terms)
+        or _why_not_in_time(approval, key, terms)
     )
     is_passkey = key.kind == passkeys.KIND
     page = passkeys.address_in(envelope.signatures[0].sig) if is_passkey else ""
-    return Judged(why, approval, person, key.keyid, stands, page)
+    return Judged(why, approval, person, key.keyid, is_standing_approval, page)
 
 
 def signer_in(
     envelope: Envelope, asked: Asked | None, register: Register
 ) -> tuple[Approver, TrustedKey] | str:
-    """Return who signed a decision and with which key, or why the signature does not count."""
+    """Return who signed a decision and with which key, or a text that says why it doesn't count.
+
+    Parameters:
+        asked: the request that was signed. If it is None, a passkey's signature is refused.
+    """
     if len(envelope.signatures) != 1:
         return f"it has {len(envelope.signatures)} signatures, expected one"
     (signature,) = envelope.signatures
-    found = register.owner_of(signature.keyid)
-    if found is None:
+    owner_and_key = register.owner_of(signature.keyid)
+    if owner_and_key is None:
         return f"the key {signature.keyid[:16]} is not in the register of approvers"
-    if found[1].kind == passkeys.KIND:
+    person, key = owner_and_key
+    if key.kind == passkeys.KIND:
         if asked is None:
             return "a passkey signs only the request of one run"
-        return _not_on_a_page(found[1], envelope, asked, register) or found
+        if why := _why_passkey_refused(key, envelope, asked, register):
+            return why
+        return person, key
     try:
-        verifies = verify_with(found[1], signature.sig, envelope.covered)
+        is_valid = verify_with(key, signature.sig, envelope.covered)
     except DrError as error:
         return f"its signature could not be checked: {error.message}"
-    return found if verifies else f"the signature does not verify with {found[0].name}'s key"
+    if not is_valid:
+        return f"the signature does not verify with {person.name}'s key"
+    return person, key
 
 
-def _not_on_a_page(key: TrustedKey, envelope: Envelope, asked: Asked, register: Register) -> str:
-    """Return why it is not this passkey's signature, or does not count where it was made."""
+def _why_passkey_refused(
+    key: TrustedKey, envelope: Envelope, asked: Asked, register: Register
+) -> str:
+    """Return why a passkey's signature is invalid, or its page doesn't count; else empty."""
     (signature,) = envelope.signatures
     if why := passkeys.why_invalid(key.public, signature.sig, envelope.covered):
         return why
@@ -83,12 +99,13 @@ def _not_on_a_page(key: TrustedKey, envelope: Envelope, asked: Asked, register: 
     )
 
 
-# A passkey only decides: it never signs a seal or a review, and none of its signatures is one here.
 def verify_with(key: TrustedKey, signature: bytes, data: bytes) -> bool:
-    """Return whether a signature is this key's: of a key file, an SSH key or a certificate.
+    """Return whether a key file, an SSH key or a certificate has signed the data.
+
+    The result is always False for a passkey: it signs only decisions, never a seal or a review.
 
     Raises:
-        InputFileError: the program that checks it is not installed.
+        InputFileError: the program that checks the signature is not installed.
     """
     match key.kind:
         case "ssh":
@@ -106,11 +123,11 @@ def why_not_sealed(envelope: Envelope, sealers: Sequence[TrustedKey]) -> str:
     if len(envelope.signatures) != 1:
         return f"has {len(envelope.signatures)} signatures, expected one"
     (signature,) = envelope.signatures
-    by = [key for key in sealers if key.keyid == signature.keyid]
-    if not by:
-        by_whom = signature.keyid[:16]
-        return f"is signed by {by_whom}, a key that the trust folder lacks among its sealers"
-    if not verify_with(by[0], signature.sig, envelope.covered):
+    matching_keys = [key for key in sealers if key.keyid == signature.keyid]
+    if not matching_keys:
+        short_keyid = signature.keyid[:16]
+        return f"is signed by {short_keyid}, a key that the trust folder lacks among its sealers"
+    if not verify_with(matching_keys[0], signature.sig, envelope.covered):
         return "its signature does not verify"
     return ""
 
@@ -121,9 +138,11 @@ def why_revoked(key: TrustedKey, stamped_ms: Iterable[int]) -> str:
     A thief of the key can write any time into a bundle, but cannot get a time stamp of the past.
 
     Parameters:
-        stamped_ms: the times of the stamps over the seal.
+        stamped_ms: the times of the time stamps that cover the seal.
     """
-    if key.revoked_ms is None or any(at_ms < key.revoked_ms for at_ms in stamped_ms):
+    if key.revoked_ms is None:
+        return ""
+    if any(at_ms < key.revoked_ms for at_ms in stamped_ms):
         return ""
     return (
         "is signed with a key that the trust folder has revoked from"
@@ -131,7 +150,8 @@ def why_revoked(key: TrustedKey, stamped_ms: Iterable[int]) -> str:
     )
 
 
-def _not_about(signed: Asked, asked: Asked) -> str:
+def _why_other_request(signed: Asked, asked: Asked) -> str:
+    """Return how the signed request differs from the one that is asked; empty if it doesn't."""
     if signed.run != asked.run:
         return f"it was given for run {signed.run}, this is {asked.run}"
     if signed.plan != asked.plan:
@@ -143,26 +163,29 @@ def _not_about(signed: Asked, asked: Asked) -> str:
     if signed.sha256 != asked.sha256:
         return f"record {asked.seq} is not the one that was approved: the chain before it changed"
     if signed.facts != asked.facts:
-        if not asked.step:
+        if not asked.step:  # only a note has no step
             return "its text or its file is not the one that was signed"
         return "the facts it lists are not those that the gate showed"
     return ""
 
 
-def _not_theirs(approval: Approval, person: Approver) -> str:
+def _why_other_signer(approval: Approval, person: Approver) -> str:
     if approval.by != person.name:
         return f"it names {approval.by[:40]!r}, but the key is {person.name}'s"
     return ""
 
 
-def _not_allowed(approval: Approval, person: Approver, terms: Terms) -> str:
+def _why_not_allowed(approval: Approval, person: Approver, terms: Terms) -> str:
+    """Return why a person may not make this decision at this gate; empty if they may."""
     asked = terms.asked
     if person.simulated and not (asked.lab and asked.run_class == "drill"):
         return f"{person.name} is simulated by drills, and this is not a drill in a lab"
     if approval.break_glass:
-        return _glass(approval, terms)
-    if approval.decision == "approve" and (why := _not_independent(person, terms)):
-        return why
+        return _why_no_break_glass(approval, terms)
+    if approval.decision == "approve":
+        why = _why_not_independent(person, terms)
+        if why:
+            return why
     if approval.decision == "withdraw":
         return ""
     if approval.role and approval.role not in person.roles:
@@ -174,7 +197,7 @@ def _not_allowed(approval: Approval, person: Approver, terms: Terms) -> str:
     return ""
 
 
-def _not_independent(person: Approver, terms: Terms) -> str:
+def _why_not_independent(person: Approver, terms: Terms) -> str:
     if person.is_initiator(str(terms.first_record["initiator"])):
         return f"{person.name} started the run and cannot approve it"
     if person.is_initiator(*terms.begun_by):
@@ -182,15 +205,21 @@ def _not_independent(person: Approver, terms: Terms) -> str:
     return ""
 
 
-def _glass(approval: Approval, terms: Terms) -> str:
+def _why_no_break_glass(approval: Approval, terms: Terms) -> str:
     if not terms.break_glass:
         return "break-glass: the runbook does not allow it at this gate"
     if approval.decision != "approve":
         return "break-glass only approves"
-    return "" if approval.reason.strip() else "break-glass needs a reason"
+    if not approval.reason.strip():
+        return "break-glass needs a reason"
+    return ""
 
 
-def _not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
+def _why_not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
+    """Return why the dates of an approval or of its key rule it out; empty if they don't.
+
+    The key must be valid both when the approval was signed and when it is used.
+    """
     if approval.issued_ms > terms.at_ms + SKEW_MS:
         advice = describe_clock_ahead(approval.by, approval.issued_ms, terms.at_ms)
         return f"it is dated {utc_text(approval.issued_ms)}: {advice}, and sign again"
@@ -204,7 +233,7 @@ def _not_in_time(approval: Approval, key: TrustedKey, terms: Terms) -> str:
 
 
 def terms_of(asked: Asked, request: JsonObject, first_record: FirstRecord, at_ms: int) -> Terms:
-    """Return what the record of a gate's request requires."""
+    """Return the terms that a decision must meet, from the body of a gate request's record."""
     return Terms(
         asked=asked,
         roles=tuple(str(role) for role in request.get("roles", ())),

@@ -1,8 +1,7 @@
 """Read and write signed envelopes in the DSSE format.
 
-The signature also covers the type of the content, so that it is not valid for another type.
-Reading is strict, because two readers that disagree about an envelope could be attacked with
-it.
+The signature also covers the type of the payload, so that it is not valid for another type.
+Reading is strict, because an attacker could use an envelope that two readers read differently.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ MAX_ENVELOPE_BYTES: Final = 8 << 20
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """One signature; `keyid` only helps to find the key, it proves nothing."""
+    """One signature. `keyid` only helps to find the key, and proves nothing."""
 
     keyid: str
     sig: bytes
@@ -42,49 +41,49 @@ class Envelope:
         return pae(self.payload_type, self.payload)
 
     def to_json(self) -> dict[str, Json]:
-        """Return the envelope as DSSE writes it."""
+        """Return the envelope in DSSE's JSON format."""
         return {
             "payloadType": self.payload_type,
             "payload": base64.b64encode(self.payload).decode(),
             "signatures": [
-                {"keyid": each.keyid, "sig": base64.b64encode(each.sig).decode()}
-                for each in self.signatures
+                {"keyid": signature.keyid, "sig": base64.b64encode(signature.sig).decode()}
+                for signature in self.signatures
             ],
         }
 
 
 def pae(payload_type: str, payload: bytes) -> bytes:
-    """Return the pre-authentication encoding."""
-    kind = payload_type.encode()
-    return b"DSSEv1 %d %s %d %s" % (len(kind), kind, len(payload), payload)
+    """Return DSSE's pre-authentication encoding: the bytes that a signature covers."""
+    type_bytes = payload_type.encode()
+    return b"DSSEv1 %d %s %d %s" % (len(type_bytes), type_bytes, len(payload), payload)
 
 
 def read_envelope(doc: object, payload_type: str = IN_TOTO) -> Envelope:
     """Read an envelope from a parsed document.
 
     Raises:
-        ValueError: it is not an envelope, or contains another kind of payload.
+        ValueError: the document is not an envelope, or contains another type of payload.
     """
     if not isinstance(doc, dict) or doc.keys() != {"payloadType", "payload", "signatures"}:
         raise ValueError("is not a DSSE envelope with exactly its three keys")
     if doc["payloadType"] != payload_type:
         raise ValueError(f"contains {str(doc['payloadType'])[:60]!r}, expected {payload_type!r}")
-    listed = doc["signatures"]
-    if not isinstance(listed, list) or not 0 < len(listed) <= MAX_SIGNATURES:
+    signature_docs = doc["signatures"]
+    if not isinstance(signature_docs, list) or not 0 < len(signature_docs) <= MAX_SIGNATURES:
         raise ValueError(f"has no list of 1 to {MAX_SIGNATURES} signatures")
-    signatures = tuple(_signature(each) for each in listed)
-    return Envelope(payload_type, _decoded(doc["payload"], "payload"), signatures)
+    signatures = tuple(_read_signature(signature) for signature in signature_docs)
+    return Envelope(payload_type, _decode_base64(doc["payload"], "payload"), signatures)
 
 
-def _signature(doc: object) -> Signature:
+def _read_signature(doc: object) -> Signature:
     if not isinstance(doc, dict) or doc.keys() != {"keyid", "sig"}:
         raise ValueError("a signature has exactly keyid and sig")
     if not isinstance(doc["keyid"], str):
         raise ValueError("a keyid is not a string")
-    return Signature(doc["keyid"], _decoded(doc["sig"], "signature"))
+    return Signature(doc["keyid"], _decode_base64(doc["sig"], "signature"))
 
 
-def _decoded(text: object, what: str) -> bytes:
+def _decode_base64(text: object, what: str) -> bytes:
     if not isinstance(text, str):
         raise ValueError(f"its {what} is not a string")
     try:
@@ -97,10 +96,10 @@ def _decoded(text: object, what: str) -> bytes:
 
 
 def parse_json(data: bytes) -> Any:
-    """Return the JSON value of `data`; no key twice, no float, no NaN, UTF-8 without BOM.
+    """Parse UTF-8 JSON strictly: without duplicate keys, floats, NaN or a byte order mark.
 
     Raises:
-        ValueError: says what is wrong.
+        ValueError: the data is too large, or is not such JSON.
     """
     if len(data) > MAX_ENVELOPE_BYTES:
         raise ValueError(f"is larger than {MAX_ENVELOPE_BYTES} bytes")

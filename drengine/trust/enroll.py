@@ -1,8 +1,7 @@
 """Create a trust folder, and add or remove keys in it.
 
-It refuses a certificate that cannot be the root of a time-stamp authority while a person can
-still correct it. Otherwise that would only be noticed when a stamp is verified, perhaps years
-later.
+A certificate that can't be the root of a time-stamp authority is refused when it is added.
+Otherwise the mistake would only be noticed when a time stamp is verified, perhaps years later.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,19 +42,21 @@ from drengine.trust.register import (
     read_trust,
 )
 
-_SHORTEST: Final = 8
-_TRIES: Final = 500
+_MIN_KEYID_DIGITS: Final = 8
+_LOCK_TRIES: Final = 500
 _PAUSE_SECONDS: Final = 0.02
 _SUFFIX: Final = {"p256": "pem", "ssh": "pub", "cms": "crt", "passkey": "passkey"}
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One key and its owner.
+    """A key to add to a trust folder, and its owner.
 
     Attributes:
-        until: when the key ends in a planned rotation; what it signed before stays valid.
+        sealer: the key seals bundles, and doesn't approve.
+        revoked: when the key was revoked, as it was typed; empty if it wasn't.
         dropped: roles to take away from the person.
+        until: when the key ends in a planned rotation; what it signed before stays valid.
     """
 
     name: str
@@ -74,125 +74,146 @@ class Entry:
 def enrol(folder: Path, *entries: Entry) -> None:
     """Add keys to a trust folder; a person who is already in it gets another key.
 
-    A key that is already in the folder is not added twice: roles, accounts
-    and the end of its time are added to its entry.
+    A key that is already in the folder is not added twice. Its entry gets the roles, accounts and
+    end dates instead.
 
     Raises:
         InputError: a name or time cannot be used, or a role to take away is not held.
         InputFileError: the folder cannot be read or written, or the key belongs to another person;
             the list is unchanged.
     """
-    with _alone(folder):
-        _enrol(folder, entries)
+    with _lock_folder(folder):
+        list_path = folder / TRUST_FILE
+        previous_text = _read_list_text(folder)
+        doc = parse_strict(previous_text) if previous_text else _empty_list()
+        for entry in entries:
+            _check_entry(entry)
+            if entry.sealer:
+                _add_sealer_key(folder, doc, entry)
+            else:
+                _add_approver_key(folder, doc, entry)
+        _write_list(list_path, doc)
+        try:
+            read_trust(folder)
+        except InputFileError:
+            # A list that cannot be read would make every later command fail.
+            if previous_text:
+                _write_file(list_path, previous_text)
+            else:
+                list_path.unlink()
+            raise
 
 
-def _enrol(folder: Path, entries: Sequence[Entry]) -> None:
-    place = folder / TRUST_FILE
-    doc = _empty()
-    before = ""
-    if place.exists():
-        read_trust(folder)
-        before = read_text(place, "the trust folder's list")
-        doc = parse_strict(before)
-    for entry in entries:
-        if not NAME.fullmatch(entry.name):
-            raise InputError(not_a_name(entry.name))
-        if entry.sealer and entry.dropped:
-            raise InputError("a key that seals has no roles; none can be taken away with it")
-        if both := sorted({*entry.roles} & {*entry.dropped}):
-            raise InputError(f"{', '.join(both)} cannot be given and taken away at once")
-        _enter(folder, doc, entry)
-    _write_list(place, doc)
-    try:
-        read_trust(folder)
-    except InputFileError:
-        # A list that cannot be read would make every later command fail.
-        _write(place, before) if before else place.unlink()
-        raise
+def _check_entry(entry: Entry) -> None:
+    if not NAME.fullmatch(entry.name):
+        raise InputError(not_a_name(entry.name))
+    if entry.sealer and entry.dropped:
+        raise InputError("a key that seals has no roles; none can be taken away with it")
+    if conflicting_roles := sorted({*entry.roles} & {*entry.dropped}):
+        raise InputError(f"{', '.join(conflicting_roles)} cannot be given and taken away at once")
 
 
 def add_tsa(folder: Path, pem: str) -> tuple[Root, ...]:
-    """Add the roots of a time-stamp authority to the trust folder; return the new ones.
+    """Add the roots of a time-stamp authority to the trust folder, and return the new roots.
 
     Raises:
         InputError: the text contains no root.
         InputFileError: the folder cannot be read or written.
     """
-    given = read_roots(pem)
-    with _alone(folder):
-        place, doc = folder / TRUST_FILE, _empty()
-        if place.exists():
-            read_trust(folder)
-            doc = parse_strict(read_text(place, "the trust folder's list"))
+    roots = read_roots(pem)
+    with _lock_folder(folder):
+        doc = _read_list(folder)
         file = str(doc.get("tsa", TSA_FILE))
-        known = public_text(read_member(folder, file)) if "tsa" in doc else ""
-        there = {root.sha256 for root in read_roots(known)} if known else set()
-        fresh = tuple(root for root in given if root.sha256 not in there)
-        _write(folder / file, known + "".join(root.pem for root in fresh))
+        stored_pem = public_text(read_member(folder, file)) if "tsa" in doc else ""
+        stored_digests = {root.sha256 for root in read_roots(stored_pem)} if stored_pem else set()
+        new_roots = tuple(root for root in roots if root.sha256 not in stored_digests)
+        _write_file(folder / file, stored_pem + "".join(root.pem for root in new_roots))
         doc["tsa"] = file
-        _write_list(place, doc)
-    return fresh
+        _write_list(folder / TRUST_FILE, doc)
+    return new_roots
 
 
 def list_address(folder: Path, typed: str, *, remove: bool = False) -> str:
-    """Add the address of a page to the trust folder, or remove it; return it as browsers do.
+    """Add or remove the address of a page on which passkeys may sign; return it normalized.
 
     Raises:
-        InputError: no passkey can be used there, or it is to be removed and not listed.
+        InputError: no passkey can be used at the address, or the address to remove is not listed.
         InputFileError: the folder cannot be read or written.
     """
     try:
         address = typed_address(typed)
     except ValueError as error:
         raise InputError(f"{error}; nothing was changed") from None
-    with _alone(folder):
-        place, doc = folder / TRUST_FILE, _empty()
-        if place.exists():
-            read_trust(folder)
-            doc = parse_strict(read_text(place, "the trust folder's list"))
-        listed = {*doc.pop("addresses", ())}
-        if remove and address not in listed:
+    with _lock_folder(folder):
+        doc = _read_list(folder)
+        addresses = {*doc.pop("addresses", ())}
+        if not remove:
+            addresses.add(address)
+        elif address in addresses:
+            addresses.remove(address)
+        else:
             raise InputError(f"{folder} does not list {address}; nothing was changed")
-        listed = listed - {address} if remove else listed | {address}
-        _write_list(place, {**doc, "addresses": sorted(listed)} if listed else doc)
+        if addresses:
+            doc["addresses"] = sorted(addresses)
+        _write_list(folder / TRUST_FILE, doc)
     return address
 
 
 def trust_files(register: Register, sealers: Sequence[TrustedKey], tsa: str) -> dict[str, bytes]:
-    """Return the files of the trust folder with this content, by name."""
+    """Return the files of a trust folder with these people, sealing keys and roots, by name."""
     files = {TSA_FILE: tsa} if tsa else {}
 
-    def listed(key: TrustedKey, file: str) -> dict[str, Json]:
-        entry = {**key.to_json(), "file": file}
-        files[file] = str(entry.pop("public"))
-        return entry
+    def add_key_file(key: TrustedKey, file: str) -> dict[str, Json]:
+        """Add the key's file to `files`, and return the key's entry for the list."""
+        key_doc = {**key.to_json(), "file": file}
+        files[file] = str(key_doc.pop("public"))
+        return key_doc
 
-    def file_of(key: TrustedKey, where: str, name: str) -> str:
+    def name_key_file(key: TrustedKey, subfolder: str, name: str) -> str:
         taken = [{"file": file} for file in files]
-        return _free_file(taken, Entry(name[:48], key.kind, key.public), where)
+        return _unused_file_name(taken, Entry(name[:48], key.kind, key.public), subfolder)
 
-    doc = _empty() | ({"tsa": TSA_FILE} if tsa else {})
+    doc = _empty_list()
+    if tsa:
+        doc["tsa"] = TSA_FILE
     for person in register.people:
-        keys = [listed(key, file_of(key, "approvers", person.name)) for key in person.keys]
+        keys = [
+            add_key_file(key, name_key_file(key, "approvers", person.name)) for key in person.keys
+        ]
         doc["people"].append({**person.to_json(), "keys": keys})
     for key in sealers:
-        file = file_of(key, "sealers", "sealer") if doc["sealers"] else SEALER_FILE
-        doc["sealers"].append(listed(key, file))
+        file = name_key_file(key, "sealers", "sealer") if doc["sealers"] else SEALER_FILE
+        doc["sealers"].append(add_key_file(key, file))
     if register.addresses:
         doc["addresses"] = list(register.addresses)
     files[TRUST_FILE] = f"{json.dumps(doc, indent=2, sort_keys=True)}\n"
     return {name: text.encode() for name, text in files.items()}
 
 
-def _empty() -> dict[str, Any]:
+def _empty_list() -> dict[str, Any]:
     return {"schema": SCHEMA, "people": [], "sealers": []}
 
 
-@contextmanager
-def _alone(folder: Path) -> Iterator[None]:
-    """Lock the folder, so that no other process overwrites this change or is overwritten.
+def _read_list_text(folder: Path) -> str:
+    """Check a trust folder, and return the text of its list; empty if there is no list yet."""
+    list_path = folder / TRUST_FILE
+    if not list_path.exists():
+        return ""
+    read_trust(folder)
+    return read_text(list_path, "the trust folder's list")
 
-    A folder that was created for this and stays empty is removed again.
+
+def _read_list(folder: Path) -> dict[str, Any]:
+    """Check a trust folder, and return its parsed list; an empty list if there is none yet."""
+    text = _read_list_text(folder)
+    return parse_strict(text) if text else _empty_list()
+
+
+@contextmanager
+def _lock_folder(folder: Path) -> Iterator[None]:
+    """Lock the folder, so that changes by different processes don't overwrite each other.
+
+    The folder is created if it is missing, and removed again if an error leaves it empty.
     """
     is_new = not folder.exists()
     try:
@@ -201,7 +222,7 @@ def _alone(folder: Path) -> Iterator[None]:
     except OSError as error:
         raise InputFileError(f"opening {folder}: {error.strerror}") from None
     try:
-        _lock(folder, descriptor)
+        _wait_for_lock(folder, descriptor)
         yield
     except BaseException:
         if is_new:
@@ -212,8 +233,8 @@ def _alone(folder: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def _lock(folder: Path, descriptor: int) -> None:
-    for _ in range(_TRIES):
+def _wait_for_lock(folder: Path, descriptor: int) -> None:
+    for _ in range(_LOCK_TRIES):
         if try_lock(descriptor):
             return
         time.sleep(_PAUSE_SECONDS)
@@ -222,52 +243,71 @@ def _lock(folder: Path, descriptor: int) -> None:
     )
 
 
-def _enter(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
+def _key_fields(entry: Entry) -> dict[str, Any]:
+    """Return the kind and end dates of a key, as the list stores them."""
     key: dict[str, Any] = {"kind": entry.kind}
-    for field, typed in (("revoked", entry.revoked), ("not_after", entry.until)):
-        if not typed:
+    for field, typed_time in (("revoked", entry.revoked), ("not_after", entry.until)):
+        if not typed_time:
             continue
         try:
-            key[field] = utc_text(typed_ms(typed))
+            key[field] = utc_text(typed_ms(typed_time))
         except ValueError as error:
-            raise InputError(f"{typed[:40]!r}: {error}; nothing was changed") from None
-    if entry.sealer:
-        listed = doc.setdefault("sealers", [])
-        if known := _entry_of(folder, listed, entry):
-            known.update(key)
-            return
-        # The first sealer has the name that the commands in every README use.
-        key["file"] = _free_file(listed, entry, "sealers") if listed else SEALER_FILE
-        listed.append(key)
-    else:
-        person = _person(doc, entry)
-        if known := _entry_of(folder, person["keys"], entry):
-            known.update(key)
-            return
-        for other in doc["people"]:
-            if other is not person and _entry_of(folder, other["keys"], entry):
-                raise InputFileError(
-                    f"{entry.name}: this key already belongs to {other['name']}, and would count"
-                    " one"
-                    " person twice; nothing was changed",
-                    hint=command(
-                        "Each person needs their own key: drengine key init. If it was"
-                        " added under the wrong name: drengine key trust {} {} --remove {}",
-                        folder,
-                        other["name"],
-                        key_id(entry.kind, entry.public),
-                    ),
-                )
-        key["file"] = _free_file(person["keys"], entry, "approvers")
-        person["keys"].append(key)
-    _write(folder / str(key["file"]), entry.public)
+            raise InputError(f"{typed_time[:40]!r}: {error}; nothing was changed") from None
+    return key
 
 
-def _free_file(keys: list[dict[str, Any]], entry: Entry, where: str) -> str:
+def _add_sealer_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
+    """Add a sealing key to the list `doc` and write its file, or update it if it is listed."""
+    key = _key_fields(entry)
+    sealers = doc.setdefault("sealers", [])
+    if listed_key := _find_key(folder, sealers, entry):
+        listed_key.update(key)
+        return
+    # The first sealer has the name that the commands in every README use.
+    key["file"] = _unused_file_name(sealers, entry, "sealers") if sealers else SEALER_FILE
+    sealers.append(key)
+    _write_file(folder / str(key["file"]), entry.public)
+
+
+def _add_approver_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
+    """Add a person's key to the list `doc` and write its file, or update it if it is listed.
+
+    Raises:
+        InputFileError: the key belongs to another person.
+    """
+    key = _key_fields(entry)
+    person = _add_or_update_person(doc, entry)
+    if listed_key := _find_key(folder, person["keys"], entry):
+        listed_key.update(key)
+        return
+    for other in doc["people"]:
+        if other is not person and _find_key(folder, other["keys"], entry):
+            raise InputFileError(
+                f"{entry.name}: this key already belongs to {other['name']}, and would count one"
+                " person twice; nothing was changed",
+                hint=command(
+                    "Each person needs their own key: drengine key init. If it was"
+                    " added under the wrong name: drengine key trust {} {} --remove {}",
+                    folder,
+                    other["name"],
+                    key_id(entry.kind, entry.public),
+                ),
+            )
+    key["file"] = _unused_file_name(person["keys"], entry, "approvers")
+    person["keys"].append(key)
+    _write_file(folder / str(key["file"]), entry.public)
+
+
+def _unused_file_name(keys: list[dict[str, Any]], entry: Entry, subfolder: str) -> str:
+    """Return the first of the file names NAME, NAME-2, NAME-3, ... that none of `keys` has."""
     taken = {str(key["file"]) for key in keys}
     suffix = _SUFFIX[entry.kind]
-    names = (f"{where}/{entry.name}{f'-{n}' if n > 1 else ''}.{suffix}" for n in count(1))
-    return next(name for name in names if name not in taken)
+    file = f"{subfolder}/{entry.name}.{suffix}"
+    number = 1
+    while file in taken:
+        number += 1
+        file = f"{subfolder}/{entry.name}-{number}.{suffix}"
+    return file
 
 
 def remove(folder: Path, name: str, keyid: str, *, sealer: bool = False) -> str:
@@ -284,73 +324,86 @@ def remove(folder: Path, name: str, keyid: str, *, sealer: bool = False) -> str:
         InputError: the person has no such key, or several that start with these digits.
         InputFileError: the folder cannot be read or written; the list is as it was.
     """
-    with _alone(folder):
-        place = folder / TRUST_FILE
+    with _lock_folder(folder):
+        list_path = folder / TRUST_FILE
         read_trust(folder)
-        doc = parse_strict(read_text(place, "the trust folder's list"))
-        person = next((each for each in doc["people"] if each["name"] == name), None)
-        listed = doc.get("sealers", []) if sealer else person["keys"] if person else []
-        keys = {key_id_of(folder, key): key for key in listed}
-        found = [known for known in keys if known.startswith(keyid) and len(keyid) >= _SHORTEST]
-        if len(found) != 1:
-            who = "the list of sealers" if sealer else name
-            has = ", ".join(keys) or "no key"
+        doc = parse_strict(read_text(list_path, "the trust folder's list"))
+        person = next((member for member in doc["people"] if member["name"] == name), None)
+        if sealer:
+            listed_keys = doc.get("sealers", [])
+        elif person:
+            listed_keys = person["keys"]
+        else:
+            listed_keys = []
+        keys_by_id = {key_id_of(folder, key): key for key in listed_keys}
+        matching_ids = []
+        if len(keyid) >= _MIN_KEYID_DIGITS:
+            matching_ids = [full_id for full_id in keys_by_id if full_id.startswith(keyid)]
+        if len(matching_ids) != 1:
+            holder = "the list of sealers" if sealer else name
+            all_ids = ", ".join(keys_by_id) or "no key"
             raise InputError(
-                f"{folder}: {who} has {len(found) or 'no'} key(s) {keyid[:64]!r}; nothing was"
-                " changed",
-                hint=f"{who} has {has}; give one complete id. With --sealer a key that seals is"
-                " removed, without it one that approves.",
+                f"{folder}: {holder} has {len(matching_ids) or 'no'} key(s) {keyid[:64]!r}; nothing"
+                " was changed",
+                hint=f"{holder} has {all_ids}; give one complete id. With --sealer a key that seals"
+                " is removed, without it one that approves.",
             )
-        gone = keys[found[0]]
-        listed.remove(gone)
+        removed_key = keys_by_id[matching_ids[0]]
+        listed_keys.remove(removed_key)
         if person is not None and not person["keys"]:
             doc["people"].remove(person)
-        _write_list(place, doc)
+        _write_list(list_path, doc)
         with suppress(OSError):
-            (folder / str(gone["file"])).unlink()
-    return found[0]
+            (folder / str(removed_key["file"])).unlink()
+    return matching_ids[0]
 
 
 def key_id_of(folder: Path, key: dict[str, Any]) -> str:
     """Return the id of a key in the list of a trust folder."""
-    known = public_text(read_member(folder, str(key["file"])))
-    return key_id(str(key["kind"]), known)
+    public = public_text(read_member(folder, str(key["file"])))
+    return key_id(str(key["kind"]), public)
 
 
-def _entry_of(folder: Path, keys: list[dict[str, Any]], entry: Entry) -> dict[str, Any] | None:
-    """Return the entry of the same key in a list of keys, None if it is new."""
-    same_kind = (key for key in keys if key["kind"] == entry.kind)
-    own = (key for key in same_kind if key_id_of(folder, key) == key_id(entry.kind, entry.public))
-    return next(own, None)
+def _find_key(folder: Path, keys: list[dict[str, Any]], entry: Entry) -> dict[str, Any] | None:
+    """Return the element of `keys` with the same key as `entry`, or None if the key is new."""
+    for key in keys:
+        if key["kind"] == entry.kind and key_id_of(folder, key) == key_id(entry.kind, entry.public):
+            return key
+    return None
 
 
-def _person(doc: dict[str, Any], entry: Entry) -> dict[str, Any]:
-    for person in doc["people"]:
+def _add_or_update_person(doc: dict[str, Any], entry: Entry) -> dict[str, Any]:
+    """Return the entry's person in the list `doc`, with the entry's roles and accounts applied.
+
+    Raises:
+        InputError: the person doesn't hold a role that is to be taken away.
+    """
+    people: list[dict[str, Any]] = doc["people"]
+    for person in people:
         if person["name"] == entry.name:
-            if missing := sorted({*entry.dropped} - {*person["roles"]}):
-                raise InputError(f"{entry.name} does not hold {', '.join(missing)}")
+            if missing_roles := sorted({*entry.dropped} - {*person["roles"]}):
+                raise InputError(f"{entry.name} does not hold {', '.join(missing_roles)}")
             person["roles"] = sorted({*person["roles"], *entry.roles} - {*entry.dropped})
             person["accounts"] = sorted({*person["accounts"], *entry.accounts})
-            found: dict[str, Any] = person
-            return found
+            return person
     if entry.dropped:
         raise InputError(f"{entry.name} is not in this trust folder; no role can be taken away")
-    made: dict[str, Any] = {
+    new_person: dict[str, Any] = {
         "name": entry.name,
         "roles": list(entry.roles),
         "accounts": list(entry.accounts),
         "simulated": entry.simulated,
         "keys": [],
     }
-    doc["people"].append(made)
-    return made
+    people.append(new_person)
+    return new_person
 
 
-def _write_list(place: Path, doc: dict[str, Any]) -> None:
-    _write(place, f"{json.dumps(doc, indent=2, sort_keys=True)}\n")
+def _write_list(list_path: Path, doc: dict[str, Any]) -> None:
+    _write_file(list_path, f"{json.dumps(doc, indent=2, sort_keys=True)}\n")
 
 
-def _write(path: Path, text: str) -> None:
+def _write_file(path: Path, text: str) -> None:
     try:
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     except OSError as error:
@@ -363,8 +416,9 @@ class Root:
     """One certificate that is trusted for time stamps.
 
     Attributes:
-        subject: the name in it; sha256: of the certificate, as authorities publish it.
-        is_anchor: whether it is self-signed; any other only helps to build the chain.
+        subject: the certificate's subject name.
+        sha256: the certificate's digest, as time-stamp authorities publish it.
+        is_anchor: whether it is self-signed. Other certificates only help to build the chain.
     """
 
     subject: str
@@ -387,18 +441,18 @@ def read_roots(pem: str) -> tuple[Root, ...]:
     """Return the certificates in a PEM text.
 
     Raises:
-        InputError: it contains a private key, no certificate, or none that is self-signed.
+        InputError: the text has a private key, no certificate, or no self-signed certificate.
     """
     if "PRIVATE KEY" in pem:
         raise InputError("the file contains a private key; nothing was added")
     try:
-        found = tuple(map(_root, x509.load_pem_x509_certificates(pem.encode("ascii"))))
+        roots = tuple(map(_read_root, x509.load_pem_x509_certificates(pem.encode("ascii"))))
     except (ValueError, x509.InvalidVersion):
         raise InputError(
             "the file contains no certificate in PEM; nothing was added",
             hint="To convert DER to PEM: openssl x509 -inform DER -in FILE -out FILE.pem",
         ) from None
-    if not any(root.is_anchor for root in found):
+    if not any(root.is_anchor for root in roots):
         raise InputError(
             "no certificate in the file is self-signed: it is an authority's signing or"
             " intermediate certificate, and openssl would accept none of its stamps; nothing was"
@@ -406,22 +460,22 @@ def read_roots(pem: str) -> tuple[Root, ...]:
             hint="Ask the authority for its root certificate, and compare the digest with the one"
             " that it publishes.",
         )
-    return found
+    return roots
 
 
-def _root(found: x509.Certificate) -> Root:
+def _read_root(certificate: x509.Certificate) -> Root:
     return Root(
-        subject=found.subject.rfc4514_string(),
-        sha256=found.fingerprint(SHA256()).hex(),
-        not_after_ms=int(found.not_valid_after_utc.timestamp() * 1000),
-        is_anchor=_signed_itself(found),
-        pem=found.public_bytes(Encoding.PEM).decode("ascii"),
+        subject=certificate.subject.rfc4514_string(),
+        sha256=certificate.fingerprint(SHA256()).hex(),
+        not_after_ms=int(certificate.not_valid_after_utc.timestamp() * 1000),
+        is_anchor=_is_self_signed(certificate),
+        pem=certificate.public_bytes(Encoding.PEM).decode("ascii"),
     )
 
 
-def _signed_itself(found: x509.Certificate) -> bool:
+def _is_self_signed(certificate: x509.Certificate) -> bool:
     try:
-        found.verify_directly_issued_by(found)
+        certificate.verify_directly_issued_by(certificate)
     except (InvalidSignature, ValueError, TypeError):
         return False
     return True

@@ -1,4 +1,4 @@
-"""Use the public halves of an HSM's keys, as an inventory records them."""
+"""Verify and encrypt with an HSM's public keys, which an inventory records as JSON Web Keys."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 
 _SHA256: Final = hashes.SHA256()
-_RSA: Final = {
+_RSA_PADDINGS: Final = {
     "RS256": padding.PKCS1v15(),
     "PS256": padding.PSS(padding.MGF1(_SHA256), padding.PSS.DIGEST_LENGTH),
 }
-_EC: Final[Mapping[str, tuple[ec.EllipticCurve, hashes.HashAlgorithm]]] = {
+_EC_ALGORITHMS: Final[Mapping[str, tuple[ec.EllipticCurve, hashes.HashAlgorithm]]] = {
     "ES256": (ec.SECP256R1(), _SHA256),
     "ES384": (ec.SECP384R1(), hashes.SHA384()),
     "ES512": (ec.SECP521R1(), hashes.SHA512()),
@@ -31,18 +31,22 @@ def is_signed_by(
     ECDSA signatures are raw `r || s`, as Key Vault returns them.
     """
     try:
-        if algorithm in _RSA:
-            _rsa_key(public).verify(signature, digest, _RSA[algorithm], utils.Prehashed(_SHA256))
+        if algorithm in _RSA_PADDINGS:
+            _rsa_key(public).verify(
+                signature, digest, _RSA_PADDINGS[algorithm], utils.Prehashed(_SHA256)
+            )
             return True
-        curve, hashed = _EC[algorithm]
-        half = (curve.key_size + 7) // 8
-        if len(signature) != 2 * half:
+        curve, hash_algorithm = _EC_ALGORITHMS[algorithm]
+        part_size = (curve.key_size + 7) // 8
+        if len(signature) != 2 * part_size:
             return False
-        r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))
-        x, y = _number(public["x"]), _number(public["y"])
+        r, s = (
+            int.from_bytes(part, "big") for part in (signature[:part_size], signature[part_size:])
+        )
+        x, y = _decode_integer(public["x"]), _decode_integer(public["y"])
         ec_key = ec.EllipticCurvePublicNumbers(x, y, curve).public_key()
         der = utils.encode_dss_signature(r, s)
-        ec_key.verify(der, digest, ec.ECDSA(utils.Prehashed(hashed)))
+        ec_key.verify(der, digest, ec.ECDSA(utils.Prehashed(hash_algorithm)))
     except (InvalidSignature, ValueError, KeyError):
         return False
     return True
@@ -54,9 +58,11 @@ def encrypt_for(public: Mapping[str, Any], secret: bytes) -> bytes:
 
 
 def _rsa_key(public: Mapping[str, Any]) -> rsa.RSAPublicKey:
-    return rsa.RSAPublicNumbers(_number(public["e"]), _number(public["n"])).public_key()
+    return rsa.RSAPublicNumbers(
+        _decode_integer(public["e"]), _decode_integer(public["n"])
+    ).public_key()
 
 
-def _number(member: object) -> int:
+def _decode_integer(member: object) -> int:
     text = str(member)
     return int.from_bytes(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)), "big")

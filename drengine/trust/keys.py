@@ -1,4 +1,4 @@
-"""Make, save and use P-256 keys.
+"""Create, save and use P-256 keys.
 
 A private key is always written encrypted, and never over another file. No message may contain a
 byte of a key or a passphrase.
@@ -35,7 +35,7 @@ PrivateKey = ec.EllipticCurvePrivateKey
 
 
 def make_key() -> PrivateKey:
-    """Make a new key."""
+    """Create a new P-256 private key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -48,14 +48,15 @@ def public_pem(key: PrivateKey) -> str:
     )
 
 
-# `openssl pkey -pubin -outform DER | sha256sum` prints the same.
 def keyid_of(pem: str) -> str:
     """Return the id of a public key in PEM.
 
+    `openssl pkey -pubin -outform DER | sha256sum` prints the same id.
+
     Raises:
-        ValueError: it is not a P-256 public key.
+        ValueError: the text is not a P-256 public key.
     """
-    der = _public(pem).public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    der = _load_public_key(pem).public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return sha256_hex(der)
 
 
@@ -65,17 +66,17 @@ def public_text(data: bytes) -> str:
     DER is converted to PEM. Anything else is returned as text, and `key_id` refuses it.
     """
     if is_der(data):
-        return _pem_of(data)
+        return _der_to_pem(data)
     try:
         text = decode_text(data)
     except UnknownEncoding:
         text = data.decode("ascii", "replace")
-    # Only a comment can contain other letters, such as the name of a user or computer.
+    # Only a comment, such as the name of a user or computer, can contain non-ASCII characters.
     return text.replace("\r\n", "\n").encode("ascii", "replace").decode("ascii")
 
 
 def given_public(data: bytes) -> str:
-    """Return the public key in a file that a person gave, as a trust folder stores it.
+    """Return the public key or certificate in a person's file, as a trust folder stores it.
 
     If the file also contains a private key and the certificates of the issuers, only the
     certificate is returned.
@@ -84,21 +85,24 @@ def given_public(data: bytes) -> str:
         if certificate := last_of_chain(certificates_in(data)):
             return certificate.public_bytes(Encoding.PEM).decode("ascii")
     text = public_text(data)
-    if "Credential:" in text:  # a passkey comes by mail or chat, which add spaces
+    if "Credential:" in text:  # a passkey arrives by mail or chat, which add spaces
         return "".join(f"{line.strip()}\n" for line in text.splitlines() if line.strip())
     return text
 
 
-def _pem_of(der: bytes) -> str:
-    if found := certificates_in(der):
-        return "".join(each.public_bytes(Encoding.PEM).decode("ascii") for each in found)
+def _der_to_pem(der: bytes) -> str:
+    """Convert DER certificates or a DER public key to PEM. Other data is returned as text."""
+    if certificates := certificates_in(der):
+        return "".join(
+            certificate.public_bytes(Encoding.PEM).decode("ascii") for certificate in certificates
+        )
     with suppress(ValueError, UnsupportedAlgorithm):
         key = load_der_public_key(der)
         return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode("ascii")
     return der.decode("ascii", "replace")
 
 
-def _public(pem: str) -> ec.EllipticCurvePublicKey:
+def _load_public_key(pem: str) -> ec.EllipticCurvePublicKey:
     try:
         key = load_pem_public_key(pem.encode())
     except (ValueError, UnsupportedAlgorithm):
@@ -114,29 +118,29 @@ def sign(key: PrivateKey, data: bytes) -> bytes:
 
 
 def is_signed_by(pem: str, signature: bytes, data: bytes) -> bool:
-    """Return whether a signature is this public key's."""
+    """Return whether a signature over `data` verifies with a P-256 public key in PEM."""
     try:
-        _public(pem).verify(signature, data, ec.ECDSA(SHA256()))
+        _load_public_key(pem).verify(signature, data, ec.ECDSA(SHA256()))
     except (InvalidSignature, ValueError):
         return False
     return True
 
 
 def save_key(key: PrivateKey, path: Path, passphrase: bytes) -> Path:
-    """Write an encrypted private key and, next to it, its public key; return the latter's path.
+    """Write an encrypted private key and its public key, and return the public key's path.
 
     Raises:
         InputError: the passphrase is too short.
-        InputFileError: a file is there already or cannot be written.
+        InputFileError: one of the files already exists or cannot be written.
     """
     require_long(passphrase, f"the key {path}")
     data = lock_key(key, passphrase)
-    public = path.with_suffix(PUBLIC_SUFFIX)
-    if public.exists():
-        raise InputFileError(f"making the key {path}: {public} exists already")
+    public_path = path.with_suffix(PUBLIC_SUFFIX)
+    if public_path.exists():
+        raise InputFileError(f"making the key {path}: {public_path} exists already")
     write_new(path, data, "the key", make_folder=True)
-    write_new(public, public_pem(key).encode(), "the public key", mode=0o644)
-    return public
+    write_new(public_path, public_pem(key).encode(), "the public key", mode=0o644)
+    return public_path
 
 
 def _exposure(path: Path) -> Exposure | None:
@@ -145,8 +149,9 @@ def _exposure(path: Path) -> Exposure | None:
 
 
 def storage_note(path: Path) -> str:
-    """Return a note if a key is on a drive without permissions, such as a FAT stick."""
-    if (exposed := _exposure(path)) and not exposed.has_permissions:
+    """Return a note if a key is on a drive without permissions, such as a FAT stick; else empty."""
+    exposed = _exposure(path)
+    if exposed and not exposed.has_permissions:
         return f"Only its passphrase protects the key {path}: {exposed.reason}."
     return ""
 
@@ -156,11 +161,12 @@ class WrongPassphrase(InputFileError):
 
 
 def load_key(path: Path, passphrase: bytes) -> PrivateKey:
-    """Read a private key.
+    """Read and decrypt a private key.
 
     Raises:
-        InputFileError: there is no such file, others may read it, it is not a P-256 key, or the
-            passphrase is wrong.
+        WrongPassphrase: the passphrase doesn't open the file.
+        InputFileError: the file is missing, others may read it, or it is not an encrypted P-256
+            private key.
     """
     data = read_file(path, "the signing key")
     if b"PRIVATE KEY" not in data and b"PUBLIC KEY" in data:
@@ -168,15 +174,16 @@ def load_key(path: Path, passphrase: bytes) -> PrivateKey:
             f"{path} is a public key and cannot sign",
             hint="Give the private key that 'drengine key init' wrote.",
         )
-    if (exposed := _exposure(path)) and exposed.has_permissions:
+    exposed = _exposure(path)
+    if exposed and exposed.has_permissions:
         raise InputFileError(
             f"the signing key {path} may be read by others ({exposed.reason})", hint=exposed.remedy
         )
     try:
         opened = open_private_key(data, passphrase, str(path))
     except KeyRefused as refused:
-        kind = WrongPassphrase if isinstance(refused, PassphraseRefused) else InputFileError
-        raise kind(
+        error_type = WrongPassphrase if isinstance(refused, PassphraseRefused) else InputFileError
+        raise error_type(
             f"opening the signing key {path}: {refused}; nothing was signed", hint=refused.hint
         ) from None
     if not opened.encrypted:

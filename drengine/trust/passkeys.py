@@ -1,4 +1,4 @@
-"""Read passkeys, and check offline what they signed on a page.
+"""Read passkeys, and verify offline what they signed on a web page.
 
 A browser lets a passkey sign the digest of an approval together with the address of the page that
 asked for it (WebAuthn). Nothing here needs that page, a server or a network.
@@ -34,26 +34,26 @@ _ADDRESS: Final = re.compile(
 )
 _CREDENTIAL: Final = re.compile(r"^Credential: ([A-Za-z0-9_-]{1,1400})$", re.ASCII | re.MULTILINE)
 _PARTS: Final = ("authenticatorData", "clientDataJSON", "signature")
-_SHORTEST: Final = 37  # digest of the page's host, flags and a counter
+_MIN_AUTHENTICATOR_BYTES: Final = 37  # digest of the page's host, flags and a counter
 _PRESENT, _VERIFIED, _CAN_SYNC, _IS_SYNCED = 0x01, 0x04, 0x08, 0x10  # UP, UV, BE and BS
 _SYNC_STATES: Final = {0: "no", _CAN_SYNC: "not yet", _CAN_SYNC | _IS_SYNCED: "yes"}
 _SYNCED: Final = re.compile(r"^Synced: (yes|not yet|no)\s*$", re.MULTILINE)
 _BAD_FLAGS: Final = "the device reports a synced passkey that can't be synced"
-_SHORTEST_RSA: Final = 2048
-_Public = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
+_MIN_RSA_BITS: Final = 2048
+_PublicKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | rsa.RSAPublicKey
 
 
 @dataclass(frozen=True, slots=True)
 class Passkey:
-    """The public half of a passkey, as the page writes it and a trust folder keeps it.
+    """The public half of a passkey, as the web page writes it and a trust folder stores it.
 
     Attributes:
-        credential: the id by which a browser finds it, in base64url.
+        credential: the id by which a browser finds the passkey, in base64url.
         synced: `yes`, `not yet` or `no`, as its device reported at creation; empty if unknown.
     """
 
     credential: str
-    public: _Public
+    public: _PublicKey
     synced: str = ""
 
     @property
@@ -62,14 +62,14 @@ class Passkey:
         return self.public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
     def to_text(self) -> str:
-        """Return the content of its file; openssl reads it, too, and skips the first lines."""
+        """Return the content of the passkey's file. openssl can read it: it skips the headers."""
         pem = self.public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         synced = f"Synced: {self.synced}\n" if self.synced else ""
         return f"Credential: {self.credential}\n{synced}{pem.decode('ascii')}"
 
 
 def is_passkey(text: str) -> bool:
-    """Whether a file says that it contains a passkey; a damaged one is no plain key."""
+    """Return whether a text claims to be a passkey, so that a damaged one isn't read as a key."""
     return "Credential:" in text and "PUBLIC KEY" in text
 
 
@@ -77,60 +77,66 @@ def read_passkey(text: str) -> Passkey:
     """Read the file of a passkey.
 
     Raises:
-        ValueError: it is not one, or of an algorithm that is not accepted.
+        ValueError: the text is not a passkey, or its algorithm is not accepted.
     """
-    found = _CREDENTIAL.search(text)
-    if found is None:
+    credential_match = _CREDENTIAL.search(text)
+    if credential_match is None:
         raise ValueError("is not a passkey's file: it names no credential")
-    synced = line[1] if (line := _SYNCED.search(text)) else ""
+    synced_match = _SYNCED.search(text)
+    synced = synced_match[1] if synced_match else ""
     try:
-        return Passkey(found[1], _accepted(load_pem_public_key(text.encode())), synced)
+        return Passkey(
+            credential_match[1], _require_accepted_key(load_pem_public_key(text.encode())), synced
+        )
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ValueError(f"is not a passkey's file: {error}") from None
 
 
 def new_passkey(credential: bytes, der: bytes, authenticator: bytes = b"") -> Passkey:
-    """Return the passkey that a browser has just made.
+    """Return the passkey that a browser has just created.
 
     Raises:
         ValueError: its algorithm is not accepted, or its flags contradict each other.
     """
     try:
-        public = _accepted(load_der_public_key(der))
+        public = _require_accepted_key(load_der_public_key(der))
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ValueError(f"the passkey cannot be used: {error}") from None
-    synced = _sync_state(authenticator) if len(authenticator) >= _SHORTEST else ""
+    synced = _sync_state(authenticator) if len(authenticator) >= _MIN_AUTHENTICATOR_BYTES else ""
     if synced is None:
         raise ValueError(f"the passkey cannot be used: {_BAD_FLAGS}")
-    return read_passkey(Passkey(_url64(credential), public, synced).to_text())
+    return read_passkey(Passkey(_base64url(credential), public, synced).to_text())
 
 
 def _sync_state(authenticator: bytes) -> str | None:
+    """Return `yes`, `not yet` or `no` from the device's flags; None if the flags contradict."""
     return _SYNC_STATES.get(authenticator[32] & (_CAN_SYNC | _IS_SYNCED))
 
 
-def _accepted(key: object) -> _Public:
-    is_p256 = isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == "secp256r1"
-    is_long = isinstance(key, rsa.RSAPublicKey) and key.key_size >= _SHORTEST_RSA
-    if is_p256 or is_long or isinstance(key, ed25519.Ed25519PublicKey):
-        return key  # type: ignore[return-value]
+def _require_accepted_key(key: object) -> _PublicKey:
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == "secp256r1":
+        return key
+    if isinstance(key, rsa.RSAPublicKey) and key.key_size >= _MIN_RSA_BITS:
+        return key
+    if isinstance(key, ed25519.Ed25519PublicKey):
+        return key
     raise ValueError("its key is neither ES256 (P-256) nor EdDSA (Ed25519) nor RS256 (2048 bits)")
 
 
-def _url64(data: bytes) -> str:
+def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode("ascii").rstrip("=")
 
 
 @dataclass(frozen=True, slots=True)
 class Assertion:
-    """What a browser returns when a passkey has signed."""
+    """A WebAuthn assertion: the authenticator data, client data and signature of a passkey."""
 
     authenticator: bytes
     client: bytes
     signature: bytes
 
     def to_bytes(self) -> bytes:
-        """Return it as the `sig` of an envelope."""
+        """Return the assertion as the `sig` of an envelope."""
         parts = (self.authenticator, self.client, self.signature)
         texts = (base64.b64encode(part).decode("ascii") for part in parts)
         return canonical(dict(zip(_PARTS, texts, strict=True)))
@@ -140,25 +146,25 @@ class Assertion:
         """Read the `sig` of an envelope.
 
         Raises:
-            ValueError: it is not what a passkey signed.
+            ValueError: the data is not an assertion in canonical form.
         """
         doc = parse_canonical(data)
         if doc.keys() != {*_PARTS} or not all(isinstance(text, str) for text in doc.values()):
             raise ValueError("is not a passkey's signature")
         try:
-            made = Assertion(*(base64.b64decode(doc[name], validate=True) for name in _PARTS))
+            assertion = Assertion(*(base64.b64decode(doc[name], validate=True) for name in _PARTS))
         except binascii.Error:
             raise ValueError("is not a passkey's signature: it is not in base64") from None
-        if made.to_bytes() != data:
+        if assertion.to_bytes() != data:
             raise ValueError("is not a passkey's signature in canonical base64")
-        return made
+        return assertion
 
     @property
     def said(self) -> dict[str, Any]:
-        """What the browser says of the page and of what was signed.
+        """The parsed client data, in which the browser names the page and the challenge.
 
         Raises:
-            ValueError: it is not JSON.
+            ValueError: the client data is not a JSON object.
         """
         doc = parse_strict(self.client.decode("utf-8-sig"))
         if not isinstance(doc, dict):
@@ -170,7 +176,7 @@ def address_in(signature: bytes) -> str:
     """Return the address of the page on which a passkey signed, as the browser names it.
 
     Raises:
-        ValueError: it is not a passkey's signature.
+        ValueError: `signature` is not a passkey's signature.
     """
     return str(Assertion.from_bytes(signature).said.get("origin"))
 
@@ -181,36 +187,43 @@ def challenge_of(covered: bytes) -> bytes:
 
 
 def why_invalid(public: str, signature: bytes, covered: bytes) -> str:
-    """Return why something is not a passkey's signature over `covered`; empty if it is.
+    """Return why a signature is not this passkey's signature over `covered`; empty if it is.
 
-    Whether signatures made at the address of that page count is asked of `why_not_at`.
+    The caller must also check the address of the page with `why_not_at`.
     """
     try:
-        key, made = read_passkey(public).public, Assertion.from_bytes(signature)
-        said = made.said
+        key = read_passkey(public).public
+        assertion = Assertion.from_bytes(signature)
+        client_data = assertion.said
     except ValueError as error:
         return f"its signature {error}"
-    is_framed = said.get("crossOrigin") not in (None, False) or "topOrigin" in said
-    if said.get("type") != "webauthn.get" or is_framed:
+    is_framed = client_data.get("crossOrigin") not in (None, False) or "topOrigin" in client_data
+    if client_data.get("type") != "webauthn.get" or is_framed:
         return "the passkey was not used by a page of its own"
-    if said.get("challenge") != _url64(challenge_of(covered)):
+    if client_data.get("challenge") != _base64url(challenge_of(covered)):
         return "the passkey signed something else"
-    return _why_not_signed(key, made, host_of(str(said.get("origin"))))
+    return _why_not_signed(key, assertion, host_of(str(client_data.get("origin"))))
 
 
-def _why_not_signed(key: _Public, made: Assertion, host: str) -> str:
-    data = made.authenticator
-    if len(data) < _SHORTEST or data[:32] != hashlib.sha256(host.encode()).digest():
+def _why_not_signed(key: _PublicKey, assertion: Assertion, host: str) -> str:
+    """Return why the authenticator data or the signature is refused; empty if neither is."""
+    authenticator = assertion.authenticator
+    if (
+        len(authenticator) < _MIN_AUTHENTICATOR_BYTES
+        or authenticator[:32] != hashlib.sha256(host.encode()).digest()
+    ):
         return f"the passkey does not belong to {host[:100]!r}"
-    if not data[32] & _PRESENT or not data[32] & _VERIFIED:
+    if not authenticator[32] & _PRESENT or not authenticator[32] & _VERIFIED:
         return "the device did not check who used the passkey (PIN, fingerprint or face)"
-    if _sync_state(data) is None:
+    if _sync_state(authenticator) is None:
         return _BAD_FLAGS
-    signed = data + hashlib.sha256(made.client).digest()
-    return "" if _verifies(key, made.signature, signed) else "the signature does not verify"
+    signed_data = authenticator + hashlib.sha256(assertion.client).digest()
+    if not _verifies(key, assertion.signature, signed_data):
+        return "the signature does not verify"
+    return ""
 
 
-def _verifies(key: _Public, signature: bytes, data: bytes) -> bool:
+def _verifies(key: _PublicKey, signature: bytes, data: bytes) -> bool:
     try:
         match key:
             case ec.EllipticCurvePublicKey():
@@ -225,16 +238,16 @@ def _verifies(key: _Public, signature: bytes, data: bytes) -> bool:
 
 
 def as_browsers_write(address: str) -> str:
-    """Return an address in lower case, without the usual port and a slash at its end."""
-    found = address.strip().lower().removesuffix("/")
-    return found.removesuffix(":443" if found.startswith("https:") else ":80")
+    """Return an address in lower case, without the default port or a trailing slash."""
+    normalized = address.strip().lower().removesuffix("/")
+    return normalized.removesuffix(":443" if normalized.startswith("https:") else ":80")
 
 
 def typed_address(text: str) -> str:
     """Return the address of a page as browsers write it: scheme, host, and any unusual port.
 
     Raises:
-        ValueError: no passkey can be used there.
+        ValueError: no passkey can be used at this address.
     """
     address = as_browsers_write(text)
     if _ADDRESS.fullmatch(address) is None:
@@ -259,18 +272,18 @@ def why_not_at(address: str, listed: Sequence[str], *, run_class: str, lab: bool
     """Return why signatures made on a page at this address do not count; empty if they do.
 
     Parameters:
-        listed: the addresses of the trust folder.
+        listed: the addresses that the trust folder lists.
     """
     if address not in listed:
-        known = ", ".join(listed) or "none"
-        return f"it was given on {address[:100]!r}, and the trust folder lists {known}"
+        listed_text = ", ".join(listed) or "none"
+        return f"it was given on {address[:100]!r}, and the trust folder lists {listed_text}"
     if is_for_practice(address) and not (lab or run_class == "drill"):
         return f"{address} counts in drills and labs only; an incident needs https:// and a name"
     return ""
 
 
 def fingerprint(text: str) -> str:
-    """Return the code by which people compare a passkey's file with the page that made it."""
+    """Return the code by which people compare a passkey's file with the page that created it."""
     return short_code(read_passkey(text).der)
 
 
@@ -281,11 +294,11 @@ _DIGITS: Final = 20
 def short_code(data: bytes) -> str:
     """Return the code by which people compare what is signed, or a passkey: 5 x 4 characters.
 
-    It has 100 bits. Who controls the page could prepare two statements, and look for a pair with
-    the same code: about 2^50 tries. Each try is made to take 32 MiB and a twentieth of a second,
-    so that this takes a million years of processor time.
+    The code has 100 bits. An attacker who controls the page could vary two statements until both
+    have the same code, which takes about 2^50 tries. With scrypt, each try takes 32 MiB and a
+    twentieth of a second, so the search takes a million years of processor time.
     """
-    found = hashlib.scrypt(data, salt=b"drengine", n=1 << 15, r=8, p=1, maxmem=1 << 26, dklen=13)
-    number = int.from_bytes(found, "big") >> 4
+    digest = hashlib.scrypt(data, salt=b"drengine", n=1 << 15, r=8, p=1, maxmem=1 << 26, dklen=13)
+    number = int.from_bytes(digest, "big") >> 4
     digits = [_ALPHABET[number >> 5 * place & 31] for place in reversed(range(_DIGITS))]
-    return " ".join("".join(digits[at : at + 4]) for at in range(0, _DIGITS, 4))
+    return " ".join("".join(digits[start : start + 4]) for start in range(0, _DIGITS, 4))

@@ -1,6 +1,11 @@
 """Read a trust folder, which lists the accepted keys with their owners, roles and dates.
 
-The folder is made by the person who verifies, never taken from a bundle.
+The person who verifies creates the folder. It is never taken from a bundle. Its files are:
+
+    trust.json            the list of people and keys; schema drengine/trust/v1
+    engine.pem            the key that seals bundles
+    approvers/<name>.pem  (or .pub for SSH, .crt for CMS, .passkey)
+    tsa-ca.pem            the root of the time-stamp authority, if there is one
 """
 
 from __future__ import annotations
@@ -30,9 +35,9 @@ KINDS: Final = ("p256", "ssh", "cms", passkeys.KIND)
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}", re.ASCII)
 _MAX_PEOPLE: Final = 1000
 _MAX_ADDRESSES: Final = 100
-_LIST: Final = ("schema", "people", "sealers", "tsa", "addresses")
-_PERSON: Final = ("name", "roles", "accounts", "simulated", "keys")
-_KEY: Final = ("kind", "keyid", "file", "public", "not_before", "not_after", "revoked")
+_LIST_FIELDS: Final = ("schema", "people", "sealers", "tsa", "addresses")
+_PERSON_FIELDS: Final = ("name", "roles", "accounts", "simulated", "keys")
+_KEY_FIELDS: Final = ("kind", "keyid", "file", "public", "not_before", "not_after", "revoked")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,40 +45,44 @@ class Register:
     """The approvers of a run.
 
     Attributes:
-        addresses: of the pages on which passkeys may sign.
+        addresses: the addresses of the pages on which passkeys may sign.
     """
 
     people: tuple[Approver, ...]
     addresses: tuple[str, ...] = ()
 
     def owner_of(self, keyid: str) -> tuple[Approver, TrustedKey] | None:
-        """Return the owner of a key."""
+        """Return the person who has a key, and that key; None if no one has it."""
         for person in self.people:
             for key in person.keys:
                 if key.keyid == keyid:
                     return person, key
         return None
 
-    def as_of(self, then: Register) -> Register:
+    def as_of(self, earlier: Register) -> Register:
         """Return the people with the roles and accounts that they had in an earlier register.
 
         The owner of each key, the end of its validity and the addresses of pages come from this
-        register.
+        register. Keys that are missing from either register are left out.
         """
         people = []
-        for person in then.people:
-            known = [found for key in person.keys if (found := self.owner_of(key.keyid))]
-            for owner in dict.fromkeys(found[0] for found in known):
-                keys = tuple(key for whose, key in known if whose is owner)
-                now = replace(owner, roles=person.roles, accounts=person.accounts, keys=keys)
-                people.append(now)
+        for person in earlier.people:
+            lookups = (self.owner_of(key.keyid) for key in person.keys)
+            owned_keys = [owner_and_key for owner_and_key in lookups if owner_and_key]
+            for owner in dict.fromkeys(key_owner for key_owner, _ in owned_keys):
+                keys = tuple(key for key_owner, key in owned_keys if key_owner is owner)
+                people.append(
+                    replace(owner, roles=person.roles, accounts=person.accounts, keys=keys)
+                )
         return Register(tuple(people), self.addresses)
 
     def to_json(self) -> dict[str, Json]:
-        """Return the register as a run keeps it."""
-        people: list[Json] = [each.to_json() for each in self.people]
+        """Return the register as a run stores it."""
+        people: list[Json] = [person.to_json() for person in self.people]
         doc: dict[str, Json] = {"schema": REGISTER_SCHEMA, "people": people}
-        return {**doc, "addresses": list(self.addresses)} if self.addresses else doc
+        if self.addresses:
+            doc["addresses"] = list(self.addresses)
+        return doc
 
     @property
     def digest(self) -> str:
@@ -82,15 +91,15 @@ class Register:
 
     @staticmethod
     def from_json(doc: Any) -> Register:
-        """Read the register that a run keeps.
+        """Read the register that a run stores.
 
         Raises:
-            ValueError: it is not one.
+            ValueError: `doc` is not a valid register.
         """
         if not isinstance(doc, Mapping) or doc.get("schema") != REGISTER_SCHEMA:
             raise ValueError(f"is not a register of approvers ({REGISTER_SCHEMA})")
-        people = _people(doc.get("people"), lambda entry: str(entry["public"]))
-        return Register(people, _addresses(doc.get("addresses", ())))
+        people = _read_people(doc.get("people"), lambda key_doc: str(key_doc["public"]))
+        return Register(people, _read_addresses(doc.get("addresses", ())))
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +108,7 @@ class Trust:
 
     Attributes:
         sealers: keys that may seal bundles.
-        tsa: the roots of time-stamp authorities, as one PEM text; empty if there are none.
+        tsa: the PEM file with the roots of time-stamp authorities; None if there are none.
         folder: the folder itself.
     """
 
@@ -109,59 +118,57 @@ class Trust:
     folder: Path
 
 
-# trust.json            who is who; schema drengine/trust/v1
-# engine.pem            the key that seals bundles
-# approvers/<name>.pem  (or .pub for SSH, .crt for CMS, .passkey)
-# tsa-ca.pem            the root of the time-stamp authority, if there is one
 def read_trust(folder: Path) -> Trust:
     """Read a trust folder.
 
     Raises:
-        InputFileError: it is not a trust folder; the message names the file.
+        InputFileError: the folder is not a valid trust folder; the message names the file.
     """
-    place = folder / TRUST_FILE
+    list_path = folder / TRUST_FILE
     try:
-        make = command("drengine key trust {} NAME --public FILE   # makes the folder", folder)
-        doc = parse_strict(read_text(place, "the trust folder's list", if_missing=make))
-        return _trust(doc, folder)
+        hint = command("drengine key trust {} NAME --public FILE   # makes the folder", folder)
+        doc = parse_strict(read_text(list_path, "the trust folder's list", if_missing=hint))
+        return _parse_trust(doc, folder)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         message = f"{error}" if isinstance(error, ValueError) else f"{type(error).__name__} {error}"
         raise InputFileError(
-            f"reading {place}: {message}",
+            f"reading {list_path}: {message}",
             hint="'drengine key trust' writes the entries of this folder.",
         ) from None
 
 
-def _trust(doc: Any, folder: Path) -> Trust:
+def _parse_trust(doc: Any, folder: Path) -> Trust:
     if not isinstance(doc, dict) or doc.get("schema") != SCHEMA:
         raise ValueError(f"its schema is not {SCHEMA}")
-    _require_known(doc, _LIST, "the list")
+    _require_known_fields(doc, _LIST_FIELDS, "the list")
 
-    def text(entry: Mapping[str, Any]) -> str:
-        return public_text(read_member(folder, str(entry["file"])))
+    def read_public(key_doc: Mapping[str, Any]) -> str:
+        return public_text(read_member(folder, str(key_doc["file"])))
 
-    sealers = tuple(_key(entry, text) for entry in doc.get("sealers", []))
+    sealers = tuple(_read_key(key_doc, read_public) for key_doc in doc.get("sealers", []))
     if any(key.kind != "p256" for key in sealers):
         raise ValueError("a bundle is sealed with a P-256 key only")
-    _require_once(sealers, folder)
+    _require_unique_sealers(sealers, folder)
     tsa = doc.get("tsa")
     if tsa is not None:
         read_member(folder, str(tsa))
-    people = _people(doc.get("people", []), text)
-    register = Register(people, _addresses(doc.get("addresses", ())))
+    people = _read_people(doc.get("people", []), read_public)
+    register = Register(people, _read_addresses(doc.get("addresses", ())))
     return Trust(register, sealers, None if tsa is None else folder / str(tsa), folder)
 
 
-def _addresses(entries: Any) -> tuple[str, ...]:
-    if not isinstance(entries, (list, tuple)) or len(entries) > _MAX_ADDRESSES:
+def _read_addresses(addresses: Any) -> tuple[str, ...]:
+    if not isinstance(addresses, (list, tuple)) or len(addresses) > _MAX_ADDRESSES:
         raise ValueError("addresses is not a list")
-    for entry in entries:
-        if passkeys.typed_address(str(entry)) != entry:
-            raise ValueError(f"write the address {entry} as {passkeys.typed_address(str(entry))}")
-    return tuple(entries)
+    for address in addresses:
+        if passkeys.typed_address(str(address)) != address:
+            raise ValueError(
+                f"write the address {address} as {passkeys.typed_address(str(address))}"
+            )
+    return tuple(addresses)
 
 
-def _require_once(sealers: tuple[TrustedKey, ...], folder: Path) -> None:
+def _require_unique_sealers(sealers: tuple[TrustedKey, ...], folder: Path) -> None:
     """Refuse a sealing key with two entries: a revocation in one of them would have no effect.
 
     Raises:
@@ -171,30 +178,29 @@ def _require_once(sealers: tuple[TrustedKey, ...], folder: Path) -> None:
         if sum(key.keyid == other.keyid for other in sealers) > 1:
             raise InputFileError(
                 f"reading {folder / TRUST_FILE}: the sealing key {key.keyid} is listed more than"
-                " once"
-                " among the sealers, so a revocation in one entry would have no effect; nothing in"
-                " this folder is accepted",
+                " once among the sealers, so a revocation in one entry would have no effect;"
+                " nothing in this folder is accepted",
                 hint="Edit the list and remove all entries of that key except one. If one says"
                 " 'revoked', keep that one.",
             )
 
 
 def without_passkeys(person: Approver) -> Approver:
-    """Return a person with the keys that can sign where no page is listed."""
+    """Return a person without passkeys, which can't sign unless a page is listed."""
     return replace(person, keys=tuple(key for key in person.keys if key.kind != passkeys.KIND))
 
 
 def not_a_name(name: str) -> str:
-    """Return why no one can be entered as `name`."""
+    """Return the message for a name that doesn't match `NAME`."""
     return f"{name[:60]!r} is not a name of the letters a to z, digits, . _ @ and -"
 
 
 def read_member(folder: Path, name: str) -> bytes:
-    """Read a file that the list names; it must be in the folder.
+    """Read a file that the trust folder's list names.
 
     Raises:
         ValueError: the name leads out of the folder.
-        InputFileError: it cannot be read.
+        InputFileError: the file cannot be read.
     """
     parts = name.split("/")
     if not all(NAME.fullmatch(part) for part in parts):
@@ -202,10 +208,11 @@ def read_member(folder: Path, name: str) -> bytes:
     return read_file(folder.joinpath(*parts), "a key of the trust folder")
 
 
-def _people(entries: Any, text: Any) -> tuple[Approver, ...]:
-    if not isinstance(entries, (list, tuple)) or len(entries) > _MAX_PEOPLE:
+def _read_people(person_docs: Any, read_public: Any) -> tuple[Approver, ...]:
+    """Read a list of people. `read_public` returns the public key's text for a key's entry."""
+    if not isinstance(person_docs, (list, tuple)) or len(person_docs) > _MAX_PEOPLE:
         raise ValueError("people is not a list")
-    people = tuple(_person(entry, text) for entry in entries)
+    people = tuple(_read_person(person_doc, read_public) for person_doc in person_docs)
     names = [person.name.lower() for person in people]
     keyids = [key.keyid for person in people for key in person.keys]
     if len(set(names)) != len(names):
@@ -216,60 +223,58 @@ def _people(entries: Any, text: Any) -> tuple[Approver, ...]:
     return people
 
 
-def _require_known(entry: Any, known: tuple[str, ...], what: str) -> None:
+def _require_known_fields(doc: Any, known_fields: tuple[str, ...], what: str) -> None:
     """Refuse an unknown field: a misspelt `revoked` would revoke nothing."""
-    if not isinstance(entry, Mapping):
+    if not isinstance(doc, Mapping):
         raise ValueError(f"{what} is not an object")
-    for name in sorted(entry.keys() - set(known)):
-        close = get_close_matches(name[:64], known, n=1)
-        meant = f"; did you mean {close[0]!r}?" if close else ""
-        raise ValueError(f"{what} has an unknown field {name[:64]!r}{meant}")
+    for name in sorted(doc.keys() - set(known_fields)):
+        similar = get_close_matches(name[:64], known_fields, n=1)
+        suggestion = f"; did you mean {similar[0]!r}?" if similar else ""
+        raise ValueError(f"{what} has an unknown field {name[:64]!r}{suggestion}")
 
 
-def _person(entry: Mapping[str, Any], text: Any) -> Approver:
-    _require_known(entry, _PERSON, "a person")
-    name = entry["name"]
+def _read_person(doc: Mapping[str, Any], read_public: Any) -> Approver:
+    _require_known_fields(doc, _PERSON_FIELDS, "a person")
+    name = doc["name"]
     if not isinstance(name, str) or not NAME.fullmatch(name):
         raise ValueError(not_a_name(str(name)))
-    return Approver(
-        name=name,
-        roles=tuple(str(role) for role in entry.get("roles", ())),
-        keys=tuple(_key(key, text) for key in entry["keys"]),
-        accounts=tuple(str(account) for account in entry.get("accounts", ())),
-        simulated=entry.get("simulated", False) is True,
-    )
+    roles = tuple(str(role) for role in doc.get("roles", ()))
+    keys = tuple(_read_key(key_doc, read_public) for key_doc in doc["keys"])
+    accounts = tuple(str(account) for account in doc.get("accounts", ()))
+    return Approver(name, roles, keys, accounts, simulated=doc.get("simulated", False) is True)
 
 
 def key_from_json(doc: Any) -> TrustedKey:
-    """Return what `TrustedKey.to_json` wrote.
+    """Read a key that `TrustedKey.to_json` wrote.
 
     Raises:
-        ValueError: it is not a key.
+        ValueError: `doc` is not a valid key.
     """
-    return _key(doc, lambda entry: entry["public"])
+    return _read_key(doc, lambda key_doc: key_doc["public"])
 
 
-def _key(entry: Mapping[str, Any], text: Any) -> TrustedKey:
-    _require_known(entry, _KEY, "a key")
-    kind, public = str(entry["kind"]), str(text(entry))
+def _read_key(doc: Mapping[str, Any], read_public: Any) -> TrustedKey:
+    _require_known_fields(doc, _KEY_FIELDS, "a key")
+    kind = str(doc["kind"])
+    public = str(read_public(doc))
     try:
-        found = key_id(kind, public)
+        keyid = key_id(kind, public)
     except ValueError as error:
-        raise ValueError(f"{entry.get('file', 'a key')}: {error}") from None
-    if entry.get("keyid", found) != found:
-        raise ValueError(f"a key says its id is {entry['keyid']}, but it is {found}")
+        raise ValueError(f"{doc.get('file', 'a key')}: {error}") from None
+    if doc.get("keyid", keyid) != keyid:
+        raise ValueError(f"a key says its id is {doc['keyid']}, but it is {keyid}")
     return TrustedKey(
         kind,
-        found,
+        keyid,
         public,
-        not_before_ms=_optional(entry, "not_before"),
-        not_after_ms=_optional(entry, "not_after"),
-        revoked_ms=_optional(entry, "revoked"),
+        not_before_ms=_optional_time_ms(doc, "not_before"),
+        not_after_ms=_optional_time_ms(doc, "not_after"),
+        revoked_ms=_optional_time_ms(doc, "revoked"),
     )
 
 
-def _optional(entry: Mapping[str, Any], name: str) -> int | None:
-    return None if entry.get(name) is None else typed_ms(str(entry[name]))
+def _optional_time_ms(doc: Mapping[str, Any], name: str) -> int | None:
+    return None if doc.get(name) is None else typed_ms(str(doc[name]))
 
 
 def key_id(kind: str, public: str) -> str:
@@ -298,10 +303,10 @@ def key_id(kind: str, public: str) -> str:
             )
 
             try:
-                found = load_pem_x509_certificate(public.encode())
+                certificate = load_pem_x509_certificate(public.encode())
             except InvalidVersion:
                 raise ValueError("is not an X.509 certificate of a known version") from None
-            return sha256_hex(found.public_bytes(Encoding.DER))
+            return sha256_hex(certificate.public_bytes(Encoding.DER))
         case passkeys.KIND:
             return sha256_hex(passkeys.read_passkey(public).der)
         case _:

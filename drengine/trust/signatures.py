@@ -23,12 +23,12 @@ from drengine.trust.keys import PrivateKey, given_public, keyid_of, public_pem, 
 from drengine.trust.register import key_id
 
 NAMESPACE: Final = "drengine"
-_SECONDS: Final = 20.0
+_TIMEOUT_SECONDS: Final = 20.0
 _SIGNING_SECONDS: Final = 120.0  # a token waits for a touch
 _SSHSIG_HEAD: Final = len(b"SSHSIG") + 4
 _SSHSIG_STRINGS: Final = 5
-_PRESENT: Final = 0x01
-_KEPT: Final = (
+_USER_PRESENT: Final = 0x01
+_INHERITED_VARIABLES: Final = (
     *("PATH", "HOME", "SSH_AUTH_SOCK", "SSH_ASKPASS", "DISPLAY", "OPENSSL_CONF"),
     *("PKCS11_MODULE_PATH", "PKCS11_PROVIDER_MODULE", "SOFTHSM2_CONF"),
     *("SYSTEMROOT", "PROGRAMDATA", "USERPROFILE", "OPENSSL_WIN32_UTF8"),  # needed on Windows
@@ -60,28 +60,29 @@ def ssh_verifies(public: str, signature: bytes, data: bytes) -> bool:
 def _was_touched(signature: bytes) -> bool:
     """Return whether a security key's signature has the flag of user presence.
 
-    OpenSSH PROTOCOL.sshsig: magic, version, then five strings (key, namespace, reserved, hash,
-    signature); PROTOCOL.u2f: in the last one kind, signature, one byte of flags, a counter.
+    By OpenSSH's PROTOCOL.sshsig, the data is a magic word, a version and five strings: key,
+    namespace, reserved, hash and signature. By PROTOCOL.u2f, that last string holds the key type,
+    the signature, one byte of flags and a counter.
     """
     try:
         armoured = b"".join(signature.split(b"-----")[2].split())
         rest = base64.b64decode(armoured, validate=True)[_SSHSIG_HEAD:]
         strings = []
         for _ in range(_SSHSIG_STRINGS):
-            content, rest = _ssh_string(rest)
+            content, rest = _split_ssh_string(rest)
             strings.append(content)
-        _, rest = _ssh_string(strings[-1])
-        _, rest = _ssh_string(rest)
-        return bool(rest[0] & _PRESENT)
+        _, rest = _split_ssh_string(strings[-1])
+        _, rest = _split_ssh_string(rest)
+        return bool(rest[0] & _USER_PRESENT)
     except (IndexError, ValueError):
         return False
 
 
-def _ssh_string(data: bytes) -> tuple[bytes, bytes]:
-    """Split the first string of SSH's wire format from what follows it.
+def _split_ssh_string(data: bytes) -> tuple[bytes, bytes]:
+    """Return the first string in SSH's wire format, and the data after it.
 
     Raises:
-        ValueError: the data ends before it.
+        ValueError: the data ends inside the string.
     """
     end = 4 + int.from_bytes(data[:4], "big")
     if end > len(data):
@@ -99,11 +100,11 @@ def ssh_sign(key: Path, data: bytes) -> bytes:
         file = Path(name) / "statement"
         file.write_bytes(data)
         arguments = ["-q", "-Y", "sign", "-f", str(key), "-n", NAMESPACE, str(file)]
-        done = run(["ssh-keygen", *arguments], None, seconds=_SIGNING_SECONDS, terminal=True)
-        made = file.with_suffix(".sig")
-        if done.returncode != 0 or not made.exists():
+        process = run(["ssh-keygen", *arguments], None, seconds=_SIGNING_SECONDS, terminal=True)
+        signature_file = file.with_suffix(".sig")
+        if process.returncode != 0 or not signature_file.exists():
             raise InputFileError(f"signing with the SSH key {key}: ssh-keygen did not sign")
-        return made.read_bytes()
+        return signature_file.read_bytes()
 
 
 def cms_verifies(certificate: str, signature: bytes, data: bytes) -> bool:
@@ -131,27 +132,28 @@ def cms_sign(certificate: Path, key: str, data: bytes) -> bytes:
 
     Raises:
         InputFileError: openssl did not sign.
-        InputError: the address contains a PIN, or no program here can open it.
+        InputError: the address contains a PIN, or openssl can't open it on this machine.
     """
-    opening = _opening(key) if key.startswith("pkcs11:") else ()
+    pkcs11_options = _pkcs11_options(key) if key.startswith("pkcs11:") else ()
     with tempfile.TemporaryDirectory(prefix="drengine-cms-") as name:
-        file, made = Path(name) / "statement", Path(name) / "statement.p7s"
+        file = Path(name) / "statement"
+        signature_file = Path(name) / "statement.p7s"
         file.write_bytes(data)
         signer = Path(name) / "signer.pem"
         signer.write_text(given_public(read_file(certificate, "the certificate")), encoding="ascii")
         arguments = ["cms", "-sign", "-binary", "-md", "sha256", "-outform", "DER"]
         arguments += ["-in", str(file), "-signer", str(signer), "-inkey", key]
-        arguments += ["-out", str(made), *opening]
-        done = run(["openssl", *arguments], None, seconds=_SIGNING_SECONDS, terminal=True)
-        if done.returncode != 0 or not made.exists():
+        arguments += ["-out", str(signature_file), *pkcs11_options]
+        process = run(["openssl", *arguments], None, seconds=_SIGNING_SECONDS, terminal=True)
+        if process.returncode != 0 or not signature_file.exists():
             raise InputFileError(
                 f"signing with the certificate {certificate}: openssl did not sign:"
-                f" {done.stderr.decode('utf-8', 'replace').strip()[:200]}"
+                f" {process.stderr.decode('utf-8', 'replace').strip()[:200]}"
             )
-        return made.read_bytes()
+        return signature_file.read_bytes()
 
 
-def _opening(address: str) -> Sequence[str]:
+def _pkcs11_options(address: str) -> Sequence[str]:
     """Return the options that make openssl open a `pkcs11:` address."""
     if "pin-value=" in address:
         raise InputError(
@@ -170,23 +172,26 @@ def _opening(address: str) -> Sequence[str]:
     )
 
 
-# Arguments are a list, never text for a shell. The program has a time limit and gets a short,
-# fixed environment.
 def run(
     command: Sequence[str],
     data: bytes | None,
     *,
-    seconds: float = _SECONDS,
+    seconds: float = _TIMEOUT_SECONDS,
     terminal: bool = False,
     more: Mapping[str, str] | None = None,
     cwd: Path | None = None,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run a program to its end.
+    """Run a program without a shell, with a time limit and a minimal environment.
+
+    Parameters:
+        data: the program's standard input, or None for no input.
+        terminal: without `data`, let the program read this process's standard input.
+        more: additional environment variables.
 
     Raises:
         InputFileError: there is no such program, or it did not end in time.
     """
-    environ = {name: os.environ[name] for name in _KEPT if name in os.environ}
+    environ = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
     try:
         return subprocess.run(  # noqa: S603 - a fixed program, its arguments as a list
             list(command),
@@ -231,6 +236,6 @@ def cms_signer(path: Path, certificate: str, key: str) -> Signer:
 
 
 def signed(payload: bytes, signer: Signer, payload_type: str = IN_TOTO) -> Envelope:
-    """Return a payload with one signature."""
+    """Sign a payload, and return it in an envelope with that one signature."""
     signature = Signature(signer.keyid, signer.sign(pae(payload_type, payload)))
     return Envelope(payload_type, payload, (signature,))

@@ -17,17 +17,21 @@ from drengine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_e
 
 STANDING: Final = "urn:drengine:standing-approval:v1"
 _NONCE: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
-_TEXTS: Final = ("step", "by", "role", "reason", "issued", "expires", "nonce")
+_STANDING_TEXT_KEYS: Final = ("step", "by", "role", "reason", "issued", "expires", "nonce")
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
     """One person's approval of a gate in all runs of a runbook that have the same inputs.
 
+    The approval names the runbook by the digest of its text, the gate, and the inputs that a run
+    must have, so it counts for nothing else. A gate that shows a warning, a failed check or a mark
+    still asks a person.
+
     Attributes:
-        runbook: its `name`, and the `sha256` of its text.
-        inputs: name -> value, compared without case; other inputs of the runs may be any.
-        lab: whether it is for runs in a lab; it counts only there, or only outside one.
+        runbook: the runbook's `name`, and the `sha256` of its text.
+        inputs: name -> value, compared without case. A run's other inputs can have any value.
+        lab: if True, the approval counts only in a lab; if False, only outside a lab.
         expires_ms: no run may use it after this time.
     """
 
@@ -70,7 +74,7 @@ class Standing:
         )
 
     def applied_to(self, terms: Terms) -> Approval:
-        """Return it as the decision about one gate request."""
+        """Return the standing approval as an approval of the gate request in `terms`."""
         return Approval(
             asked=terms.asked,
             decision="approve",
@@ -83,22 +87,24 @@ class Standing:
         )
 
     def why_not(self, terms: Terms) -> str:
-        """Return why it says nothing about a gate request; empty if it does."""
-        name, run = self.runbook["name"], terms.first_record
-        if run.get("runbook") != self.runbook:
+        """Return why the standing approval doesn't apply to a gate request; empty if it does."""
+        name = self.runbook["name"]
+        first_record = terms.first_record
+        if first_record.get("runbook") != self.runbook:
             # A journal from someone else may name no runbook.
-            found = run.get("runbook") or {}  # type: ignore[unreachable]
-            same = found.get("name") == name
-            other = "another version of it" if same else str(found.get("name"))
+            run_runbook = first_record.get("runbook") or {}  # type: ignore[unreachable]
+            run_runbook_name = run_runbook.get("name")
+            other = "another version of it" if run_runbook_name == name else str(run_runbook_name)
             return f"the standing approval is for {name}, and the run follows {other}"
         if self.step != terms.asked.step:
             return f"the standing approval is for gate {self.step}"
         if self.lab != terms.asked.lab:
             return f"the standing approval is {'only' if self.lab else 'not'} for runs in a lab"
-        given = run.get("inputs") or {}
-        for each, value in self.inputs.items():
-            if str(given.get(each)).lower() != str(value).lower():
-                return f"the standing approval is for {each} {value}, not {given.get(each)}"
+        run_inputs = first_record.get("inputs") or {}
+        for input_name, approved in self.inputs.items():
+            actual = run_inputs.get(input_name)
+            if str(actual).lower() != str(approved).lower():
+                return f"the standing approval is for {input_name} {approved}, not {actual}"
         if terms.warnings:
             warnings = "; ".join(terms.warnings)
             return f"a standing approval does not count where the gate finds something: {warnings}"
@@ -106,7 +112,7 @@ class Standing:
 
 
 def is_standing(doc: object) -> bool:
-    """Whether a signed document says that it is a standing approval; nothing else is checked."""
+    """Return whether a document claims to be a standing approval; nothing else is checked."""
     try:
         statement = parse_json(read_envelope(doc, IN_TOTO).payload)
     except ValueError:
@@ -115,39 +121,49 @@ def is_standing(doc: object) -> bool:
 
 
 def read_standing(doc: object) -> tuple[Envelope, Standing]:
-    """Return envelope and statement of a standing approval, the signature not yet checked.
+    """Return the envelope and statement of a standing approval, without checking the signature.
 
     Raises:
-        ValueError: it is not valid, or not in canonical form.
+        ValueError: the approval is malformed, or not in canonical form.
     """
     envelope = read_envelope(doc, IN_TOTO)
     statement = parse_json(envelope.payload)
     if not isinstance(statement, dict) or statement.get("predicateType") != STANDING:
         raise ValueError("is not a standing approval")
-    said: Any = statement.get("predicate")
-    if not isinstance(said, dict) or said.keys() != {"runbook", "inputs", "lab", *_TEXTS}:
+    predicate: Any = statement.get("predicate")
+    if not isinstance(predicate, dict) or predicate.keys() != {
+        "runbook",
+        "inputs",
+        "lab",
+        *_STANDING_TEXT_KEYS,
+    }:
         raise ValueError("lacks a part of a standing approval, or has others")
-    runbook, inputs = said["runbook"], said["inputs"]
-    tables = (runbook, inputs)
-    if not all(isinstance(one, dict) for one in tables) or runbook.keys() != {"name", "sha256"}:
+    runbook = predicate["runbook"]
+    inputs = predicate["inputs"]
+    names_runbook = isinstance(runbook, dict) and runbook.keys() == {"name", "sha256"}
+    if not names_runbook or not isinstance(inputs, dict):
         raise ValueError("names no runbook, or no inputs")
-    texts = (*(said[name] for name in _TEXTS), *runbook.values(), *inputs.values())
-    is_typed = type(said["lab"]) is bool and all(isinstance(one, str) for one in texts)
+    texts = (
+        *(predicate[name] for name in _STANDING_TEXT_KEYS),
+        *runbook.values(),
+        *inputs.values(),
+    )
+    is_typed = type(predicate["lab"]) is bool and all(isinstance(text, str) for text in texts)
     if not inputs or not is_typed:
         raise ValueError("has fields of another type")
-    if not _NONCE.fullmatch(said["nonce"]):
+    if not _NONCE.fullmatch(predicate["nonce"]):
         raise ValueError("has a nonce that is not 32 hex digits")
     standing = Standing(
         runbook=runbook,
-        step=said["step"],
+        step=predicate["step"],
         inputs=inputs,
-        lab=said["lab"],
-        by=said["by"],
-        role=said["role"],
-        reason=said["reason"],
-        issued_ms=utc_ms(said["issued"]),
-        expires_ms=utc_ms(said["expires"]),
-        nonce=said["nonce"],
+        lab=predicate["lab"],
+        by=predicate["by"],
+        role=predicate["role"],
+        reason=predicate["reason"],
+        issued_ms=utc_ms(predicate["issued"]),
+        expires_ms=utc_ms(predicate["expires"]),
+        nonce=predicate["nonce"],
     )
     if standing.to_bytes() != envelope.payload:
         raise ValueError("is not in canonical form")

@@ -19,7 +19,7 @@ from support.journal_chains import verify_lines
 from drengine.errors import JournalDamaged, JournalError
 from drengine.journal import codec
 from drengine.journal.archive import split_lines
-from drengine.journal.codec import ABSENT, Line, lines_of
+from drengine.journal.codec import ABSENT, RecordLine, parse_fast
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId
 from drengine.model.records import FIRST_PREV, Draft, Head, Record, RecordType
@@ -175,7 +175,7 @@ PLAIN, _ = codec.encode(
 )
 
 
-def times_of(line: Line) -> list[int]:
+def times_of(line: RecordLine) -> list[int]:
     return [utc_ms(text) for text in (line.at, line.wall) if text is not ABSENT]
 
 
@@ -185,7 +185,7 @@ def test_an_odd_line_is_refused_whichever_reader_gets_it(name):
     odd = PLAIN.decode().replace(old, new, 1).encode()
     assert odd != PLAIN
     with pytest.raises(ValueError, match=r"."):
-        times_of(codec._checked(odd, 3, PREV, RUN))
+        times_of(codec._parse_strictly(odd, 3, PREV, RUN))
     with pytest.raises(JournalDamaged):
         codec.decode(odd, 3, PREV, RUN)
 
@@ -215,7 +215,7 @@ def test_a_line_nested_to_where_any_reader_gives_up_is_damage():
 
 
 def test_a_line_longer_than_any_is_refused_before_it_is_read(monkeypatch):
-    monkeypatch.setattr(codec, "lines_of", None)
+    monkeypatch.setattr(codec, "parse_fast", None)
     monkeypatch.setattr(codec, "parse_canonical", None)
     long = b"[" * (codec.MAX_LINE_BYTES + 1)
     with pytest.raises(JournalDamaged, match="is longer than"):
@@ -226,9 +226,9 @@ def test_a_line_longer_than_any_is_refused_before_it_is_read(monkeypatch):
 @settings(max_examples=300)
 def test_the_quick_reader_takes_nothing_that_the_careful_one_would_refuse(pair):
     for changed in pair:
-        for found in lines_of([changed]):
-            if codec._fits(found, 3, PREV, RUN):
-                assert codec._checked(changed, 3, PREV, RUN) == found
+        for found in parse_fast([changed]):
+            if codec._is_next_line(found, 3, PREV, RUN):
+                assert codec._parse_strictly(changed, 3, PREV, RUN) == found
 
 
 def recut(data: bytes, cuts: list[int]) -> list[bytes]:

@@ -428,7 +428,7 @@ def test_many_who_enter_keys_at_once_lose_nobodys(tmp_path):
 def test_a_folder_that_another_process_holds_is_left_as_it_was(tmp_path, monkeypatch):
     enrol(tmp_path / "trust", entry("ada"))
     before = (tmp_path / "trust" / "trust.json").read_bytes()
-    monkeypatch.setattr(enroll, "_TRIES", 2)
+    monkeypatch.setattr(enroll, "_LOCK_TRIES", 2)
     held = os.open(tmp_path / "trust", os.O_RDONLY)
     try:
         fcntl.flock(held, fcntl.LOCK_EX)
