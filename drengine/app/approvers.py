@@ -29,7 +29,7 @@ from drengine.errors import (
 )
 from drengine.files import read_text
 from drengine.journal.store import JournalStore
-from drengine.kit.run_versions import judge_in_version, version_label
+from drengine.kit.chain import judge_in_version, version_label
 from drengine.kit.version import OWNER, Version
 from drengine.model.canonical import parse_file
 from drengine.model.ids import RunId, root_of
@@ -40,12 +40,11 @@ from drengine.model.records import Signal
 from drengine.model.run import RunState
 from drengine.model.runbook import Gate, Runbook, RunClass
 from drengine.shell import command
-from drengine.trust.approval import Judged, Terms
+from drengine.trust.approval import Judged, Terms, read_standing
 from drengine.trust.approvers import Approver, who_lacks, who_may_approve
 from drengine.trust.check_approval import judge
 from drengine.trust.passkeys import why_not_at
 from drengine.trust.register import Register, read_trust, without_passkeys
-from drengine.trust.standing import read_standing
 
 Setup = TypeVar("Setup", bound=RunSetup)
 

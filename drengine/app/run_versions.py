@@ -7,9 +7,8 @@ from collections.abc import Iterable
 from drengine.engine.kit_versions import add_version, stored_version, version_numbers
 from drengine.errors import JournalDamaged
 from drengine.journal.store import JournalStore
-from drengine.kit.chain import Chain, why_not_after
+from drengine.kit.chain import Chain, why_not_after, why_not_next
 from drengine.kit.people import share_holders
-from drengine.kit.run_versions import why_not_next
 from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical
 from drengine.model.first_record import FirstRecord, as_first_record

@@ -40,8 +40,7 @@ from drengine.model.records import Signal
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
 from drengine.shell import command
-from drengine.trust.approval import Asked, Terms, asked_to_deliver, asked_to_note
-from drengine.trust.standing import read_standing
+from drengine.trust.approval import Asked, Terms, asked_to_deliver, asked_to_note, read_standing
 
 
 def record_signals(

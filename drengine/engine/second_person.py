@@ -10,7 +10,7 @@ from drengine.engine.environment import Environment
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Gate, RunClass
 from drengine.model.unverified import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED
-from drengine.trust.standing import read_standing
+from drengine.trust.approval import read_standing
 
 
 def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate) -> dict[str, Any]:

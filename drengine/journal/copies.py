@@ -18,9 +18,8 @@ from typing import Final
 from drengine.errors import NotCopied, StoreFailed
 from drengine.files import write_whole
 from drengine.journal import errors
-from drengine.journal.archive import end_of, lines_in
+from drengine.journal.archive import DocumentEntry, digests_in, end_of, lines_in
 from drengine.journal.codec import kind_of
-from drengine.journal.manifest import DocumentEntry, digests_in
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId, root_of, run_file_name, run_of_file

@@ -22,12 +22,19 @@ from typing import IO, TypeAlias
 
 from drengine.errors import HandedOver, InputFileError, JournalDamaged, JournalError
 from drengine.files import sync_folder, whole_file
-from drengine.journal import codec, manifest, verify
-from drengine.journal.archive import ArchiveFiles, open_archive, split_lines
+from drengine.journal import archive, codec, verify
+from drengine.journal.archive import (
+    ArchiveFiles,
+    DocumentEntry,
+    JournalEntry,
+    Manifest,
+    digests_in,
+    open_archive,
+    split_lines,
+)
 from drengine.journal.chain import BEFORE_FIRST_RECORD, ArrivingChain, RunRow, records_until
 from drengine.journal.errors import no_run
 from drengine.journal.locks import this_process
-from drengine.journal.manifest import DocumentEntry, JournalEntry, Manifest, digests_in
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, canonical, parse_canonical, sha256_hex
 from drengine.model.first_record import as_first_record
@@ -202,7 +209,7 @@ def _spool_path(spool: Path, journal: JournalEntry) -> Path:
 def _export_files(store: JournalStore, run_manifest: Manifest, spool: Path) -> _FileSource:
 
     def send_files(sink: _Sink) -> None:
-        _send_bytes(sink, manifest.FILE_NAME, run_manifest.to_bytes())
+        _send_bytes(sink, archive.FILE_NAME, run_manifest.to_bytes())
         for journal in run_manifest.journals:
             path = _spool_path(spool, journal)
             with path.open("rb") as stream:
@@ -260,15 +267,16 @@ def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
 
     A journal copy has no manifest, so one is built from its files.
     """
-    if manifest.FILE_NAME not in files.sizes and path.is_dir() and _journal_names(files):
+    if archive.FILE_NAME not in files.sizes and path.is_dir() and _journal_names(files):
         return _manifest_of_copy(path, files)
-    if manifest.FILE_NAME not in files.sizes:
-        raise _not_an_export(path, f"there is no {manifest.FILE_NAME}")
+    if archive.FILE_NAME not in files.sizes:
+        raise _not_an_export(path, f"there is no {archive.FILE_NAME}")
     try:
-        run_manifest = manifest.parse(_read_file(files, manifest.FILE_NAME))
+        run_manifest = archive.parse(_read_file(files, archive.FILE_NAME))
     except ValueError as error:
         raise _not_an_export(path, str(error)) from error
-    expected, present = {*run_manifest.files(), manifest.FILE_NAME}, set(files.sizes)
+    expected = {*run_manifest.files(), archive.FILE_NAME}
+    present = set(files.sizes)
     if missing := sorted(expected - present):
         raise _not_an_export(path, f"{missing[0]} is missing")
     if unexpected := sorted(present - expected):
@@ -356,7 +364,7 @@ def _report_read_errors(path: Path) -> Iterator[None]:
 def _arriving_chain(files: ArchiveFiles, journal: JournalEntry) -> ArrivingChain:
     def lines() -> Iterator[bytes]:
         with files.open(journal.file) as stream:
-            is_copy = manifest.FILE_NAME not in files.sizes
+            is_copy = archive.FILE_NAME not in files.sizes
             yield from _complete_lines(split_lines(stream)) if is_copy else split_lines(stream)
 
     return ArrivingChain(

@@ -1,29 +1,389 @@
-"""Store journals in one SQLite file in the home folder, for all processes of one host.
+"""Store journals in one SQLite file in the state directory, for all processes of one host.
 
-A lock of the operating system says which process has a run. An append is one durable commit. It
+A lock of the operating system says which process holds a run. An append is one durable commit. It
 checks that the process still holds the run and that the chain ends where the process expects.
+
+The module first opens the file, then wraps the connection in transactions, and ends with the store.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+import os
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import TracebackType
+from typing import Final, NoReturn, TypeAlias
 
 from drengine import failpoints
-from drengine.errors import JournalError
+from drengine.errors import JournalDamaged, JournalError, StoreFailed
+from drengine.files import sync_folder
 from drengine.journal import errors, tables
 from drengine.journal.chain import ArrivingChain, extend
-from drengine.journal.database import Connect, Database, connect_file
-from drengine.journal.home import ObjectFolder, prepare_home, way_on
-from drengine.journal.locks import LockFolder, RunLock, end_owner
+from drengine.journal.home import FILE_NAME, ObjectFolder, prepare_home, way_on
+from drengine.journal.locks import LockFolder, RunLock, end_owner, waiting_lock
 from drengine.journal.outbox import CREATE, Outbox
 from drengine.journal.store import JournalStore
 from drengine.journal.tables import Connection
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import Draft, Head, Lease, Record
 from drengine.shell import command
+
+APPLICATION_ID: Final = 0x64724A31  # "drJ1"
+VERSION: Final = 2
+BUSY_MS: Final = 15_000
+"""How long a commit waits for another process's commit."""
+
+_OLDEST_SQLITE: Final = (3, 37, 0)  # STRICT tables
+
+_TABLES: Final = {
+    "runs": """CREATE TABLE runs (
+         number INTEGER PRIMARY KEY, run TEXT NOT NULL UNIQUE, root TEXT NOT NULL,
+         title TEXT NOT NULL, run_class TEXT NOT NULL, created_at_ms INTEGER NOT NULL,
+         status TEXT NOT NULL, wake_at_ms INTEGER, token INTEGER NOT NULL, owner TEXT NOT NULL,
+         head_seq INTEGER NOT NULL, head_sha256 TEXT NOT NULL
+       ) STRICT""",
+    "records": "CREATE TABLE records (place INTEGER PRIMARY KEY, line BLOB NOT NULL) STRICT",
+    "lines": """CREATE VIEW lines AS SELECT run, place - (number << 32) AS seq, line
+         FROM records JOIN runs ON number = place >> 32""",
+    "records_stay": """CREATE TRIGGER records_stay BEFORE DELETE ON records
+       BEGIN SELECT RAISE(ABORT, 'a journal is append-only'); END""",
+    "records_do_not_change": """CREATE TRIGGER records_do_not_change BEFORE UPDATE ON records
+       BEGIN SELECT RAISE(ABORT, 'a journal is append-only'); END""",
+    "signals": """CREATE TABLE signals (
+         arrival INTEGER PRIMARY KEY AUTOINCREMENT, run TEXT NOT NULL, id TEXT NOT NULL,
+         kind TEXT NOT NULL, actor TEXT NOT NULL, body BLOB NOT NULL,
+         at_ms INTEGER NOT NULL, UNIQUE (run, id)
+       ) STRICT""",
+    "claims": """CREATE TABLE claims (
+         target TEXT NOT NULL, run TEXT NOT NULL, root TEXT NOT NULL, PRIMARY KEY (target, run)
+       ) STRICT""",
+    "documents": """CREATE TABLE documents (
+         run TEXT NOT NULL, name TEXT NOT NULL, doc BLOB NOT NULL, sha256 TEXT NOT NULL,
+         PRIMARY KEY (run, name)
+       ) STRICT""",
+}
+
+# fullfsync matters on macOS, where fsync alone leaves the data in the drive's cache.
+_SETTINGS: Final = {
+    "synchronous": 2,  # FULL: the WAL is synced at every commit
+    "foreign_keys": 1,
+    "trusted_schema": 0,
+    "cell_size_check": 1,
+    "fullfsync": 1,
+    "checkpoint_fullfsync": 1,
+    "busy_timeout": BUSY_MS,
+}
+
+
+Connect: TypeAlias = Callable[[Path], sqlite3.Connection]
+"""Opens the store's file; tests replace it to make writes and syncs fail."""
+
+
+def connect_file(path: Path) -> sqlite3.Connection:
+    """Open a connection that threads may share and that begins no transaction by itself."""
+    return sqlite3.connect(
+        path, isolation_level=None, check_same_thread=False, timeout=BUSY_MS / 1e3
+    )
+
+
+def open_database(home: Path, connect: Connect = connect_file) -> sqlite3.Connection:
+    """Open the store's file; create it if it does not exist.
+
+    The caller lets only one process at a time do this. Every setting that durability depends on is
+    read back. A file of a newer version or of another program is refused and not changed.
+
+    Raises:
+        JournalError: the file is not a store or is of another version, or a setting has no effect.
+        sqlite3.Error, OSError: the file cannot be opened.
+    """
+    if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+        raise _unusable_store_error(
+            home, f"SQLite is {sqlite3.sqlite_version}, expected 3.37 or newer"
+        )
+    path = home / FILE_NAME
+    _create_file(home, path)
+    db = connect(path)
+    try:
+        has_tables = _has_tables(home, db)
+        _apply_settings(home, db)
+        if not has_tables:
+            _create_tables(db)
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+def open_to_read(home: Path) -> sqlite3.Connection | None:
+    """Open the store's file without writing anything: the disk may be full or read-only.
+
+    A database in WAL mode is read through a shared memory file next to it, which SQLite creates if
+    no process has it open. If SQLite can't create it, no process writes either, so the file is
+    then opened without locks.
+
+    Returns:
+        The connection, or None if the tables must be created first.
+
+    Raises:
+        JournalError: the file is not a store, or is of another version.
+        sqlite3.Error: the file cannot be read.
+    """
+    uri_queries = ["mode=ro", "mode=ro&vfs=unix-none"]
+    if not _file_size(home / f"{FILE_NAME}-wal"):
+        uri_queries.append("immutable=1")
+    for uri_query in uri_queries[:-1]:
+        with suppress(sqlite3.Error):
+            return _connect_to_read(home, uri_query)
+    return _connect_to_read(home, uri_queries[-1])
+
+
+def _connect_to_read(home: Path, uri_query: str) -> sqlite3.Connection | None:
+    uri = f"{(home / FILE_NAME).as_uri()}?{uri_query}"
+    db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
+    try:
+        db.execute(f"PRAGMA busy_timeout = {BUSY_MS}").close()
+        if "none" in uri_query:  # without locks there is no shared memory either
+            db.execute("PRAGMA locking_mode = EXCLUSIVE").close()
+        has_tables = _has_tables(home, db)
+    except BaseException:
+        db.close()
+        raise
+    if has_tables:
+        return db
+    db.close()
+    return None
+
+
+def _file_size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def _create_file(home: Path, path: Path) -> None:
+    if path.is_symlink():
+        raise _unusable_store_error(home, "it is a symbolic link")
+    try:
+        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
+    except FileExistsError:
+        path.chmod(0o600)
+    else:
+        sync_folder(home)
+
+
+def _has_tables(home: Path, db: sqlite3.Connection) -> bool:
+    """Return whether the file has the tables of a store. A new file has none.
+
+    Raises:
+        JournalError: the file is of another version, or belongs to another program.
+    """
+    application = _read_pragma(db, "application_id")
+    version = _read_pragma(db, "user_version")
+    if application == APPLICATION_ID:
+        if version == VERSION:
+            return True
+        raise _unusable_store_error(
+            home, f"it has format {version}, but this version only reads {VERSION}: update drengine"
+        )
+    with closing(db.execute("SELECT count(*) FROM sqlite_schema")) as rows:
+        if application or version or rows.fetchone()[0]:
+            raise _unusable_store_error(home, "it belongs to another program")
+    return False
+
+
+def _apply_settings(home: Path, db: sqlite3.Connection) -> None:
+    with closing(db.execute("PRAGMA journal_mode = WAL")) as rows:
+        mode = rows.fetchone()[0]
+        if mode != "wal":
+            raise _unusable_store_error(home, f"its journal mode is still {mode!r}, expected 'wal'")
+    for name, expected in _SETTINGS.items():
+        db.execute(f"PRAGMA {name} = {expected}").close()
+        actual = _read_pragma(db, name)
+        if actual != expected:
+            raise _unusable_store_error(home, f"setting {name} is {actual}, expected {expected}")
+
+
+def _create_tables(db: sqlite3.Connection) -> None:
+    db.execute("BEGIN IMMEDIATE")
+    for statement in _TABLES.values():
+        db.execute(statement)
+    db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+    db.execute(f"PRAGMA user_version = {VERSION}")
+    db.execute("COMMIT")
+
+
+def _read_pragma(db: sqlite3.Connection, pragma: str) -> int:
+    with closing(db.execute(f"PRAGMA {pragma}")) as rows:
+        return int(rows.fetchone()[0])
+
+
+def _unusable_store_error(home: Path, reason: str) -> JournalError:
+    return JournalError(
+        f"opening the journal store {home / FILE_NAME}: {reason}; nothing was changed",
+        hint="Choose another folder with DRENGINE_HOME.",
+    )
+
+
+_NOT_A_STORE: Final = (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT)
+
+
+class Database:
+    """The SQLite connection of one store object, which stops permanently at the first error.
+
+    After an error, the operating system may have dropped what it could not write, and a second
+    attempt would then report success. Only a new connection reads what is really there.
+
+    Parameters:
+        only_reads: whether nothing may be written, not even to open the file.
+    """
+
+    def __init__(
+        self, home: Path, locks: Path, connect: Connect = connect_file, *, only_reads: bool = False
+    ) -> None:
+        self._path = home / FILE_NAME
+        self.turn = threading.RLock()
+        self._why_closed = ""
+        try:
+            db = open_to_read(home) if only_reads else None
+            if db is not None:
+                self.db = db
+                return
+            # Two processes that create the same file at once would collide in the switch to WAL,
+            # where SQLite does not wait.
+            with waiting_lock(locks / ".opening.lock"):
+                self.db = open_database(home, connect)
+        except (sqlite3.Error, OSError) as error:
+            raise _open_error(self._path, error) from error
+
+    def writing(self, doing: str, run: str = "") -> WriteTransaction:  # noqa: ARG002 - one writer for all
+        """Return a context manager for a transaction that commits when the block ends.
+
+        Raises:
+            StoreFailed: SQLite failed; whether the commit is durable is not known.
+        """
+        return WriteTransaction(self, doing)
+
+    @contextmanager
+    def reading(self, doing: str) -> Iterator[sqlite3.Connection]:
+        """Yield the connection for reading; the whole block sees the same state of the store.
+
+        Without that, an append of another process between two reads would look like damage.
+
+        Raises:
+            StoreFailed: SQLite failed.
+        """
+        with self.turn:
+            self.check_open(doing)
+            is_nested = self.db.in_transaction
+            try:
+                if not is_nested:
+                    self.db.execute("BEGIN")
+                yield self.db
+            except sqlite3.Error as error:
+                self.fail(doing, error)
+            finally:
+                if not is_nested:
+                    self.roll_back()
+
+    def fail(self, doing: str, error: Exception) -> NoReturn:
+        """Roll back, refuse all further use of the connection, and raise `StoreFailed`."""
+        with self.turn:
+            self.roll_back()
+            self._why_closed = f"{doing} failed: {error}"
+        raise StoreFailed(
+            f"{self._path}: {doing} failed: {error}; it is not known whether it was saved, and "
+            "this process writes nothing more",
+            hint="Free some space or repair the disk, then: drengine resume   # it reads what was"
+            " saved",
+        ) from error
+
+    def close(self) -> None:
+        """Close the connection; a second call does nothing."""
+        with self.turn:
+            self._why_closed = self._why_closed or "it was closed"
+            self.db.close()
+
+    def check_open(self, doing: str) -> None:
+        """Refuse to do anything after an error.
+
+        Raises:
+            StoreFailed: something failed before, or the store was closed.
+        """
+        if self._why_closed:
+            raise StoreFailed(
+                f"{self._path}: {doing} is refused: {self._why_closed}; only a new process can "
+                "open the store again",
+                hint="drengine resume",
+            )
+
+    def roll_back(self) -> None:
+        """Roll back the open transaction, if there is one."""
+        # SQLite may have rolled back by itself; a second ROLLBACK would hide the first error.
+        with suppress(sqlite3.Error):
+            if self.db.in_transaction:
+                self.db.execute("ROLLBACK")
+
+
+class WriteTransaction:
+    """One write transaction. It is a class because a generator would slow down every append."""
+
+    __slots__ = ("_database", "_doing")
+
+    def __init__(self, database: Database, doing: str) -> None:
+        self._database: Final = database
+        self._doing: Final = doing
+
+    def __enter__(self) -> sqlite3.Connection:
+        database = self._database
+        database.turn.acquire()
+        try:
+            database.check_open(self._doing)
+            database.db.execute("BEGIN IMMEDIATE")
+        except BaseException as error:
+            self._abort(error)
+            raise
+        return database.db
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is not None:
+            self._abort(error)
+            return
+        try:
+            self._database.db.execute("COMMIT")
+        except BaseException as commit_error:
+            self._abort(commit_error)
+            raise
+        self._database.turn.release()
+
+    def _abort(self, error: BaseException) -> None:
+        """Roll back and release the connection. An SQLite error is raised as `StoreFailed`."""
+        try:
+            if isinstance(error, sqlite3.Error):
+                self._database.fail(self._doing, error)
+            self._database.roll_back()
+        finally:
+            self._database.turn.release()
+
+
+def _open_error(path: Path, error: Exception) -> JournalError:
+    if getattr(error, "sqlite_errorcode", None) in _NOT_A_STORE:
+        return JournalDamaged(
+            f"opening the journal store {path}: {error}; nothing was changed",
+            hint="Restore the file from a copy, or import an exported journal into another home.",
+        )
+    return JournalError(
+        f"opening the journal store {path}: {error}; nothing was changed", hint=way_on(path.parent)
+    )
 
 
 @dataclass(slots=True)

@@ -4,20 +4,27 @@ A chain grows from an *anchor*: the versions that this machine has verified befo
 whose words someone typed. A later version counts only if owners of the previous version have signed
 it. An earlier version counts because its successor contains its digest. Only the content of a file
 matters, never its name or its source.
+
+A run follows the same chain, from the version that its record 0 names (`why_not_next`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Final, TypeAlias
 
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import KitRefused
-from drengine.kit.half_signed import SIGN_IT, HalfSigned
-from drengine.kit.outdated import why_outdated
-from drengine.kit.version import OWNER, Content, Version, read_version
+from drengine.kit.changes import losses, why_outdated
+from drengine.kit.version import OWNER, Content, People, Version, read_version
 from drengine.model.findings import counted
+from drengine.model.first_record import FirstRecord, KitVersionLabel
+from drengine.model.kit_version import KIT_VERSION
+from drengine.trust.approval import Judged, Terms
+from drengine.trust.check_approval import judge
+from drengine.trust.register import Register
 
 Chain: TypeAlias = tuple[Version, ...]
 """Consecutive verified versions, the newest last. It may start at any version.
@@ -33,6 +40,58 @@ ASK_AN_OWNER: Final = (
     "Ask an owner for the twelve words that 'drengine people' shows, and give them with --words."
 )
 _NOT_OF_THIS_KIT: Final = "it doesn't follow a version of this kit"
+
+SIGN_IT: Final = (
+    "Another owner runs 'drengine people' with this release, reads the change and signs it. If the"
+    " owners don't want that change, they sign it and then undo it in the next version."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class HalfSigned:
+    """A change of runbooks that only one owner signed, because an earlier release allowed that.
+
+    Attributes:
+        before: the versions before the half-signed version.
+        versions: the half-signed version, followed by the versions that it blocks.
+    """
+
+    before: tuple[Version, ...]
+    versions: tuple[Version, ...]
+
+    @property
+    def version(self) -> Version:
+        """The version that a second owner must sign."""
+        return self.versions[0]
+
+    def describe(self) -> str:
+        """Return a message that names the version, and the removals that it blocks."""
+        text = (
+            f"version {self.version.number} changes runbooks, and one owner signed it with an"
+            " earlier release. Until a second owner signs it, machines at version"
+            f" {self.before[-1].number} accept no later version"
+        )
+        removals = [
+            removal
+            for earlier, later in pairwise(self.versions)
+            for removal in _removals(earlier.content.people, later.content.people)
+        ]
+        if removals:
+            text += f". There, these removals are NOT in effect: {'; '.join(removals)}"
+        return text
+
+
+def _removals(before: People, after: People) -> Iterator[str]:
+    """Yield a description of each key or role that was lost or revoked."""
+    yield from losses(before, after)
+    for person in before.register.people:
+        for key in person.keys:
+            owner_and_key = after.register.owner_of(key.keyid)
+            if owner_and_key is None:
+                continue
+            _, later_key = owner_and_key
+            if key.revoked_ms is None and later_key.revoked_ms is not None:
+                yield f"a key of {person.name} was revoked as compromised"
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,3 +370,40 @@ def _explain_unused(
             unused[name] = f"it is one of two different versions {version.number}"
             forks.append(name)
     return unused, tuple(forks)
+
+
+def version_label(version: Version) -> KitVersionLabel:
+    """Return the number and digest by which a journal record refers to a version."""
+    return {"number": version.number, "digest": version.digest}
+
+
+def why_not_next(first_record: FirstRecord, earlier: Chain, version: Version) -> str:
+    """Return why a run can't use a version of the kit as its next version; empty if it can.
+
+    The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
+
+    Parameters:
+        earlier: the run's versions so far. If it is empty, record 0 must name the version.
+    """
+    if earlier:
+        return why_not_after(earlier, version)
+    is_named = first_record.get(KIT_VERSION) == version_label(version)
+    if is_named and first_record.get("approvers") == version.content.people.register.digest:
+        return ""
+    return "it is not the version that the run began with"
+
+
+def judge_in_version(doc: object, terms: Terms, version: Version, register: Register) -> Judged:
+    """Check a signed decision in a run whose journal has recorded a version of the kit.
+
+    The engine and `drengine verify` both use this rule, and `templates/verify.py` repeats it.
+
+    Parameters:
+        register: the version's people, as far as the caller trusts their keys.
+    """
+    judged = judge(doc, terms, register)
+    if judged.why:
+        return judged
+    # A key that the version has ended no longer counts, even if the owner's clock was ahead.
+    at_ms = max(terms.at_ms, version.at_ms + 1)
+    return replace(judged, why=version.content.people.refuses(judged.keyid, at_ms))

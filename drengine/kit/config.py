@@ -1,4 +1,7 @@
-"""Read and write `drengine.yaml`, which says what is protected and how. It has no secrets."""
+"""Read and write `drengine.yaml`, and decide which of its unsigned edits apply.
+
+The file says what is protected and how. It refers to secrets, but contains none.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import RunbookError
 from drengine.model.addresses import hsm_name
 from drengine.model.runbook import InputSpec, InputType
+from drengine.model.secret import USER_DELEGATION, SecretRef
 from drengine.runbook.input_types import MistypedInput, looks_secret, typed_value
 from drengine.runbook.suggest import did_you_mean, shown
 from drengine.runbook.yaml import Path, Tree
@@ -32,6 +36,12 @@ _SECRET_HINT: Final = (
 _NUMBERED_ESCAPES: Final = {r"\t": r"\u0009", r"\n": r"\u000a", r"\r": r"\u000d"}
 _FREE_TEXT_KEYS: Final = ("kit", "runbooks", "notify", "heartbeat", "contacts", "storage_sas")
 _PLAIN_SCALAR: Final = re.compile(r"(?!(?:true|false|null)$)[A-Za-z/](?:[\w./() -]|:(?! ))*\w")
+
+_STORAGE_KEYS: Final = ("container_url", "storage_identity", "storage_sas")
+"""Edits of these keys apply together or not at all: a partial edit could cut off the backups."""
+
+_MESSAGE_SETTINGS: Final = ("mail", "from", "reminders", "reminder_minutes")
+"""The members of a notification address that don't say where its secret goes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,3 +316,63 @@ def _format_value(value: object) -> str:
     # "K:\team" is reported as ambiguous, so a real tab or line break is written by its number.
     text = json.dumps(value, ensure_ascii=False)
     return re.sub(r"\\.", lambda escape: _NUMBERED_ESCAPES.get(escape[0], escape[0]), text)
+
+
+def effective_edits(signed: Config, edits: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the local edits of `drengine.yaml` that apply before an owner signs them.
+
+    Edits of the keys in `SIGNED_ONLY` never apply. Any other edit may use a secret only as an owner
+    signed it: the same reference for the same recipient. Otherwise, whoever can edit the file could
+    have any private file or variable of the machine sent to a server of their choice.
+    """
+    ignored = {*SIGNED_ONLY, *keys_with_unsigned_secrets(signed, replace(signed, **edits))}
+    return {key: value for key, value in edits.items() if key not in ignored}
+
+
+def without_secrets(config: Config) -> Config:
+    """Remove all references to secrets, for a file that no signed version can be compared with."""
+    addresses = [address for address in config.notify if not names_secret(address)]
+    return replace(
+        config,
+        notify=addresses,
+        heartbeat="",
+        storage_sas="" if names_secret(config.storage_sas) else config.storage_sas,
+    )
+
+
+def keys_with_unsigned_secrets(signed: Config, edited: Config) -> set[str]:
+    """Return the keys whose edits use an unsigned secret, or send a signed secret elsewhere."""
+    new_uses = set(_secret_uses(edited)) - set(_secret_uses(signed))
+    return {key for keys, _ in new_uses for key in keys}
+
+
+def names_secret(value: object) -> bool:
+    """Return whether a value refers to a stored secret. A user delegation SAS is not stored."""
+    if isinstance(value, Mapping):
+        return any(map(names_secret, value.values()))
+    if isinstance(value, (list, tuple)):
+        return any(map(names_secret, value))
+    if not isinstance(value, str) or value == USER_DELEGATION:
+        return False
+    return SecretRef.parse(value.strip()) is not None
+
+
+def _secret_uses(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield each use of a secret: the keys that control it, and its reference and recipient."""
+    for setting in fields(config):
+        key = setting.name
+        value = getattr(config, key)
+        if not names_secret(value):
+            continue
+        if key == "storage_sas":
+            yield _STORAGE_KEYS, _comparable_text([value, config.container_url])
+        elif key == "notify":
+            for address in filter(names_secret, value):
+                route = {name: address[name] for name in address if name not in _MESSAGE_SETTINGS}
+                yield (key,), _comparable_text(route)
+        else:
+            yield (key,), _comparable_text(value)
+
+
+def _comparable_text(value: object) -> str:
+    return json.dumps(value, sort_keys=True)

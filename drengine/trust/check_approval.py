@@ -15,13 +15,20 @@ from drengine.model.first_record import FirstRecord
 from drengine.model.times import SKEW_MS, describe_clock_ahead, utc_text
 from drengine.text import spell_ms
 from drengine.trust import passkeys
-from drengine.trust.approval import Approval, Asked, Judged, Terms, read_approval
+from drengine.trust.approval import (
+    Approval,
+    Asked,
+    Judged,
+    Terms,
+    is_standing,
+    read_approval,
+    read_standing,
+)
 from drengine.trust.approvers import Approver, TrustedKey
 from drengine.trust.dsse import Envelope
 from drengine.trust.keys import is_signed_by
 from drengine.trust.register import Register
 from drengine.trust.signatures import cms_verifies, ssh_verifies
-from drengine.trust.standing import is_standing, read_standing
 
 
 def judge(doc: object, terms: Terms, register: Register) -> Judged:

@@ -14,10 +14,8 @@ from support.ceremony_people import AtTerminal
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.messages import queue_call
-from drengine.kit.call import Call, GateCall
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import remove
-from drengine.kit.unverified_call import sign_unverified_call
+from drengine.kit.call import Call, GateCall, sign_unverified_call
+from drengine.kit.people import JoinRequest, remove
 from drengine.trust.keys import save_key
 from tests.cli.test_cli_waiting import FAILED, RUN, request
 from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person

@@ -20,8 +20,7 @@ from drengine.ceremony.documents.spoken import blob_words
 from drengine.cli.kit.person import Person
 from drengine.errors import GuardError, KitUnavailable
 from drengine.kit.call import Call, GateCall
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, remove
+from drengine.kit.people import JoinRequest, admit, remove
 from drengine.kit.records import sign_record
 from drengine.model.canonical import digest
 from drengine.trust.approval import REQUEST_SCHEMA, Asked

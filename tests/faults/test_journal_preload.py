@@ -20,7 +20,7 @@ WRITER = """
 import sys
 from pathlib import Path
 from drengine.errors import DrError
-from drengine.journal.database import connect_file
+from drengine.journal.sqlite import connect_file
 from campaigns.journal_damage import story
 
 class Told(list):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from drengine.kit.call import read_unverified_call
 from drengine.kit.signed import read_unverified
-from drengine.kit.unverified_call import read_unverified_call
 from drengine.kit.version import read_version
 from drengine.model.times import DAY_MS
 

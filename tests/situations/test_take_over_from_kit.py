@@ -16,8 +16,7 @@ from support.operator_site import Site
 from drengine.app.home import Home
 from drengine.app.kit.identity import identity_with_key, save_identity
 from drengine.drills.processes import Engine
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
 from drengine.model.ids import run_id_of

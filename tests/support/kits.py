@@ -13,8 +13,7 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.publish import countersign, create_kit, publish
 from drengine.app.sign_in import SignIn
 from drengine.kit.config import Config
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import Content, People
 from drengine.trust.approvers import TrustedKey
 from drengine.trust.keys import keyid_of, make_key, public_pem

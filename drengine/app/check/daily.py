@@ -37,7 +37,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
 from drengine.evidence.report.readiness import Check, HsmReadiness, Todo, compared
 from drengine.journal.store import JournalStore
-from drengine.kit.edits import without_secrets
+from drengine.kit.config import without_secrets
 from drengine.kit.succession import Serving
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity

@@ -20,9 +20,8 @@ from drengine.app.status.checklist import Task
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Check, Todo
 from drengine.evidence.text import utc
-from drengine.kit.chain import why_words_outdated, with_words
-from drengine.kit.edits import names_secret
-from drengine.kit.half_signed import SIGN_IT
+from drengine.kit.chain import SIGN_IT, why_words_outdated, with_words
+from drengine.kit.config import names_secret
 from drengine.kit.succession import Serving
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, counted, named, warn

@@ -22,11 +22,13 @@ from drengine.trust.approval import (
     REQUEST_SCHEMA,
     Approval,
     Asked,
+    Standing,
+    is_standing,
     read_approval,
+    read_standing,
     read_statement,
 )
 from drengine.trust.dsse import Envelope
-from drengine.trust.standing import Standing, is_standing, read_standing
 
 TO_SIGN: Final = "drengine/approval-to-sign/v1"
 

@@ -19,8 +19,8 @@ from drengine.model.addresses import hsm_name
 from drengine.model.runbook import Runbook, Step
 from drengine.model.times import DAY_MS, typed_ms, utc_seconds
 from drengine.runbook.irreversible import irreversible_actions
+from drengine.trust.approval import Standing
 from drengine.trust.signatures import Signer, signed
-from drengine.trust.standing import Standing
 
 REFRESH_RUNBOOK: Final = "mhsm-standby-refresh"
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)

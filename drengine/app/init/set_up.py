@@ -28,8 +28,7 @@ from drengine.app.kit.storage import is_container, kit_address
 from drengine.errors import InputError, InputFileError, KitRefused, KitUnavailable, UsageError
 from drengine.kit.chain import needs_two
 from drengine.kit.config import Config
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
 from drengine.model.inventory import Inventory
 from drengine.shell import command

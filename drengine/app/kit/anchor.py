@@ -18,15 +18,14 @@ from drengine.errors import KitRefused, KitUnavailable
 from drengine.kit.chain import (
     ASK_AN_OWNER,
     Chain,
+    HalfSigned,
     Verified,
     find_half_signed,
     since,
     verify_chain,
     with_words,
 )
-from drengine.kit.changes import describe_changes
-from drengine.kit.half_signed import HalfSigned
-from drengine.kit.outdated import changes_owners, revives_a_key, why_outdated
+from drengine.kit.changes import changes_owners, describe_changes, revives_a_key, why_outdated
 from drengine.kit.records import CHECKS, kit_id_in
 from drengine.kit.version import Version
 from drengine.model.times import utc_seconds

@@ -27,7 +27,7 @@ from drengine.app.kit.storage import Folder
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import InputFileError, KitRefused, KitUnavailable, UsageError
-from drengine.kit.call_file import CallFile
+from drengine.kit.call import CallFile
 from drengine.kit.chain import Chain
 from drengine.kit.signed import file_bytes
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES

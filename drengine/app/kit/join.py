@@ -15,7 +15,7 @@ from drengine.ceremony.register.enroll import Keys, NewKeys, enroll, make_keys
 from drengine.ceremony.session.contribute import with_digest
 from drengine.ceremony.workers.messages import KeySource, TokenSource
 from drengine.errors import DomainError, InputError, KitRefused, ShareError
-from drengine.kit.join_request import Custody, JoinRequest, read_request
+from drengine.kit.people import Custody, JoinRequest, read_request
 from drengine.kit.version import has_end
 from drengine.model.secret import Secret
 from drengine.trust.keys import PUBLIC_SUFFIX

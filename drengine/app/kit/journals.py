@@ -28,9 +28,9 @@ from drengine.errors import (
     KitUnavailable,
     StoreFailed,
 )
+from drengine.journal.archive import DocumentEntry, digests_in
 from drengine.journal.chain import RunRow
 from drengine.journal.codec import ENDINGS, kind_of
-from drengine.journal.manifest import DocumentEntry, digests_in
 from drengine.journal.store import JournalStore
 from drengine.kit.records import KitRecord, sign_record
 from drengine.model.canonical import canonical, sha256_hex

@@ -30,15 +30,15 @@ from drengine.app.reporter import Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
 from drengine.kit.chain import (
     ASK_AN_OWNER,
+    SIGN_IT,
     Chain,
+    HalfSigned,
     Verified,
     find_half_signed,
     verify_chain,
     with_words,
 )
-from drengine.kit.config import Config
-from drengine.kit.edits import effective_edits
-from drengine.kit.half_signed import SIGN_IT, HalfSigned
+from drengine.kit.config import Config, effective_edits
 from drengine.kit.records import (
     CHECKS,
     FutureRecordError,

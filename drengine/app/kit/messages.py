@@ -17,11 +17,16 @@ from drengine.app.kit.remembered import offline_view
 from drengine.app.kit.unverified_calls import confirmed_calls, keep_carried_call
 from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
-from drengine.kit.call import MAX_CALL_FILE_BYTES, Call
-from drengine.kit.call_file import CallFile, pack_call, unpack_call
+from drengine.kit.call import (
+    MAX_CALL_FILE_BYTES,
+    Call,
+    CallFile,
+    is_unverified_call,
+    pack_call,
+    unpack_call,
+)
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
-from drengine.kit.unverified_call import is_unverified_call
 from drengine.model.canonical import sha256_hex
 from drengine.trust.signatures import Signer
 

@@ -19,7 +19,7 @@ from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import GuardError, InputFileError
 from drengine.files import require_new
 from drengine.kit import people as changes
-from drengine.kit.join_request import JoinRequest
+from drengine.kit.people import JoinRequest
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end
 from drengine.model.known import has_signed_settings
 from drengine.model.runbook import RunClass

@@ -16,8 +16,7 @@ from drengine.app.kit.remote import remote_storage
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import GuardError, InputError, KitRefused
-from drengine.kit.chain import needs_two, signatures_needed, why_not_after
-from drengine.kit.half_signed import SIGN_IT, HalfSigned
+from drengine.kit.chain import SIGN_IT, HalfSigned, needs_two, signatures_needed, why_not_after
 from drengine.kit.signed import file_bytes
 from drengine.kit.version import OWNER, Content, Version, sign_version
 from drengine.trust.signatures import Signer

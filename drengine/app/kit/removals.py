@@ -13,9 +13,9 @@ from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import read_lock, write_lock
 from drengine.app.kit.messages import unpack_call_file
 from drengine.errors import InputFileError, KitRefused
-from drengine.kit.call_file import CallFile
+from drengine.kit.call import CallFile
 from drengine.kit.chain import Chain
-from drengine.kit.outdated import losses
+from drengine.kit.changes import losses
 
 
 def require_known_removals(kit: Kit, path: Path) -> None:

@@ -10,8 +10,7 @@ from itertools import islice
 from drengine.app.library import find_shipped
 from drengine.errors import InputFileError
 from drengine.kit.chain import Chain, since
-from drengine.kit.changes import describe_changes
-from drengine.kit.outdated import why_outdated
+from drengine.kit.changes import describe_changes, why_outdated
 from drengine.kit.version import Content, Version
 from drengine.text import utf8_bytes
 

@@ -8,7 +8,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.run_versions import add_newer_versions, versions_of
 from drengine.errors import KitRefused
 from drengine.journal.store import JournalStore
-from drengine.kit.half_signed import SIGN_IT
+from drengine.kit.chain import SIGN_IT
 from drengine.kit.version import Version
 from drengine.model.ids import RunId
 

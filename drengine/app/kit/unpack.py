@@ -15,8 +15,7 @@ from drengine.ceremony.documents.register import is_ahead
 from drengine.ceremony.register.store import file_name_of
 from drengine.errors import InputFileError
 from drengine.files import read_text
-from drengine.kit.join_request import Custody, JoinRequest, read_request
-from drengine.kit.people import is_admitted
+from drengine.kit.people import Custody, JoinRequest, is_admitted, read_request
 from drengine.model.canonical import canonical
 from drengine.trust.enroll import trust_files
 

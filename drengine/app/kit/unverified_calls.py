@@ -15,8 +15,7 @@ from drengine.app.kit.journals import kit_runs, newest_head
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import ACCEPT, OpenWork
 from drengine.evidence.report.readiness import Acceptable
-from drengine.kit.call import Call, Stage
-from drengine.kit.unverified_call import UNVERIFIED_CALLS, caller_folder, read_unverified_call
+from drengine.kit.call import UNVERIFIED_CALLS, Call, Stage, caller_folder, read_unverified_call
 from drengine.model.runbook import RunClass
 from drengine.model.times import DAY_MS
 from drengine.model.unverified import how_to_sign

@@ -35,8 +35,7 @@ from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
 from drengine.journal.store import JournalStore
-from drengine.kit.config import Config
-from drengine.kit.edits import names_secret
+from drengine.kit.config import Config, names_secret
 from drengine.model.addresses import backup_folder, hsm_name
 from drengine.model.backup_folders import folder_time_ms, primary_url
 from drengine.model.canonical import Json, JsonObject

@@ -25,9 +25,8 @@ from drengine.engine.chain import ENGINE, append, draft
 from drengine.engine.second_person import confirms_operator
 from drengine.errors import DrError, InputFileError, UsageError
 from drengine.journal.store import JournalStore
-from drengine.kit.call import Call, Stage
-from drengine.kit.join_request import JoinRequest, read_request
-from drengine.kit.unverified_call import caller_folder, sign_unverified_call
+from drengine.kit.call import Call, Stage, caller_folder, sign_unverified_call
+from drengine.kit.people import JoinRequest, read_request
 from drengine.kit.version import OPERATOR, has_end
 from drengine.model.canonical import JsonObject, plain
 from drengine.model.ids import RunId

@@ -43,8 +43,8 @@ from drengine.engine.environment import Judge
 from drengine.errors import DrError, GuardError, KitRefused, KitUnavailable, NotCopied, UsageError
 from drengine.journal.codec import ENDINGS
 from drengine.journal.store import JournalStore
-from drengine.kit.join_request import read_request
-from drengine.kit.outdated import first_loss_after
+from drengine.kit.changes import first_loss_after
+from drengine.kit.people import read_request
 from drengine.kit.version import OPERATOR
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId

@@ -24,10 +24,10 @@ from drengine.evidence.report.readiness import Todo
 from drengine.model.canonical import sha256_hex
 from drengine.model.runbook import Runbook
 from drengine.model.times import DAY_MS, SKEW_MS, describe_clock_ahead, utc_seconds
+from drengine.trust.approval import Standing, read_standing
 from drengine.trust.check_approval import signer_in
 from drengine.trust.dsse import parse_json
 from drengine.trust.signatures import Signer
-from drengine.trust.standing import Standing, read_standing
 
 _FOLDER: Final = "standing"
 _SOON_MS: Final = 30 * DAY_MS

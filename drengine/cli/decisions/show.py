@@ -11,8 +11,8 @@ from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.decisions.request_text import details_option
 from drengine.model.times import utc_seconds
+from drengine.trust.approval import Standing
 from drengine.trust.dsse import Envelope
-from drengine.trust.standing import Standing
 
 
 @click.command("show")

@@ -34,8 +34,7 @@ from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
 from drengine.errors import KitRefused, KitUnavailable, ShareError, UsageError
 from drengine.files import require_file, require_new, typed_path, write_new
-from drengine.kit.join_request import JoinRequest, read_request
-from drengine.kit.people import is_admitted
+from drengine.kit.people import JoinRequest, is_admitted, read_request
 from drengine.kit.version import OWNER
 from drengine.shell import command
 from drengine.system import IS_WINDOWS

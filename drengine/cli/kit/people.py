@@ -40,8 +40,7 @@ from drengine.cli.kit.person import Person
 from drengine.cli.options import auth_option, options
 from drengine.errors import InputError, KitUnavailable, UsageError
 from drengine.files import read_file, typed_path
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import is_admitted
+from drengine.kit.people import JoinRequest, is_admitted
 from drengine.kit.version import OPERATOR, OWNER, Content, Version
 from drengine.model.runbook import Gate
 from drengine.shell import command

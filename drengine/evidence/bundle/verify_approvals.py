@@ -18,7 +18,7 @@ from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
-from drengine.kit.run_versions import judge_in_version, version_label, why_not_next
+from drengine.kit.chain import judge_in_version, version_label, why_not_next
 from drengine.kit.version import Version, read_version
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.first_record import FirstRecord, as_first_record

@@ -33,8 +33,8 @@ from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, StepStatus
 from drengine.model.runbook import Step
 from drengine.model.times import utc_seconds
+from drengine.trust.approval import is_standing, read_standing
 from drengine.trust.approvers import Approver
-from drengine.trust.standing import is_standing, read_standing
 
 
 def _standing_of(envelope: object) -> str:

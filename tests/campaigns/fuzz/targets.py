@@ -34,7 +34,7 @@ from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.session.verify import prove
 from drengine.engine.core.fold import fold
 from drengine.errors import InputFileError
-from drengine.journal import codec, manifest
+from drengine.journal import archive, codec
 from drengine.journal.archive import split_lines
 from drengine.model.canonical import canonical
 from drengine.model.ids import RunId
@@ -249,9 +249,9 @@ def _read_journal(data: bytes) -> None:
 
 def _manifests() -> st.SearchStrategy[bytes]:
     run, plan = RunId("r-0123456789ab"), "plan"
-    whole = manifest.Manifest(
-        (manifest.JournalEntry(run, "t", "drill", NOW, Head(3, "0" * 64)),),
-        (manifest.DocumentEntry(run, plan, "2" * 64),),
+    whole = archive.Manifest(
+        (archive.JournalEntry(run, "t", "drill", NOW, Head(3, "0" * 64)),),
+        (archive.DocumentEntry(run, plan, "2" * 64),),
         ("1" * 64,),
     ).to_bytes()
     return near(whole).map(lambda data: data if data.endswith(b"\n") else data + b"\n")
@@ -259,7 +259,7 @@ def _manifests() -> st.SearchStrategy[bytes]:
 
 def _read_manifest(data: bytes) -> None:
     try:
-        manifest.parse(data)
+        archive.parse(data)
     except ValueError as error:  # what `parse` says it raises; its one caller names the file
         raise InputFileError(str(error)) from error
 

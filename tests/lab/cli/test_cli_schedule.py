@@ -22,8 +22,7 @@ from drengine.app.recover.users import with_recorded_roles
 from drengine.app.schedule.estate import READING_ROLES, REFRESH_ROLES
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.kit.config import Config
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.lab import commands
 from drengine.lab.hsm.roles import ADMINISTRATOR, DEFINITION_PREFIX
 from drengine.model.key_users import KeyUsers

@@ -33,8 +33,7 @@ from drengine.engine.create_run import create_run
 from drengine.engine.inbox import record_signals
 from drengine.errors import CeremonyError, VerificationError
 from drengine.kit.call import Call, CeremonyCall, GateCall
-from drengine.kit.join_request import Custody, JoinRequest
-from drengine.kit.people import admit
+from drengine.kit.people import Custody, JoinRequest, admit
 from drengine.model.canonical import sha256_hex
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R

@@ -13,8 +13,8 @@ from drengine.model.plan import DerivedStep
 from drengine.model.records import RecordType as R
 from drengine.model.times import utc_ms
 from drengine.model.verdict import Holds
+from drengine.trust.approval import Standing
 from drengine.trust.dsse import IN_TOTO, Envelope, Signature
-from drengine.trust.standing import Standing
 
 
 def approved_criterion(facts):

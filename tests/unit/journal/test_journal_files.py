@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from drengine import files
-from drengine.journal import database
+from drengine.journal import sqlite
 from drengine.journal.sqlite import SqliteStore
 
 
@@ -57,7 +57,7 @@ def test_a_failed_write_leaves_the_old_file_and_nothing_else(tmp_path):
 
 def test_the_folder_is_synced_after_the_store_was_made_in_it(tmp_path, synced):
     SqliteStore(tmp_path / "home").close()
-    assert any(kind == "folder" and database.FILE_NAME in names for kind, names in synced)
+    assert any(kind == "folder" and sqlite.FILE_NAME in names for kind, names in synced)
 
 
 def test_an_object_is_synced_with_its_folders_also_when_it_was_there(tmp_path, synced):

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from drengine.errors import JournalDamaged, JournalError, StoreFailed
-from drengine.journal import database, tables
 from drengine.journal import home as objects
+from drengine.journal import sqlite, tables
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.ids import RunId
 from drengine.model.records import Head, RecordType
@@ -82,8 +82,8 @@ def test_the_settings_that_durability_rests_on_are_in_force(home):
     }
     assert loose == []
     with closing(raw(home)) as db:
-        assert db.execute("PRAGMA application_id").fetchone()[0] == database.APPLICATION_ID
-        assert db.execute("PRAGMA user_version").fetchone()[0] == database.VERSION
+        assert db.execute("PRAGMA application_id").fetchone()[0] == sqlite.APPLICATION_ID
+        assert db.execute("PRAGMA user_version").fetchone()[0] == sqlite.VERSION
 
 
 def test_records_cannot_be_changed_or_removed_by_sql(home, writer):
@@ -110,7 +110,7 @@ def test_a_store_is_read_again_by_a_new_object(home, writer):
 def test_a_file_of_a_newer_version_is_refused_and_not_touched(home):
     SqliteStore(home).close()
     with closing(raw(home)) as db:
-        db.execute(f"PRAGMA user_version = {database.VERSION + 1}")
+        db.execute(f"PRAGMA user_version = {sqlite.VERSION + 1}")
     before = (home / "drengine.db").read_bytes()
     with pytest.raises(JournalError, match="it has format 3, but this version only reads 2"):
         SqliteStore(home)
@@ -184,7 +184,7 @@ def test_a_home_that_cannot_be_written_is_refused(home):
 
 
 def test_a_missing_setting_is_refused(home, monkeypatch):
-    monkeypatch.setitem(database._SETTINGS, "synchronous", 9)
+    monkeypatch.setitem(sqlite._SETTINGS, "synchronous", 9)
     with pytest.raises(JournalError, match="setting synchronous is"):
         SqliteStore(home)
 
@@ -353,7 +353,7 @@ def test_only_the_first_append_of_a_lease_has_to_hash_the_line_before(home, writ
 
 
 def test_the_wait_for_another_writer_is_bounded_and_ends_in_a_failure(home, writer, monkeypatch):
-    monkeypatch.setitem(database._SETTINGS, "busy_timeout", 50)
+    monkeypatch.setitem(sqlite._SETTINGS, "busy_timeout", 50)
     with SqliteStore(home) as store, closing(raw(home)) as other:
         chain = writer(store, RUN)
         other.execute("BEGIN IMMEDIATE")

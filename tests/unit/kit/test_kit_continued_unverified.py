@@ -36,8 +36,7 @@ from drengine.app.status.unsigned_journal import require_review, unsigned_starte
 from drengine.app.status.view import read_run
 from drengine.engine.chain import Chain
 from drengine.errors import GuardError, KitUnavailable, UsageError
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.model.outcome import ProtectionFacts
 from drengine.model.records import RecordType as R
 from drengine.model.run import StepStatus

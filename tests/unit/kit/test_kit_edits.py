@@ -11,8 +11,7 @@ from support.notices import NoticesTo
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
 from drengine.app.sign_in import SignIn
-from drengine.kit.config import Config
-from drengine.kit.edits import effective_edits, names_secret, without_secrets
+from drengine.kit.config import Config, effective_edits, names_secret, without_secrets
 
 OTHER = "https://other.blob.core.windows.net/hsm"
 IDENTITY = f"{GROUP}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/backups"

@@ -15,7 +15,7 @@ from drengine.app.kit.messages import is_call_damaged, open_calls, queue_call
 from drengine.app.kit.people import waiting
 from drengine.app.kit.storage import Folder
 from drengine.kit.call import Call, CeremonyCall
-from drengine.kit.join_request import JoinRequest
+from drengine.kit.people import JoinRequest
 from drengine.model.times import HOUR_MS, SKEW_MS
 
 RUN = "r-000000000001"

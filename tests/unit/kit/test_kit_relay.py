@@ -21,8 +21,7 @@ from drengine.app.runs.with_kit import RunKit
 from drengine.cli import output
 from drengine.errors import InputFileError
 from drengine.kit.call import Call, CeremonyCall
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, remove
+from drengine.kit.people import JoinRequest, admit, remove
 from drengine.model.records import RecordType as R
 
 ROLE = "security-officer"

@@ -31,17 +31,15 @@ from drengine.engine.kit_versions import add_version
 from drengine.errors import JournalDamaged, KitRefused
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.verify_bundle import contradictions, verify_bundle
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles, remove
+from drengine.kit.people import JoinRequest, admit, change_roles, remove
 from drengine.kit.version import sign_version
 from drengine.model.canonical import digest
 from drengine.model.marks import UNSIGNED, Mark, MarkKind
 from drengine.model.records import RecordType as R
 from drengine.model.unverified import UnverifiedOperator
-from drengine.trust.approval import Judged, read_approval
+from drengine.trust.approval import Judged, Standing, read_approval
 from drengine.trust.register import read_trust
 from drengine.trust.signatures import signed
-from drengine.trust.standing import Standing
 
 ROLE = "security-officer"
 ADA, BEN, CYD, STARTER = (Person(name) for name in ("ada", "ben", "cyd", "ines"))

@@ -29,10 +29,8 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.second_person import unverified_terms
 from drengine.evidence.report.readiness import Check
-from drengine.kit.call import Call, Stage
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles
-from drengine.kit.unverified_call import sign_unverified_call
+from drengine.kit.call import Call, Stage, sign_unverified_call
+from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.model.canonical import digest
 from drengine.model.ids import RunId
 from drengine.model.records import Draft

@@ -31,10 +31,8 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
 from drengine.engine.second_person import unverified_terms
 from drengine.errors import GuardError, InputFileError, UsageError
-from drengine.kit.call import CeremonyCall
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, change_roles, remove
-from drengine.kit.unverified_call import sign_unverified_call
+from drengine.kit.call import CeremonyCall, sign_unverified_call
+from drengine.kit.people import JoinRequest, admit, change_roles, remove
 from drengine.model.known import KIT
 from drengine.model.records import RecordType as R
 from drengine.model.runbook import RunClass

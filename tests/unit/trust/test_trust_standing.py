@@ -8,8 +8,8 @@ import pytest
 
 from drengine.model.canonical import digest
 from drengine.model.records import RecordType as R
+from drengine.trust.approval import Standing, is_standing, read_standing
 from drengine.trust.signatures import signed
-from drengine.trust.standing import Standing, is_standing, read_standing
 
 DAY = 86_400_000
 

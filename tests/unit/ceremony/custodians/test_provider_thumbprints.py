@@ -18,8 +18,7 @@ from drengine.ceremony.documents.register import Register
 from drengine.ceremony.register.readiness import judge
 from drengine.ceremony.workers.messages import KeySource
 from drengine.errors import CeremonyError, ShareError
-from drengine.kit.join_request import JoinRequest
-from drengine.kit.people import admit, share_holders
+from drengine.kit.people import JoinRequest, admit, share_holders
 from drengine.kit.version import People
 from drengine.model.secret import Secret
 
