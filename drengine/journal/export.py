@@ -286,8 +286,12 @@ def _read_manifest(path: Path, files: ArchiveFiles) -> Manifest:
 
 def _manifest_of_copy(path: Path, files: ArchiveFiles) -> Manifest:
     """Build the manifest of a journal copy, which `journal/copies` wrote file by file."""
-    journals = [_entry_of_copy(files, name) for name in _journal_names(files)]
-    by_file = {journal.file: journal for journal in journals}
+    by_file = {}
+    for name in _journal_names(files):
+        journal = _entry_of_copy(files, name)
+        if journal is None:
+            break  # the check below refuses the copy
+        by_file[journal.file] = journal
     roots = [journal for journal in by_file.values() if "/" not in journal.run]
     if len(roots) != 1 or by_file.keys() != set(_journal_names(files)):
         raise _not_an_export(path, "its journals are not those of one run and its children")
@@ -309,10 +313,13 @@ def _journal_names(files: ArchiveFiles) -> list[str]:
     return sorted(name for name in files.sizes if name.startswith("journals/"))
 
 
-def _entry_of_copy(files: ArchiveFiles, name: str) -> JournalEntry:
+def _entry_of_copy(files: ArchiveFiles, name: str) -> JournalEntry | None:
+    """Return the manifest entry for a copied journal, or None if it has no complete record."""
     with files.open(name) as stream:
         records = codec.records_of(_complete_lines(split_lines(stream)))
-        first = next(records)
+        first = next(records, None)
+        if first is None:
+            return None
         last = deque(records, maxlen=1)
     end = last[0] if last else first
     title, run_class = (str(as_first_record(first).get(name, "")) for name in ("title", "class"))
