@@ -180,7 +180,7 @@ def test_an_owner_is_offered_the_role_operator_only_for_whoever_has_started_an_i
     for name in ("dora", "eve"):
         joined = replace(request, name=name, key=identity(name).key, roles=())  # as `join` asks
         monkeypatch.setattr(sys, "stdin", Screen(f"{joined.code}\n\n"))
-        people_cli._ask_about(it.adas, wishes, [joined], ["operator"])
+        people_cli._ask_to_admit(it.adas, wishes, [joined], ["operator"])
     assert wishes.roles == [("dora", ("operator",)), ("eve", ())]
     assert capsys.readouterr().err.count(f"has started the incident {it.run}.") == 1
 
@@ -199,7 +199,9 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
         for known in (admitted, with_role)
     ]
     assert names == [["dora"], []]
-    lines = people_cli._lines(people_cli._listing(_with_people(it.adas, admitted, monkeypatch), ()))
+    lines = people_cli._format_people(
+        people_cli._people_json(_with_people(it.adas, admitted, monkeypatch), ())
+    )
     assert "  An owner runs: drengine people --role dora=operator" in lines
 
 

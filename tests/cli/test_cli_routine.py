@@ -21,7 +21,7 @@ def night(story, home, monkeypatch):
     """Start an incident in the terminal `operator`, and then a check."""
 
     def enter(terminal):
-        monkeypatch.setattr(latest, "_terminal", lambda: terminal)
+        monkeypatch.setattr(latest, "_terminal_id", lambda: terminal)
 
     def start(run_class, *, by="cron", then="operator", ends=True):
         enter("operator")

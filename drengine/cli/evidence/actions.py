@@ -74,43 +74,49 @@ def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> in
     from drengine.app.evidence.corrective_actions import list_actions  # noqa: PLC0415 - loads the evidence
 
     with _open_tasks(kit, output_format) as task_list:
-        listed = list_actions(task_list.home, task_list.read(), include_closed=everything)
-        classes = {str(known.run): known.run_class for known in task_list.index.runs}
+        all_rows = list_actions(task_list.home, task_list.read(), include_closed=everything)
+        classes = {
+            str(indexed_run.run): indexed_run.run_class for indexed_run in task_list.index.runs
+        }
     if output_format == "json":
-        return output.emit(_SCHEMA, {"actions": listed, "unknown": task_list.unknown})
-    tasks = [row for row in listed if "command" in row]
-    for row in listed[: len(listed) - len(tasks)]:
+        return output.emit(_SCHEMA, {"actions": all_rows, "unknown": task_list.unknown})
+    # The manual tasks come after the corrective actions, and only they have a command.
+    tasks = [row for row in all_rows if "command" in row]
+    corrective_actions = all_rows[: len(all_rows) - len(tasks)]
+    for row in corrective_actions:
         due = f", due {row['due']}" if row.get("due") else ""
         late = "  ⚠ overdue" if row["overdue"] else ""
         output.say(
             f"{row['id']:<6} {row['status']:<11} {row['title']}  ({row['owner']}{due}){late}"
         )
-    for line in _task_lines(tasks, classes):
+    for line in _format_tasks(tasks, classes):
         output.say(line)
     for line in task_list.unknown:
         output.say(f"⚠ {line}")
-    if not (listed or task_list.unknown):
+    if not (all_rows or task_list.unknown):
         closed = "" if everything else "; '--all' lists closed ones"
         where = "this home or the kit" if task_list.kit else "this home"
         output.say(f"There is no open corrective action in {where}{closed}.")
     return 0
 
 
-def _task_lines(tasks: Sequence[dict[str, Any]], classes: Mapping[str, str]) -> Iterator[str]:
+def _format_tasks(tasks: Sequence[dict[str, Any]], classes: Mapping[str, str]) -> Iterator[str]:
     """Yield the manual tasks by run, each with its command on a line of its own."""
     for run in dict.fromkeys(row["run"] for row in tasks):
         label = " (a drill)" if classes.get(run) == RunClass.DRILL else ""
         yield output.styled(f"Manual tasks of run {run}{label}", bold=True)
-        for row in (row for row in tasks if row["run"] == run):
-            what = f"{one_line(row['title'])}  ({one_line(row['owner'])})"
-            yield f"{row['id']}  {row['closed_as'] or row['status']:<11} {what}"
-            if row["note"]:
-                yield f"    {one_line(row['note'])}"
-            if row["command"] and row["status"] != "closed":
-                yield f"    {one_line(row['command'])}"
-    if left := [row["id"] for row in tasks if row["status"] != "closed"]:
-        close = command("drengine actions close {} --note TEXT   # when you have done it", left[0])
-        yield f"Next: {close}"
+        for task in tasks:
+            if task["run"] != run:
+                continue
+            description = f"{one_line(task['title'])}  ({one_line(task['owner'])})"
+            yield f"{task['id']}  {task['closed_as'] or task['status']:<11} {description}"
+            if task["note"]:
+                yield f"    {one_line(task['note'])}"
+            if task["command"] and task["status"] != "closed":
+                yield f"    {one_line(task['command'])}"
+    if open_ids := [task["id"] for task in tasks if task["status"] != "closed"]:
+        template = "drengine actions close {} --note TEXT   # when you have done it"
+        yield f"Next: {command(template, open_ids[0])}"
 
 
 @actions.command("show")
@@ -125,7 +131,7 @@ def show_command(*, name: str, kit: KitOptions, output_format: str) -> int:
         row = get_action(task_list.home, task_list.read(), name)
     if output_format == "json":
         return output.emit(_SCHEMA, {"actions": [row]})
-    for line in _lines(row):
+    for line in _format_action(row):
         output.say(line)
     return 0
 
@@ -147,10 +153,11 @@ def add_command(
 
     home = Home.from_environment()
     action = NewAction(title, owner, due, lesson)
-    return _changed([add_action(home, action, _find(home, run) if run else None)], output_format)
+    run_id = _find_run(home, run) if run else None
+    return _print_statuses([add_action(home, action, run_id)], output_format)
 
 
-def _find(home: Home, run: str) -> RunId:
+def _find_run(home: Home, run: str) -> RunId:
     with home.open() as store:
         return run_to_act_on(store, run)
 
@@ -169,17 +176,19 @@ def none_command(*, run: str, by: str, note: str, output_format: str) -> int:
     from drengine.app.evidence.corrective_actions import record_no_action  # noqa: PLC0415 - loads the evidence
 
     home = Home.from_environment()
-    found = _find(home, run)
-    row = record_no_action(home, found, by, note)
+    run_id = _find_run(home, run)
+    row = record_no_action(home, run_id, by, note)
     if output_format == "json":
         output.emit("drengine/review/v1", row)
     else:
-        output.say(f"✓ {found} needs no corrective action (reviewed by {by})")
+        output.say(f"✓ {run_id} needs no corrective action (reviewed by {by})")
     return 0
 
 
-def _add_verb(verb: str, status: str, text: str) -> None:
-    @actions.command(verb, help=text)
+def _add_status_command(verb: str, status: str, help_text: str) -> None:
+    """Add the subcommand `verb`, which sets actions and manual tasks to `status`."""
+
+    @actions.command(verb, help=help_text)
     @click.argument("names", metavar="NAME...", nargs=-1, required=True)
     @click.option("--note", required=True, help="Why, for the action's history.")
     @kit_options
@@ -199,18 +208,18 @@ def _add_verb(verb: str, status: str, text: str) -> None:
             home = task_list.home
             changed = set_statuses(home, names, status, note, task_list.read(), task_list.change)
             tasks = task_list.read()
-        return _changed([get_action(home, tasks, name) for name in changed], output_format)
+        return _print_statuses([get_action(home, tasks, name) for name in changed], output_format)
 
 
-_add_verb("start", "in progress", "Record that work on actions or tasks has begun.")
-_add_verb(
+_add_status_command("start", "in progress", "Record that work on actions or tasks has begun.")
+_add_status_command(
     "close",
     "closed",
     "Close actions or manual tasks; bundles still contain them.\n\n"
     "With a kit, any operator can close a task from any machine. The closure is signed and stored"
     " in the kit.",
 )
-_add_verb(
+_add_status_command(
     "reopen",
     "open",
     "Open corrective actions or manual tasks again.\n\n"
@@ -218,7 +227,7 @@ _add_verb(
 )
 
 
-def _changed(rows: list[dict[str, Any]], output_format: str) -> int:
+def _print_statuses(rows: list[dict[str, Any]], output_format: str) -> int:
     if output_format == "json":
         return output.emit(_SCHEMA, {"actions": rows})
     for row in rows:
@@ -226,7 +235,8 @@ def _changed(rows: list[dict[str, Any]], output_format: str) -> int:
     return 0
 
 
-def _lines(row: dict[str, Any]) -> Iterator[str]:
+def _format_action(row: dict[str, Any]) -> Iterator[str]:
+    """Yield the fields of a corrective action or manual task, and then its history."""
     yield output.styled(row["id"], bold=True) + f"  {row['title']}"
     for name in ("status", "closed_as", "owner", "due", "run", "lesson", "command", "note"):
         if row.get(name):

@@ -33,11 +33,12 @@ def coverage_command(*, every: str, overdue: bool, count_lab: bool, output_forma
     """
     from drengine.app.evidence.compare import coverage  # noqa: PLC0415 - loads the evidence rules
 
-    home, every_ms = Home.from_environment(), option_ms("--every", every)
-    found = coverage(home, every_ms, count_lab=count_lab, reporter=Terminal(home))
-    rows = found.overdue if overdue else found.controls
+    home = Home.from_environment()
+    every_ms = option_ms("--every", every)
+    covered = coverage(home, every_ms, count_lab=count_lab, reporter=Terminal(home))
+    rows = covered.overdue if overdue else covered.controls
     if output_format == "json":
-        listed = [
+        controls = [
             {
                 "framework": row.framework,
                 "id": row.id,
@@ -46,19 +47,19 @@ def coverage_command(*, every: str, overdue: bool, count_lab: bool, output_forma
                 "run": row.run or None,
                 "lab": row.is_lab,
                 "at_ms": row.ms,
-                "overdue": row in found.overdue,
+                "overdue": row in covered.overdue,
                 "missing": list(row.missing),
             }
             for row in rows
         ]
-        result = {"controls": listed, "scenarios": found.scenarios, "count_lab": count_lab}
-        return output.emit("drengine/coverage/v1", result)
-    for line in _coverage_lines(rows, found.scenarios, found.overdue, count_lab=count_lab):
+        document = {"controls": controls, "scenarios": covered.scenarios, "count_lab": count_lab}
+        return output.emit("drengine/coverage/v1", document)
+    for line in _format_coverage(rows, covered.scenarios, covered.overdue, count_lab=count_lab):
         output.say(line)
     return 0
 
 
-def _coverage_lines(
+def _format_coverage(
     rows: list[Covered],
     scenarios: list[dict[str, Any]],
     overdue: list[Covered],
@@ -68,9 +69,9 @@ def _coverage_lines(
     from drengine.evidence.text import utc  # noqa: PLC0415 - on this path only
 
     for scenario in scenarios:
-        words = output.banner(scenario["class"], lab=scenario["lab"])
+        banner = output.banner(scenario["class"], lab=scenario["lab"])
         when = utc(scenario["ended_ms"])
-        yield f"{words} {scenario['runbook']}  {scenario['verdict']}  {when}  {scenario['run']}"
+        yield f"{banner} {scenario['runbook']}  {scenario['verdict']}  {when}  {scenario['run']}"
     if not scenarios:
         yield "There is no run in this home, so nothing was tested."
     framework = ""
@@ -86,12 +87,11 @@ def _coverage_lines(
             yield f"            missing: {message}"
     if any(row.is_lab and row.ms is not None for row in rows):
         yield ""
-        counted = (
-            "it clears what is overdue here because of --count-lab"
-            if count_lab
-            else "what was tested only there is overdue (--count-lab counts it)"
-        )
-        yield (f"What a lab supports says nothing of the systems that are really there; {counted}.")
+        if count_lab:
+            effect = "it clears what is overdue here because of --count-lab"
+        else:
+            effect = "what was tested only there is overdue (--count-lab counts it)"
+        yield f"What a lab supports says nothing of the systems that are really there; {effect}."
 
 
 @click.command("diff")
@@ -104,29 +104,35 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
     from drengine.evidence.text import duration  # noqa: PLC0415 - as above
 
     with Home.from_environment().open(only_reads=True) as store:
-        found = compare_runs(store, find_run(store, run), find_run(store, other))
+        difference = compare_runs(store, find_run(store, run), find_run(store, other))
     if output_format == "json":
-        return output.emit("drengine/difference/v1", found)
-    for run_id, run_class, lab in zip(found["runs"], found["classes"], found["lab"], strict=True):
+        return output.emit("drengine/difference/v1", difference)
+    for run_id, run_class, lab in zip(
+        difference["runs"], difference["classes"], difference["lab"], strict=True
+    ):
         output.say(f"{output.banner(run_class, lab=lab)}  {run_id}")
-    if not found["same_runbook"]:
+    if not difference["same_runbook"]:
         output.say("⚠ The runbooks differ.")
     for name in ("verdict", "deviations"):
-        output.say(f"{name:<12} {found[name][0]} → {found[name][1]}")
+        output.say(f"{name:<12} {difference[name][0]} → {difference[name][1]}")
     for name in ("rto", "rpo"):
-        was, now = map(_reached, found[name], found[f"{name}_ms"])
-        output.say(f"{name.upper():<12} {was} → {now}")
-    for name, (before, after) in found["criteria"].items():
+        first, second = map(_format_recovery_time, difference[name], difference[f"{name}_ms"])
+        output.say(f"{name.upper():<12} {first} → {second}")
+    for name, (before, after) in difference["criteria"].items():
         output.say(f"{name:<12} {before} → {after}")
     changed_steps = [
-        row for row in found["steps"] if row["was"] != row["is"] or row["was_ms"] != row["is_ms"]
+        row
+        for row in difference["steps"]
+        if row["was"] != row["is"] or row["was_ms"] != row["is_ms"]
     ]
     if not changed_steps:
         output.say("No step differs.")
     for row in changed_steps:
         times = f"{duration(row['was_ms'])} → {duration(row['is_ms'])}"
-        changed = "" if row["was"] == row["is"] else f"  {row['was'] or '—'} → {row['is'] or '—'}"
-        output.say(f"  {row['step']:<40} {times}{changed}")
+        status_change = (
+            "" if row["was"] == row["is"] else f"  {row['was'] or '—'} → {row['is'] or '—'}"
+        )
+        output.say(f"  {row['step']:<40} {times}{status_change}")
     return 0
 
 
@@ -142,27 +148,28 @@ def trends_command(*, output_format: str) -> int:
     if output_format == "json":
         return output.emit("drengine/trends/v1", {"runs": rows})
     for row in rows:
-        words = output.banner(row["class"], lab=row["lab"])
-        slow = ", ".join(f"{name} {duration(ms)}" for name, ms in row["slowest"].items())
-        output.say(f"{words} {row['run']} {utc(row['began_ms'])}  {row['verdict']}")
-        rto = f"RTO {_reached(row['rto'], row['rto_ms'])}{_since(row)}"
-        rpo = f"RPO {_reached(row['rpo'], row['rpo_ms'])}"
-        output.say(f"   {rto}, {rpo}, {row['deviations']} deviations; slowest: {slow}")
+        banner = output.banner(row["class"], lab=row["lab"])
+        slowest_steps = ", ".join(f"{name} {duration(ms)}" for name, ms in row["slowest"].items())
+        output.say(f"{banner} {row['run']} {utc(row['began_ms'])}  {row['verdict']}")
+        rto = f"RTO {_format_recovery_time(row['rto'], row['rto_ms'])}{_format_rto_change(row)}"
+        rpo = f"RPO {_format_recovery_time(row['rpo'], row['rpo_ms'])}"
+        output.say(f"   {rto}, {rpo}, {row['deviations']} deviations; slowest: {slowest_steps}")
     return 0
 
 
-def _reached(reached: str, ms: int | None) -> str:
-    """Return a time, or why there is none: `not shown`, `not yet`."""
+def _format_recovery_time(status: str, ms: int | None) -> str:
+    """Format a run's RTO or RPO. If it has none, return `status`: `not shown` or `not yet`."""
     from drengine.evidence.text import duration  # noqa: PLC0415 - on this path only
 
-    return reached if ms is None or reached == "not yet" else duration(ms)
+    return status if ms is None or status == "not yet" else duration(ms)
 
 
-def _since(row: dict[str, Any]) -> str:
-    """Say how the recovery time changed since the run of the same kind before."""
+def _format_rto_change(row: dict[str, Any]) -> str:
+    """Format how the RTO changed since the previous run of its kind; empty if either has none."""
     from drengine.evidence.text import duration  # noqa: PLC0415 - on this path only
 
-    was, now = row["rto_before_ms"], row["rto_ms"]
-    if was is None or now is None:
+    previous_ms, current_ms = row["rto_before_ms"], row["rto_ms"]
+    if previous_ms is None or current_ms is None:
         return ""
-    return f" ({'+' if now >= was else '-'}{duration(abs(now - was))})"
+    sign = "+" if current_ms >= previous_ms else "-"
+    return f" ({sign}{duration(abs(current_ms - previous_ms))})"

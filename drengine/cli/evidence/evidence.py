@@ -22,7 +22,7 @@ from drengine.shell import command
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
-_folder = click.Path(path_type=Path, file_okay=False)
+_FOLDER = click.Path(path_type=Path, file_okay=False)
 
 
 @click.group("evidence")
@@ -37,7 +37,7 @@ evidence.add_command(attach_command)
 @evidence.command("seal", short_help="Seal a run's evidence into a signed bundle.")
 @run_or_latest
 @click.option(
-    "--out", type=_folder, help="The bundle's folder, which must not exist; by default ./RUN."
+    "--out", type=_FOLDER, help="The bundle's folder, which must not exist; by default ./RUN."
 )
 @click.option(
     "--key",
@@ -50,7 +50,7 @@ evidence.add_command(attach_command)
     metavar="REF",
     help="Where to read its passphrase; by default drengine asks for it.",
 )
-@click.option("--previous", type=_folder, help="The previous bundle, to link this one to it.")
+@click.option("--previous", type=_FOLDER, help="The previous bundle, to link this one to it.")
 @click.option(
     "--hsm-sign",
     metavar="KEY",
@@ -100,42 +100,46 @@ def seal_command(
     from drengine.trust.signatures import key_signer  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
-    trust, me = " --trust FOLDER", None
-    if key is None:
-        if (me := joined(home)) is None or me.kind == "ssh":
+    member = None
+    trust_option = " --trust FOLDER"
+    if key is None:  # seal with the key that `drengine join` created
+        member = joined(home)
+        if member is None or member.kind == "ssh":
             raise click.UsageError("Missing option '--key': the key file that seals.")
-        key, trust = Path(me.key_file), command(" --kit {}", me.kit or "ADDRESS")
+        key = Path(member.key_file)
+        trust_option = command(" --kit {}", member.kit or "ADDRESS")
         passphrase = passphrase or os.environ.get("DRENGINE_KEY_PASSPHRASE_REF")
     signer = key_signer(open_key(key, passphrase))
     with home.open(only_reads=True) as store:
-        found = run_to_act_on(store, run)
+        run_id = run_to_act_on(store, run)
     options = SealOptions(previous, without, reason or "", interval_ms(test_every), pdf)
-    folder = seal(home, found, signer, out or Path(found), options, Terminal(home))
-    if me:
-        warn_unless_sealer(home, me, Terminal(home))
-    by = _hsm_signed(home, folder, hsm_sign, auth) if hsm_sign else None
+    folder = seal(home, run_id, signer, out or Path(run_id), options, Terminal(home))
+    if member:
+        warn_unless_sealer(home, member, Terminal(home))
+    hsm_key = _sign_with_hsm(home, folder, hsm_sign, auth) if hsm_sign else None
     if output_format == "json":
-        facts = {"run": found, "bundle": str(folder), "hsm_key": by}
+        facts = {"run": run_id, "bundle": str(folder), "hsm_key": hsm_key}
         return output.emit("drengine/sealed/v1", facts)
     output.say(f"✓ {folder}, sealed with {signer.keyid}")
-    if by:
-        output.say(f"✓ its manifest signed by the recovered HSM with {by}")
+    if hsm_key:
+        output.say(f"✓ its manifest signed by the recovered HSM with {hsm_key}")
     suffix = "pdf" if pdf else "html"
     output.say(f"  For managers: {folder / 'reports' / f'executive.{suffix}'}")
     output.say(f"  Full report:  {folder / 'reports' / f'report.{suffix}'}")
     output.say("  For auditors: the whole folder; its README.txt explains how to verify it")
-    output.say(command("Next: drengine verify {}", folder) + trust)
+    output.say(command("Next: drengine verify {}", folder) + trust_option)
     return 0
 
 
-def _hsm_signed(home: Home, folder: Path, key: str, auth: AuthKind) -> str:
+def _sign_with_hsm(home: Home, folder: Path, key: str, auth: AuthKind) -> str:
+    """Sign a bundle's manifest with a key in the recovered HSM, and return which key signed."""
     from drengine.app.evidence.hsm_sign import sign_by_hsm  # noqa: PLC0415 - loads Azure's libraries
 
     return sign_by_hsm(home, folder, key, SignIn(auth), Terminal(home))
 
 
 @evidence.command("hsm-sign", short_help="Have the recovered HSM sign a bundle too.")
-@click.argument("bundle", type=_folder)
+@click.argument("bundle", type=_FOLDER)
 @click.option("--key", required=True, metavar="KEY", help="A key's name, or NAME/VERSION.")
 @auth_option
 @output.output_option
@@ -146,10 +150,10 @@ def hsm_sign_command(*, bundle: Path, key: str, auth: AuthKind, output_format: s
     that the private key is back. You need permission to sign (role Managed HSM Crypto User on
     the key). This step is optional.
     """
-    by = _hsm_signed(Home.from_environment(), bundle, key, auth)
+    hsm_key = _sign_with_hsm(Home.from_environment(), bundle, key, auth)
     if output_format == "json":
-        return output.emit("drengine/hsm-signed/v1", {"bundle": str(bundle), "hsm_key": by})
-    output.say(f"✓ {bundle}: manifest signed by the recovered HSM with {by}")
+        return output.emit("drengine/hsm-signed/v1", {"bundle": str(bundle), "hsm_key": hsm_key})
+    output.say(f"✓ {bundle}: manifest signed by the recovered HSM with {hsm_key}")
     return 0
 
 
@@ -174,19 +178,19 @@ def stamp_command(*, target: str, url: str, output_format: str) -> int:
     from drengine.evidence.bundle.timestamps import stamp_bundle, stamp_run  # noqa: PLC0415 - loads urllib
 
     if Path(target).is_dir():
-        done = stamp_bundle(Path(target), url)
+        stamp = stamp_bundle(Path(target), url)
     else:
         with Home.from_environment().open() as store:
-            done = stamp_run(store, run_to_act_on(store, target), url)
+            stamp = stamp_run(store, run_to_act_on(store, target), url)
     if output_format == "json":
-        output.emit("drengine/stamp/v1", {"target": target, **done.to_json()})
+        output.emit("drengine/stamp/v1", {"target": target, **stamp.to_json()})
     else:
-        output.say(f"{'✓' if done.token else '✗'} {target}: {done.result}")
-    return 0 if done.token else 4
+        output.say(f"{'✓' if stamp.token else '✗'} {target}: {stamp.result}")
+    return 0 if stamp.token else 4
 
 
 @evidence.command("redact", short_help="Export a redacted copy that can be verified.")
-@click.argument("bundle", type=_folder)
+@click.argument("bundle", type=_FOLDER)
 @click.option(
     "--profile",
     type=click.Choice(["regulator", "auditor", "internal"]),
@@ -197,7 +201,7 @@ def stamp_command(*, target: str, url: str, output_format: str) -> int:
 @click.option(
     "--record", "records", multiple=True, metavar="RUN:SEQ", help="Include only this record."
 )
-@click.option("--out", type=_folder, required=True, help="The folder to write; it must not exist.")
+@click.option("--out", type=_FOLDER, required=True, help="The folder to write; it must not exist.")
 @output.output_option
 def redact_command(
     *, bundle: Path, profile: str, records: tuple[str, ...], out: Path, output_format: str
@@ -211,36 +215,39 @@ def redact_command(
 
     disclose(bundle, profile, out, records)
     if output_format == "json":
-        shown = {"profile": None, "records": list(records)} if records else {"profile": profile}
-        return output.emit("drengine/disclosure-made/v1", {"folder": str(out), **shown})
+        selection = {"profile": None, "records": list(records)} if records else {"profile": profile}
+        return output.emit("drengine/disclosure-made/v1", {"folder": str(out), **selection})
     output.say(f"✓ {out}")
     output.say(command("Next: drengine evidence check {} --trust FOLDER", out))
     return 0
 
 
 @evidence.command("check", short_help="Check a redacted folder.")
-@click.argument("folder", type=_folder)
-@click.option("--trust", type=_folder, required=True, help="Your folder of trusted keys.")
+@click.argument("folder", type=_FOLDER)
+@click.option("--trust", type=_FOLDER, required=True, help="Your folder of trusted keys.")
 @output.output_option
 def check_command(*, folder: Path, trust: Path, output_format: str) -> int:
     """List the records in a redacted FOLDER, and verify that each was in the sealed bundle."""
     from drengine.app.evidence.verify import verify_redacted  # noqa: PLC0415 - loads the evidence rules
 
-    found = verify_redacted(folder, trust)
+    disclosure = verify_redacted(folder, trust)
     if output_format == "json":
-        return output.emit("drengine/disclosure-checked/v1", found)
-    words = output.banner(str(found["class"]), lab=bool(found["lab"]))
-    output.say(f"{words}  ✓ {found['shown']} of {found['of']} records of {found['run']}")
-    for row in found["records"]:
-        place = f"{row['run']}:{row['seq']}"
-        output.say(f"  {place}  {row['at']}  {row['type']}  {row['step'] or '-'}  {row['actor']}")
-    for note in found["notes"]:
+        return output.emit("drengine/disclosure-checked/v1", disclosure)
+    banner = output.banner(str(disclosure["class"]), lab=bool(disclosure["lab"]))
+    output.say(
+        f"{banner}  ✓ {disclosure['shown']} of {disclosure['of']} records of {disclosure['run']}"
+    )
+    for record in disclosure["records"]:
+        place = f"{record['run']}:{record['seq']}"
+        step = record["step"] or "-"
+        output.say(f"  {place}  {record['at']}  {record['type']}  {step}  {record['actor']}")
+    for note in disclosure["notes"]:
         output.say(f"· {note}")
     return 0
 
 
 @evidence.command("archive", short_help="Copy a bundle into immutable blobs.")
-@click.argument("bundle", type=_folder)
+@click.argument("bundle", type=_FOLDER)
 @click.option("--to", "address", required=True, help="azblob://ACCOUNT/CONTAINER[/PREFIX]")
 @click.option(
     "--retain",
@@ -249,7 +256,7 @@ def check_command(*, folder: Path, trust: Path, output_format: str) -> int:
     help="How long the blobs cannot be deleted; by default six years.",
 )
 @click.option(
-    "--trust", type=_folder, help="Verify the bundle first with the keys in this trust folder."
+    "--trust", type=_FOLDER, help="Verify the bundle first with the keys in this trust folder."
 )
 @click.option("--lock", is_flag=True, help="Lock the policy: it can never be made shorter.")
 @click.option("--legal-hold", is_flag=True, help="Also set a legal hold, until someone removes it.")
@@ -269,11 +276,13 @@ def archive_command(
 
     address = azblob_address(address)
     request = ArchiveRequest(address=address, trust=trust, **given)
-    found = archive(Home.from_environment(), request, SignIn(auth))
+    archived = archive(Home.from_environment(), request, SignIn(auth))
     if output_format == "json":
-        return output.emit("drengine/archived/v1", found)
-    hold = ", legal hold" if found["legal_hold"] else ""
-    output.say(f"✓ {found['blobs']} blobs in {address}, unchangeable until {found['until']}{hold}")
+        return output.emit("drengine/archived/v1", archived)
+    hold = ", legal hold" if archived["legal_hold"] else ""
+    output.say(
+        f"✓ {archived['blobs']} blobs in {address}, unchangeable until {archived['until']}{hold}"
+    )
     if trust is None:
         output.say(
             "· Files, journals and seal agree; whose key sealed it was not checked (--trust)."

@@ -56,51 +56,57 @@ def inventory_command(*, out: Path, auth: AuthKind, output_format: str, **given:
     from drengine.app.evidence.inventory import InventoryRequest, write_inventory  # noqa: PLC0415 - loads Azure's libraries
     from drengine.app.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
 
-    home, hsm = Home.from_environment(), given["hsm"]
+    home = Home.from_environment()
+    hsm = given["hsm"]
     estate_hsm = configured_hsm(KitOptions().config_path, hsm)
     sign_in = follow_hsm(SignIn(auth), hsm, Terminal(home), estate_hsm)
-    taken = write_inventory(home, InventoryRequest(out=out, **given), sign_in, Terminal(home))
+    inventory = write_inventory(home, InventoryRequest(out=out, **given), sign_in, Terminal(home))
     if output_format == "json":
-        facts = {"file": str(out), "sha256": taken.sha256, "notes": taken.notes}
-        return output.emit("drengine/inventory-taken/v1", {**facts, "counts": taken.counts})
-    _print_inventory(out, taken)
+        facts = {"file": str(out), "sha256": inventory.sha256, "notes": inventory.notes}
+        return output.emit("drengine/inventory-taken/v1", {**facts, "counts": inventory.counts})
+    _print_inventory(out, inventory)
     return 0
 
 
-def _print_inventory(out: Path, taken: TakenInventory) -> None:
-    doc, counts, notes = taken.document, taken.counts, taken.notes
+def _print_inventory(out: Path, inventory: TakenInventory) -> None:
+    document, counts, notes = inventory.document, inventory.counts, inventory.notes
     for note in notes[:_MOST_NOTES]:
         output.talk(f"⚠ {note}")
-    if (more := len(notes) - _MOST_NOTES) > 0:
-        output.talk(f"⚠ and {more} more like these; -o json has them all")
-    names = len({each["name"] for each in doc["keys"]})
-    others = {name: count for name, count in counts.items() if name != "keys"}
-    shown = {"keys": names, "key_versions": counts["keys"], **others}
-    output.say(f"✓ {out}: {counted(shown)}")
-    if unproved := taken.keys_without_canary:
+    if len(notes) > _MOST_NOTES:
+        output.talk(f"⚠ and {len(notes) - _MOST_NOTES} more like these; -o json has them all")
+    key_names = {key["name"] for key in document["keys"]}
+    other_counts = {name: count for name, count in counts.items() if name != "keys"}
+    all_counts = {"keys": len(key_names), "key_versions": counts["keys"], **other_counts}
+    output.say(f"✓ {out}: {format_counts(all_counts)}")
+    if unproved := inventory.keys_without_canary:
         output.say(f"  No canary, so a recovery cannot prove them by use: {named(unproved)}")
-    for line in _after_loss_lines(doc.get("consumers") or ()):
+    for line in _format_switchability(document.get("consumers") or ()):
         output.say(f"  {line}")
-    if searched := doc.get("subscriptions"):
+    if searched := document.get("subscriptions"):
         output.say(f"  Searched for consumers: {named(searched)}; Azure hides what you can't read")
-    output.say(f"  SHA-256 {taken.sha256}")
+    output.say(f"  SHA-256 {inventory.sha256}")
     output.say("Next: store it with the backup, outside the HSM's region.")
 
 
-def counted(counts: Mapping[str, int]) -> str:
-    """Return counts by their names in the plural, as text: 2 keys, 1 role."""
-    one = {name: "canary" if name == "canaries" else name.removesuffix("s") for name in counts}
-    return ", ".join(
-        f"{count} {(name if count != 1 else one[name]).replace('_', ' ')}"
-        for name, count in counts.items()
-    )
+def format_counts(counts: Mapping[str, int]) -> str:
+    """Format counts as a list, such as `2 keys, 1 role`. The keys of `counts` are plural nouns."""
+    parts = []
+    for plural, count in counts.items():
+        if count != 1:
+            noun = plural
+        elif plural == "canaries":
+            noun = "canary"
+        else:
+            noun = plural.removesuffix("s")
+        parts.append(f"{count} {noun.replace('_', ' ')}")
+    return ", ".join(parts)
 
 
-def _after_loss_lines(consumers: Iterable[ConsumerEntry]) -> Iterator[str]:
+def _format_switchability(consumers: Iterable[ConsumerEntry]) -> Iterator[str]:
     """Yield a line for each kind of consumer: whether it could be switched after a loss."""
     from drengine.model.consumers import kind_of  # noqa: PLC0415 - `--help` doesn't need it
 
-    kinds = Counter(str(one["type"]) for one in consumers)
+    kinds = Counter(str(consumer["type"]) for consumer in consumers)
     for name, count in sorted(kinds.items()):
         kind = kind_of(name)
         yield f"{kind.title} ({count}): can be switched after a loss: {kind.switch} ({kind.page})"

@@ -37,26 +37,27 @@ def print_readiness(
 
     home = Home.from_environment()
     request = ReadinessRequest(check_every_ms, drill_every_ms, hsm, page, inventory, kit)
-    found = assess_readiness(home, request, Terminal(home))
-    is_ready = not any(readiness.todo or readiness.unknown for readiness in found)
+    assessments = assess_readiness(home, request, Terminal(home))
+    is_ready = not any(readiness.todo or readiness.unknown for readiness in assessments)
     if output_format == "json":
-        hsms = [one.to_json() for one in found]
+        hsms = [readiness.to_json() for readiness in assessments]
         output.emit("drengine/readiness/v1", {"ready": is_ready, "hsms": hsms})
     else:
-        for one in found:
-            print_findings(one)
+        for readiness in assessments:
+            print_findings(readiness)
     return 0 if is_ready else TO_DO
 
 
-def print_findings(one: HsmReadiness) -> None:
-    """Print one line to standard output, and the findings and remarks to standard error."""
+def print_findings(readiness: HsmReadiness) -> None:
+    """Print an HSM's headline to stdout, and its findings and remarks to stderr."""
     from drengine.evidence.text import utc  # noqa: PLC0415 - `--help` doesn't need it
 
-    output.say(one.headline)
-    for each in one.todo:
-        finding = f"  {'✗' if each.stops else '⚠'} {each.message} (since {utc(each.since_ms)[:10]})"
-        output.say_wrapped([finding, f"    {one_line(each.advice)}"], err=True)
-    output.say_wrapped((f"  · {known}" for known in one.known), err=True)
+    output.say(readiness.headline)
+    for finding in readiness.todo:
+        mark = "✗" if finding.stops else "⚠"
+        line = f"  {mark} {finding.message} (since {utc(finding.since_ms)[:10]})"
+        output.say_wrapped([line, f"    {one_line(finding.advice)}"], err=True)
+    output.say_wrapped((f"  · {remark}" for remark in readiness.known), err=True)
 
 
 def accept(
@@ -69,7 +70,7 @@ def accept(
     passphrase: str | None,
     output_format: str,
 ) -> int:
-    """Accept findings, and return the exit code."""
+    """Record that a person accepts the named findings of an HSM, and return the exit code 0."""
     from drengine.app.evidence.readiness import accept_findings  # noqa: PLC0415 - loads the evidence rules
     from drengine.cli.kit.person import Person  # noqa: PLC0415 - loads cryptography
 
@@ -96,21 +97,23 @@ def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
     home = Home.from_environment()
     estate_hsm = configured_hsm(KitOptions().config_path, hsm)
     sign_in = follow_hsm(SignIn(auth), hsm, Terminal(home), estate_hsm)
-    found = check_standby(home, hsm, sign_in, Terminal(home))
+    standby = check_standby(home, hsm, sign_in, Terminal(home))
     if output_format == "json":
-        facts = {"ready": not found.lacks, "standby": found.name, "lacks": list(found.lacks)}
-        times = {"refreshed_at": found.refreshed_at, "unread": list(found.unread)}
-        output.emit("drengine/standby/v1", {**facts, **times, "keys_unread": found.keys_unread})
-    elif found.lacks:
-        some = counted(len(found.lacks), "key version")
-        what = f"{some} in use or about to be: {named(found.lacks)}"
-        output.say(f"✗ {found.name}, refreshed {found.refreshed_at}, lacks {what}")
+        facts = {"ready": not standby.lacks, "standby": standby.name, "lacks": list(standby.lacks)}
+        times = {"refreshed_at": standby.refreshed_at, "unread": list(standby.unread)}
+        output.emit("drengine/standby/v1", {**facts, **times, "keys_unread": standby.keys_unread})
+    elif standby.lacks:
+        count = counted(len(standby.lacks), "key version")
+        lacking = f"{count} in use or about to be: {named(standby.lacks)}"
+        output.say(f"✗ {standby.name}, refreshed {standby.refreshed_at}, lacks {lacking}")
         output.say("Next: refresh it now: drengine explain mhsm-standby-refresh")
     else:
-        output.say(f"✓ {found.name}, refreshed {found.refreshed_at}, has every key in use")
+        output.say(f"✓ {standby.name}, refreshed {standby.refreshed_at}, has every key in use")
     if output_format != "json":
-        if found.keys_unread:
-            output.talk(f"⚠ it may lack more, because its keys can't be read: {found.keys_unread}")
-        for one in found.unread:
-            output.talk(f"⚠ not everything could be read that may use a key: {one}")
-    return TO_DO if found.lacks else 0
+        if standby.keys_unread:
+            output.talk(
+                f"⚠ it may lack more, because its keys can't be read: {standby.keys_unread}"
+            )
+        for unread in standby.unread:
+            output.talk(f"⚠ not everything could be read that may use a key: {unread}")
+    return TO_DO if standby.lacks else 0

@@ -67,27 +67,28 @@ def report_command(
     home = Home.from_environment()
     if out is not None:
         with home.open(only_reads=True) as store:
-            found = find_run(store, run)
-        folder = write_report(home, found, out, interval_ms(test_every))
+            run_id = find_run(store, run)
+        folder = write_report(home, run_id, out, interval_ms(test_every))
     elif test_every:
         raise click.UsageError("--test-every needs --out.")
     else:
         access = kit_access(home, kit, None, output_format)
-        found, folder = report_incident(home, run, access, Terminal(home))
-    page, follow = folder / "report.html", command("drengine verify {}", folder)
+        run_id, folder = report_incident(home, run, access, Terminal(home))
+    page = folder / "report.html"
+    next_command = command("drengine verify {}", folder)
     if output_format == "json":
-        facts = {"run": found, "folder": str(folder), "report": str(page)}
-        return output.emit("drengine/evidence-written/v1", {**facts, "next": follow})
+        facts = {"run": run_id, "folder": str(folder), "report": str(page)}
+        return output.emit("drengine/evidence-written/v1", {**facts, "next": next_command})
     output.say(f"✓ {page}")
     if (folder / TERRAFORM).exists():
         output.say(f"✓ {folder / TERRAFORM}   # what to change in Terraform and Bicep")
-    output.say(f"Next: {follow}")
+    output.say(f"Next: {next_command}")
     return 0
 
 
-def interval_ms(given: str | None) -> int | None:
-    """Return the value of `--test-every` in milliseconds."""
-    return option_ms("--test-every", given) if given else None
+def interval_ms(test_every: str | None) -> int | None:
+    """Return the value of `--test-every` in milliseconds, or None if it wasn't given."""
+    return option_ms("--test-every", test_every) if test_every else None
 
 
 @click.command("verify")
@@ -133,46 +134,60 @@ def verify_command(
     from drengine.app.evidence.verify import kit_trust, verify, verify_incident  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.incident import is_incident_folder  # noqa: PLC0415 - as above
 
+    # Choose the trusted keys: the folder of --trust, or else the kit's.
+    is_trust_given = trust is not None
     names_from = f"the trust folder {trust}" if trust else "the kit's signed list of people"
-    is_trust_given, check = trust is not None, None
     if trust is None:
         home = Home.from_environment()
         trust = kit_trust(home, folder, kit, SignIn(auth), Terminal(home))
+
+    # Verify each run of an incident, or the folder's only run.
+    incident = None
     if is_incident_folder(folder):
-        check = verify_incident(
+        incident = verify_incident(
             folder,
             trust,
             history,
             accept_unsigned=unsigned_decisions,
             accept_unsealed=not is_trust_given,
         )
-        reports = check.runs
-        runs = [_result_json(place, report, names_from) for place, report in reports.items()]
-        result = _incident_json(folder, check, runs)
+        reports = incident.runs
+        run_results = [_run_json(path, report, names_from) for path, report in reports.items()]
+        overall = _incident_json(folder, incident, run_results)
     else:
         reports = {folder: verify(folder, trust, history, accept_unsigned=unsigned_decisions)}
-        result = _result_json(folder, reports[folder], names_from)
-        runs = [result]
-    code = VerificationError.exit_code if result["problems"] else 0
+        overall = _run_json(folder, reports[folder], names_from)
+        run_results = [overall]
+    problems = overall["problems"]
+    exit_code = VerificationError.exit_code if problems else 0
+
+    # Print the result. No run is shown as valid if any part of the folder has a problem.
     if output_format == "json":
-        output.emit("drengine/verification/v1", {**result, "exit_code": code})
-        return code
-    for problem in result["problems"]:
+        output.emit("drengine/verification/v1", {**overall, "exit_code": exit_code})
+        return exit_code
+    for problem in problems:
         output.say(f"✗ {problem}")
-    for report, run in zip(reports.values(), runs, strict=True):
-        if report.facts and not code:
-            _print_valid(report.facts, run, is_brief=check is not None)
-        _print_sums(run, is_brief=check is not None)
-    if any(run.get("unanchored") for run in runs):
+    for report, run_result in zip(reports.values(), run_results, strict=True):
+        if report.facts and not problems:
+            _print_valid_run(report.facts, run_result, is_brief=incident is not None)
+        _print_digests(run_result, is_brief=incident is not None)
+    if any(run_result.get("unanchored") for run_result in run_results):
         output.say(f"· {_SEAL_ONLY}")
-    for note in result["notes"]:
+    for note in overall["notes"]:
         output.say(f"· {note}")
-    if check:
-        _print_incident(folder, check)
-    if code:
-        problems = counted(len(result["problems"]), "problem")
-        output.say(f"{folder}: the verification found {problems}. Do not rely on it.")
-    return code
+    if incident:
+        _print_incident(folder, incident)
+    if problems:
+        problem_count = counted(len(problems), "problem")
+        output.say(f"{folder}: the verification found {problem_count}. Do not rely on it.")
+    return exit_code
+
+
+_SEAL_ONLY: Final = (
+    "Some records aren't covered by an approver's signature or a time stamp, so you rely on the"
+    " sealer for them. This is normal without a time stamp service (--tsa); -o json lists them."
+)
+_MOST_RUNS: Final = 10
 
 
 _PAGE_NOT_SEALED: Final = (
@@ -183,7 +198,7 @@ _PAGE_NOT_SEALED: Final = (
 
 
 def _print_incident(folder: Path, check: IncidentCheck) -> None:
-    """Print what the runs amount to, so that an auditor can compare the page with it."""
+    """Print the result that an incident's runs prove, for an auditor to compare with the report."""
     from drengine.evidence.report.outcome import loss_lines  # noqa: PLC0415 - loads the evidence rules
 
     if outcome := check.outcome():
@@ -214,13 +229,17 @@ def _incident_json(
 ) -> dict[str, Any]:
     """Return the result for an incident: that of its recovery, with the findings of all runs."""
     outcome = check.outcome()
+    recovery = runs[0] if runs else {"verdict": None, "sums_sha256": ""}
+    distinct_notes = dict.fromkeys(note for run in runs for note in run["notes"])
+    losses = [loss for run in runs for loss in run["losses"]]
+    break_glass_uses = [use for run in runs for use in run["break_glass"]]
     return {
-        **(runs[0] if runs else {"verdict": None, "sums_sha256": ""}),
+        **recovery,
         "folder": str(folder),
         "problems": [str(problem) for problem in check.problems],
-        "notes": [*dict.fromkeys(note for run in runs for note in run["notes"]), _PAGE_NOT_SEALED],
-        "losses": [loss for run in runs for loss in run["losses"]],
-        "break_glass": [use for run in runs for use in run["break_glass"]],
+        "notes": [*distinct_notes, _PAGE_NOT_SEALED],
+        "losses": losses,
+        "break_glass": break_glass_uses,
         "runs": runs,
         "unsealed": check.unsealed,
         "incident": _outcome_json(outcome) if outcome else None,
@@ -236,121 +255,126 @@ def _outcome_json(outcome: IncidentOutcome) -> dict[str, Any]:
     }
 
 
-def _result_json(
-    folder: Path, report: VerifyReport | BundleReport, names_from: str
-) -> dict[str, Any]:
+def _run_json(folder: Path, report: VerifyReport | BundleReport, names_from: str) -> dict[str, Any]:
     """Return the result for one run; `names_from` says where the sealer's name was read."""
     from drengine.app.evidence.verify import break_glass_uses  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - as above
     from drengine.evidence.report.outcome import losses_of  # noqa: PLC0415 - as above
 
-    facts = report.facts
-    result: dict[str, Any] = {
+    document: dict[str, Any] = {
         "folder": str(folder),
         "problems": [str(problem) for problem in report.problems],
         "notes": list(report.notes),
-        "verdict": str(facts.verdict) if facts else None,
-        "losses": [loss.text for loss in losses_of(facts)] if facts else [],
-        "break_glass": break_glass_uses(facts) if facts else [],
+        "verdict": None,
+        "losses": [],
+        "break_glass": [],
         "sums_sha256": report.sums_sha256,
     }
+    if facts := report.facts:
+        document["verdict"] = str(facts.verdict)
+        document["losses"] = [loss.text for loss in losses_of(facts)]
+        document["break_glass"] = break_glass_uses(facts)
     if isinstance(report, BundleReport):
         sealer = {"name": report.sealer, "according_to": names_from} if report.sealer else None
-        result |= {**_seal_json(report), "sealer": sealer}
-    return result
+        document |= {**_seal_json(report), "sealer": sealer}
+    return document
 
 
 def _seal_json(sealed: BundleReport) -> dict[str, Any]:
+    signers = [
+        {"name": name, "run": run, "gate": gate, "decision": decision}
+        for name, run, gate, decision in sealed.signers
+    ]
     return {
         "sealed_by": sealed.sealed_by or None,
-        "signers": [
-            {"name": name, "run": run, "gate": gate, "decision": decision}
-            for name, run, gate, decision in sealed.signers
-        ],
+        "signers": signers,
         "stamps": [{"file": file, "time": time} for file, time in sealed.stamps],
         "unanchored": list(sealed.unanchored),
         "manifest_sha256": sealed.manifest_sha256,
         "sums_sha256": sealed.sums_sha256,
         "hsm_key": sealed.hsm_key or None,
-        "reviews": [each.to_json() for each in sealed.reviews],
+        "reviews": [review.to_json() for review in sealed.reviews],
     }
 
 
-def _print_valid(facts: EvidenceFacts, more: Mapping[str, Any], *, is_brief: bool) -> None:
-    """Print one run's result. `is_brief` is for an incident, whose own result follows."""
-    output.say(f"✓ {more['folder']}: chains, checksums, plan and facts agree")
+def _print_valid_run(
+    facts: EvidenceFacts, run_result: Mapping[str, Any], *, is_brief: bool
+) -> None:
+    """Print a verified run's verdict, and who sealed, approved, stamped and reviewed it.
+
+    Parameters:
+        run_result: the run's result from `_run_json`.
+        is_brief: leave out losses, protection and last records; the incident's result follows.
+    """
+    output.say(f"✓ {run_result['folder']}: chains, checksums, plan and facts agree")
     verdict = qualify_verdict(facts.verdict, facts.users.key_count if facts.users else None)
     output.say(f"{output.banner(facts.run_class, lab=facts.is_lab)}  {facts.run}  {verdict}")
-    if more["losses"] and not is_brief:
-        output.say(f"⚠ Lost: {'; '.join(more['losses'])}.")
+    if run_result["losses"] and not is_brief:
+        output.say(f"⚠ Lost: {'; '.join(run_result['losses'])}.")
     if facts.protection and not is_brief:
         output.say(f"  {protection_sentence(facts.protection)}")
-    for line in _break_glass_lines(more["break_glass"]):
+    for line in _format_break_glass(run_result["break_glass"]):
         output.say(line)
-    heads = [f"{run.run}: record {run.head_seq}, {run.head_sha256}" for run in facts.runs]
-    say_first([] if is_brief else heads, "the last records of", "facts.json has them")
-    if sealer := more.get("sealer"):
+    if not is_brief:
+        heads = [f"{run.run}: record {run.head_seq}, {run.head_sha256}" for run in facts.runs]
+        print_first_runs(heads, "the last records of", "facts.json has them")
+    if sealer := run_result.get("sealer"):
         output.say(f"Sealed by {sealer['name']}, according to {sealer['according_to']}")
-        output.say(f"  key: {more['sealed_by']}")
-    elif more.get("sealed_by"):
-        output.say(f"Sealed by {more['sealed_by']}")
+        output.say(f"  key: {run_result['sealed_by']}")
+    elif run_result.get("sealed_by"):
+        output.say(f"Sealed by {run_result['sealed_by']}")
         output.say("  This key is trusted for sealing, but isn't listed as the key of a person.")
-    if more.get("hsm_key"):
-        output.say(f"Signed by the recovered HSM with its old key {more['hsm_key']}")
-    for row in more.get("signers", ()):
-        gate = f"{row['gate']} of " if row["gate"] else ""
-        output.say(f"  {row['name']} signed: {row['decision']}, at {gate}{row['run']}")
-    for row in more.get("stamps", ()):
-        output.say(f"  {row['file']}: stamped {row['time']}")
-    for row in more.get("reviews", ()):
-        output.say(_review_line(row))
+    if run_result.get("hsm_key"):
+        output.say(f"Signed by the recovered HSM with its old key {run_result['hsm_key']}")
+    for signer in run_result.get("signers", ()):
+        gate = f"{signer['gate']} of " if signer["gate"] else ""
+        output.say(f"  {signer['name']} signed: {signer['decision']}, at {gate}{signer['run']}")
+    for stamp in run_result.get("stamps", ()):
+        output.say(f"  {stamp['file']}: stamped {stamp['time']}")
+    for review in run_result.get("reviews", ()):
+        output.say(_format_review(review))
 
 
-def _review_line(row: Mapping[str, Any]) -> str:
+def _format_review(review: Mapping[str, Any]) -> str:
     """Return a signed statement about the bundle as text."""
-    role = f" ({row['role']})" if row["role"] else ""
-    text = (
-        f"attached {row['attached']} ({row['kind']})"
-        if row["attached"]
-        else " ".join(row["text"].split())
-    )
-    message = f"{row['by']}{role}, {row['time']}, key {row['key'][:16]}: {text}"
-    return f"  {message}" if row["trusted"] else f"⚠ NOT TRUSTED, {row['why']}: {message}"
+    role = f" ({review['role']})" if review["role"] else ""
+    if review["attached"]:
+        text = f"attached {review['attached']} ({review['kind']})"
+    else:
+        text = " ".join(review["text"].split())
+    message = f"{review['by']}{role}, {review['time']}, key {review['key'][:16]}: {text}"
+    return f"  {message}" if review["trusted"] else f"⚠ NOT TRUSTED, {review['why']}: {message}"
 
 
-def _break_glass_lines(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+def _format_break_glass(uses: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     """Yield a warning about break-glass approvals: they must be noticed in valid evidence, too."""
-    if not rows:
+    if not uses:
         return
-    times = "once" if len(rows) == 1 else f"{len(rows)} times"
+    times = "once" if len(uses) == 1 else f"{len(uses)} times"
     yield output.styled(f"⚠ BREAK-GLASS was used {times}: one approval was enough", bold=True)
-    for row in rows:
-        roles = f" of {' or '.join(row['roles'])}" if row["roles"] else ""
-        began = ", who began the run," if row["by_initiator"] else ""
+    for use in uses:
+        roles = f" of {' or '.join(use['roles'])}" if use["roles"] else ""
+        initiator = ", who began the run," if use["by_initiator"] else ""
         yield (
-            f"⚠   gate {row['gate']} of {row['run']}: {row['actor']}{began} for"
-            f" {row['asked']} approval{'s' if row['asked'] != 1 else ''}{roles}: {row['reason']}"
+            f"⚠   gate {use['gate']} of {use['run']}: {use['actor']}{initiator} for"
+            f" {use['asked']} approval{'s' if use['asked'] != 1 else ''}{roles}: {use['reason']}"
         )
 
 
-_SEAL_ONLY: Final = (
-    "Some records aren't covered by an approver's signature or a time stamp, so you rely on the"
-    " sealer for them. This is normal without a time stamp service (--tsa); -o json lists them."
-)
-_MOST_RUNS: Final = 10
-
-
-def say_first(lines: Sequence[str], what: str, where: str) -> None:
-    """Print a line for each of the first runs, and one for all others."""
+def print_first_runs(lines: Sequence[str], subject: str, where: str) -> None:
+    """Print the lines of the first ten runs, and then how many others there are and `where`."""
     for line in lines[:_MOST_RUNS]:
         output.say(f"  {line}")
-    if (more := len(lines) - _MOST_RUNS) > 0:
-        output.say(f"  {what} {more} more runs: {where}")
+    if len(lines) > _MOST_RUNS:
+        output.say(f"  {subject} {len(lines) - _MOST_RUNS} more runs: {where}")
 
 
-def _print_sums(more: Mapping[str, Any], *, is_brief: bool) -> None:
-    """Print the digests to compare with your own copy. An incident's report has only the first."""
+def _print_digests(run_result: Mapping[str, Any], *, is_brief: bool) -> None:
+    """Print the digests by which a reader can compare the evidence with another copy.
+
+    With `is_brief`, print only that of SHA256SUMS: an incident's report lists no other.
+    """
     digests = (("sums_sha256", "SHA256SUMS"), ("manifest_sha256", "manifest.json"))
     for name, file in digests[:1] if is_brief else digests:
-        if more.get(name):
-            output.say(f"  {file}: {more[name]}")
+        if run_result.get(name):
+            output.say(f"  {file}: {run_result[name]}")

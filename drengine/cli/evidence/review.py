@@ -12,16 +12,16 @@ from drengine.cli import output
 from drengine.cli.decisions.signer import check_keys, signer_of, signer_options
 from drengine.shell import command
 
-_bundle = click.argument("bundle", type=click.Path(path_type=Path, file_okay=False))
-_by = click.option(
+_bundle_argument = click.argument("bundle", type=click.Path(path_type=Path, file_okay=False))
+_as_option = click.option(
     "--as", "by", metavar="NAME", required=True, help="Who signs: the key's name in trust folders."
 )
-_KINDS: Final = ("ceremony-script", "ticket", "minutes")
+_ATTACHMENT_KINDS: Final = ("ceremony-script", "ticket", "minutes")
 
 
 @click.command("review", short_help="Sign a finding about a sealed bundle.")
-@_bundle
-@_by
+@_bundle_argument
+@_as_option
 @click.option("--role", required=True, help="Your role, such as owner or management.")
 @click.option("--finding", required=True, metavar="TEXT", help="Your conclusion.")
 @signer_options
@@ -38,14 +38,18 @@ def review_command(
       drengine evidence review BUNDLE --as ada --role owner --key ada.key \\
         --finding "The HSM was recovered in time; one corrective action is open."
     """
-    return _add(bundle, keys, output_format, kind="finding", by=by, role=role, text=finding)
+    return _add_statement(
+        bundle, keys, output_format, kind="finding", by=by, role=role, text=finding
+    )
 
 
 @click.command("attach", short_help="Attach a signed file to a sealed bundle.")
-@_bundle
+@_bundle_argument
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--kind", type=click.Choice(_KINDS), required=True, help="What the file is.")
-@_by
+@click.option(
+    "--kind", type=click.Choice(_ATTACHMENT_KINDS), required=True, help="What the file is."
+)
+@_as_option
 @signer_options
 @output.output_option
 def attach_command(
@@ -59,15 +63,18 @@ def attach_command(
     \b
       drengine evidence attach BUNDLE minutes.pdf --kind minutes --as ada --key ada.key
     """
-    return _add(bundle, keys, output_format, kind=kind, by=by, file=file)
+    return _add_statement(bundle, keys, output_format, kind=kind, by=by, file=file)
 
 
-def _add(bundle: Path, keys: dict[str, Any], output_format: str, **statement: Any) -> int:
+def _add_statement(
+    bundle: Path, key_options: dict[str, Any], output_format: str, **statement: Any
+) -> int:
+    """Sign a statement about a bundle, write it next to the seal, and print where it is."""
     from drengine.app.evidence.review import ReviewRequest, add_review  # noqa: PLC0415 - loads the evidence
 
-    check_keys(**keys)
+    check_keys(**key_options)
     request = ReviewRequest(**statement)
-    added = add_review(Home.from_environment(), bundle, request, lambda: signer_of(**keys))
+    added = add_review(Home.from_environment(), bundle, request, lambda: signer_of(**key_options))
     if output_format == "json":
         facts = {"bundle": str(bundle), "file": added.file, "key": added.keyid}
         return output.emit("drengine/reviewed/v1", facts)

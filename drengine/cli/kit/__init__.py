@@ -1,1 +1,1 @@
-"""The commands that set up and check an estate: `init`, `join`, `people` and `check`."""
+"""Set up a kit and its people: `drengine init`, `join`, `people`."""

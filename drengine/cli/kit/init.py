@@ -1,4 +1,7 @@
-"""Define the `init` command; `app/init` does the work."""
+"""Set up the protection of an HSM: `drengine init`.
+
+This module asks and prints; `app.init.set_up.set_up` does the work.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,14 @@ _estate_options = options(
 
 
 @dataclass(slots=True)
-class _User(Person):
+class _InitUser(Person):
+    """Implements `app.init.request.User` at a terminal, or with the options of a script.
+
+    Attributes:
+        can_answer: a person is at the terminal.
+        agrees: `--yes` was given.
+    """
+
     can_answer: bool = False
     agrees: bool = False
 
@@ -75,9 +85,12 @@ class _User(Person):
                 default = question.default or ("" if question.is_optional else None)
                 ask(question.text, question.accept, default)
             return
-        missing = {one.flag: one.text for one in questions if not one.is_optional}
-        me = read_identity(self.home)
-        if not self.reference and missing and not (me and me.kind == "ssh"):
+        missing = {
+            question.flag: question.text for question in questions if not question.is_optional
+        }
+        identity = read_identity(self.home)
+        has_ssh_key = identity and identity.kind == "ssh"
+        if missing and not self.reference and not has_ssh_key:
             missing["--passphrase REF"] = "Your key's passphrase: env:NAME, file:PATH or fd:N"
         if missing:
             flags = ", ".join(flag.split()[0] for flag in missing)
@@ -90,9 +103,11 @@ class _User(Person):
 
     def confirm(self, changes: Sequence[str]) -> None:
         output.talk("\n  ".join(["Changes:", *changes]))
-        question = "Sign these changes?"
-        if not (self.agrees or (self.can_answer and click.confirm(question, err=True))):
-            raise UsageError("the changes were not signed", hint="To sign them, add --yes.")
+        if self.agrees:
+            return
+        if self.can_answer and click.confirm("Sign these changes?", err=True):
+            return
+        raise UsageError("the changes were not signed", hint="To sign them, add --yes.")
 
 
 @click.command("init")
@@ -120,15 +135,22 @@ def init_command(
     from drengine.app.init.set_up import set_up  # noqa: PLC0415 - not for --help
 
     home = Home.from_environment()
-    user = _User(home, passphrase, keeps_asking=True, can_answer=can_ask(output_format), agrees=yes)
-    outcome = set_up(Setup(home, InitRequest(**given), SignIn(auth), user, Terminal(home)))
-    steps = _next_after_new_kit(outcome) if given["new_kit"] else _next(outcome)
-    lines = [line for text, typed in steps for line in (text, f"  {typed}")]
-    document = {**asdict(outcome), "next": [typed for _, typed in steps]}
-    return output.result(output_format, "drengine/init/v1", document, *_lines(outcome), *lines)
+    user = _InitUser(
+        home, passphrase, keeps_asking=True, can_answer=can_ask(output_format), agrees=yes
+    )
+    request = InitRequest(**given)
+    outcome = set_up(Setup(home, request, SignIn(auth), user, Terminal(home)))
+
+    steps = _next_steps_after_new_kit(outcome) if request.new_kit else _next_steps(outcome)
+    document = {**asdict(outcome), "next": [command_line for _, command_line in steps]}
+    lines = list(_format_outcome(outcome))
+    for explanation, command_line in steps:
+        lines += [explanation, f"  {command_line}"]
+    return output.result(output_format, "drengine/init/v1", document, *lines)
 
 
-def _next(outcome: Outcome) -> list[tuple[str, str]]:
+def _next_steps(outcome: Outcome) -> list[tuple[str, str]]:
+    """Return what to do after `init`, as pairs of an explanation and a command."""
     if outcome.result == "proposed":
         return [("Next, a second owner signs:", "drengine people")]
     if outcome.result == "created" or (outcome.version == 1 and outcome.inventory):
@@ -143,11 +165,14 @@ def _next(outcome: Outcome) -> list[tuple[str, str]]:
             ("Then admit them, and give them roles:", "drengine people"),
             ("Then check the estate; --schedule sets up the daily job:", "drengine check"),
         ]
-    lost = [] if outcome.inventory else [("Or, if the HSM is lost:", "drengine recover")]
-    return [("Next, check the estate:", "drengine check"), *lost]
+    steps = [("Next, check the estate:", "drengine check")]
+    if not outcome.inventory:
+        steps.append(("Or, if the HSM is lost:", "drengine recover"))
+    return steps
 
 
-def _next_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
+def _next_steps_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
+    """Return what to do after `init --new-kit`, as pairs of an explanation and a command."""
     remove = "Next, remove those who have left, and appoint owners:"
     move = (
         "Then everyone moves their machine with the newest words, and keeps their key and roles."
@@ -161,24 +186,27 @@ def _next_after_new_kit(outcome: Outcome) -> list[tuple[str, str]]:
     ]
 
 
-def _lines(outcome: Outcome) -> Iterator[str]:
-    config, counts = outcome.config, outcome.inventory or {}
+def _format_outcome(outcome: Outcome) -> Iterator[str]:
+    config = outcome.config
+    counts = outcome.inventory or {}
     nouns = {
         "keys": "key version",
         "instances": "SQL instance",
         "databases": "database",
         "consumers": "other consumer",
     }
-    found = ", ".join(counted(counts[key], noun) for key, noun in nouns.items() if counts.get(key))
+    contents = ", ".join(
+        counted(counts[key], noun) for key, noun in nouns.items() if counts.get(key)
+    )
     rows = {
-        "HSM": f"{hsm_name(config['hsm'])}: {found}".removesuffix(": "),
+        "HSM": f"{hsm_name(config['hsm'])}: {contents}".removesuffix(": "),
         "Standby": config.get("standby"),
         "Backups": config["container_url"],
         "Identity": config.get("storage_identity", "").rpartition("/")[2],
         "Kit": outcome.kit,
         "Job key": outcome.job_key,
     }
-    yield from (f"  {name:<9}{value}" for name, value in rows.items() if value)
+    yield from (f"  {name:<9}{text}" for name, text in rows.items() if text)
     yield {
         "created": "✓ Created the kit. You are its owner and operator.",
         "signed": f"✓ Signed version {outcome.version}.",
@@ -189,7 +217,7 @@ def _lines(outcome: Outcome) -> Iterator[str]:
         yield f"✓ Wrote, to commit: {', '.join(dict.fromkeys(outcome.written))}"
     yield from (f"⚠ {text}" for text in outcome.warnings)
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in outcome.advice)
-    for one in outcome.missing:
-        yield "\n  ".join([f"⚠ {one['what']}:", *one["command"]])
+    for missing in outcome.missing:
+        yield "\n  ".join([f"⚠ {missing['what']}:", *missing["command"]])
     yield f"\nThe words of version {outcome.version}, for the emergency card:"
     yield f"  {outcome.words}\n"

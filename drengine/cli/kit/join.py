@@ -1,4 +1,7 @@
-"""Define the `join` command; `app/kit/join` does the work."""
+"""Create a person's key and ask to be admitted to a kit: `drengine join`.
+
+This module asks and prints; `app.kit.join` does the work.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,9 @@ if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
-_REMEMBERED = ("custodian_key", "cert", "module", "token_label", "signing_key")
+_REMEMBERED_OPTIONS = ("custodian_key", "cert", "module", "token_label", "signing_key")
 _IF_OWN_PASSPHRASE = "If your custodian key has its own passphrase: --custodian-secret prompt:"  # noqa: S105 - advice
-_FILES = {
+_FILE_OPTIONS = {
     "key": "your key",
     "custodian_key": "your custodian key",
     "cert": "your certificate",
@@ -118,15 +121,17 @@ def join_command(
     Custodians repeat their command once a year. That proves that they still have the key and the
     security domain file, and needs no owner.
     """
-    home, asks, out = Home.from_environment(), can_ask(output_format), given["out"]
+    home = Home.from_environment()
+    asks = can_ask(output_format)
+    out = given["out"]
     person = Person(home, given["passphrase"], keeps_asking=True)
     _check_options(given)
     _check_files(given, asks=asks)
-    where = replace(kit, address=address or kit.address)
+    kit_with_address = replace(kit, address=address or kit.address)
     # An operator who follows the emergency card must get through while the kit is down.
     use = Use.READ if given["key"] and kit.config_path else Use.CHANGE
-    opening = open_typed_kit(home, where, SignIn(auth), use, asks=asks)
-    with nullcontext() if out else opening as opened:
+    kit_context = open_typed_kit(home, kit_with_address, SignIn(auth), use, asks=asks)
+    with nullcontext() if out else kit_context as opened:
         if opened and opened.problem and opened.file and opened.address != opened.file.address:
             raise opened.problem  # the address may be mistyped, so it must not be remembered
         roles = _read_roles(opened, given["roles"], asks=asks)
@@ -135,43 +140,50 @@ def join_command(
             keyid = person.with_key("anyone", given["key"]).key.keyid
             owner = opened.content.people.register.owner_of(keyid)
             given["name"] = owner[0].name if owner else ""
-        name, contact = _about(home, opened, given, asks=asks)
-        me = _identity(person, name, given)
+        name, contact = _read_name_and_contact(home, opened, given, asks=asks)
+        identity = _choose_identity(person, name, given)
         request = JoinRequest(
-            name, me.key, home.clock().now_ms(), roles, given["accounts"], contact
+            name, identity.key, home.clock().now_ms(), roles, given["accounts"], contact
         )
-        signer = person.signer(me)
-        save_identity(home, replace(me, kit=opened.address if opened else me.kit))
-        if holder := _holder(person, given):
+        signer = person.signer(identity)
+        save_identity(home, replace(identity, kit=opened.address if opened else identity.kit))
+        if holder := _custodian_key_source(person, given):
             custodian = join.Custodian(holder, given["signing_key"], domain, given["location"])
             request = _with_custody(person, opened, request, custodian, asks=asks)
-            remember(home, **{option: given[option] for option in _REMEMBERED})
+            remember(home, **{option: given[option] for option in _REMEMBERED_OPTIONS})
         if domain:
             remember(home, sd_file=given["sd_file"])
-        data = request.signed(signer)
-        is_delivered = True
+        signed_request = request.signed(signer)
         if opened:
             brings_key = bool(given["key"] or given["ssh_key"])
-            is_delivered = _submit(opened, request, data, brings_key=brings_key)
+            is_delivered = _submit(opened, request, signed_request, brings_key=brings_key)
         else:
-            write_new(out, data, "the request", mode=0o644)
-        return _show(
-            home, opened, me, read_request(data), given, output_format, is_delivered=is_delivered
+            write_new(out, signed_request, "the request", mode=0o644)
+            is_delivered = True
+        request = read_request(signed_request)
+        return _print_result(
+            home, opened, identity, request, given, output_format, is_delivered=is_delivered
         )
 
 
-def _submit(kit: Kit, request: JoinRequest, data: bytes, *, brings_key: bool) -> bool:
-    """Put the request into the kit, and return whether it is there.
+def _submit(kit: Kit, request: JoinRequest, signed_request: bytes, *, brings_key: bool) -> bool:
+    """Write the request to the kit, and return whether that succeeded.
 
-    An admitted key doesn't depend on that, and neither does a recovery by a person without a key.
+    A failure is only a warning if the key is already admitted, or if the kit is unavailable and
+    the person brought no key: they can start a recovery without being admitted.
+
+    Raises:
+        KitRefused, KitUnavailable: in every other case, and always for a custodian.
     """
     try:
         if kit.problem:
             raise kit.problem
-        join.submit(kit, data)
+        join.submit(kit, signed_request)
     except (KitRefused, KitUnavailable) as error:
+        if request.custody:
+            raise
         can_do_without_key = isinstance(error, KitUnavailable) and not brings_key
-        if request.custody or not (can_do_without_key or is_admitted(kit.content.people, request)):
+        if not (can_do_without_key or is_admitted(kit.content.people, request)):
             raise
         output.talk(f"⚠ Nothing was written to the kit: {error.message.rstrip('.')}.")
         if error.hint and not is_admitted(kit.content.people, request):
@@ -180,28 +192,31 @@ def _submit(kit: Kit, request: JoinRequest, data: bytes, *, brings_key: bool) ->
     return True
 
 
-def _check_options(given: dict[str, Any]) -> None:
-    if sum(bool(given[name]) for name in ("key", "ssh_key", "new_key")) > 1:
+def _check_options(params: dict[str, Any]) -> None:
+    if sum(bool(params[name]) for name in ("key", "ssh_key", "new_key")) > 1:
         raise UsageError("give only one of --key, --ssh-key and --new-key")
-    if given["module"] and (given["custodian_key"] or not (given["cert"] and given["token_label"])):
+    is_token_described = params["cert"] and params["token_label"]
+    if params["module"] and (params["custodian_key"] or not is_token_described):
         raise UsageError("--module needs --token-label and --cert, and no --custodian-key")
-    if given["out"]:
-        require_new(given["out"], "the request")
+    if params["out"]:
+        require_new(params["out"], "the request")
 
 
-def _check_files(given: dict[str, Any], *, asks: bool) -> None:
-    """Find a mistyped path before the first question, and have it typed again."""
-    for option, what in _FILES.items():
-        if given[option]:
-            read = partial(_existing_file, what=what)
-            given[option] = read_or_ask(str(given[option]), f"Path of {what}", read, can_ask=asks)
-    if given["ssh_key"]:
-        typed, question = str(given["ssh_key"]), "Path of your SSH key"
-        given["ssh_key"] = read_or_ask(typed, question, _existing_ssh_key, can_ask=asks)
+def _check_files(params: dict[str, Any], *, asks: bool) -> None:
+    """Check the paths of key files before any other question, and correct them in `params`."""
+    for option, description in _FILE_OPTIONS.items():
+        if params[option]:
+            read = partial(_require_typed_file, description=description)
+            params[option] = read_or_ask(
+                str(params[option]), f"Path of {description}", read, can_ask=asks
+            )
+    if params["ssh_key"]:
+        typed, question = str(params["ssh_key"]), "Path of your SSH key"
+        params["ssh_key"] = read_or_ask(typed, question, _require_typed_ssh_key, can_ask=asks)
 
 
-def _existing_ssh_key(text: str) -> Path:
-    """Return the path if the public half is there; the private half may be in an agent."""
+def _require_typed_ssh_key(text: str) -> Path:
+    """Return the path of an SSH key if its public half exists; the other may be in an agent."""
     path = typed_path(text)
     public_key_of(_public_half(path))
     return path
@@ -211,89 +226,122 @@ def _public_half(ssh_key: Path) -> Path:
     return ssh_key if ssh_key.suffix == ".pub" else Path(f"{ssh_key}.pub")
 
 
-def _existing_file(text: str, what: str) -> Path:
-    return require_file(typed_path(text), what)
+def _require_typed_file(text: str, description: str) -> Path:
+    return require_file(typed_path(text), description)
 
 
 def _read_roles(kit: Kit | None, typed: Sequence[str], *, asks: bool) -> tuple[str, ...]:
     if not typed:
         return ()
-    known = known_roles(gates_of(kit))
+    allowed_roles = known_roles(gates_of(kit))
     question = "The roles that you expect"
     return read_or_ask(
-        ",".join(typed), question, lambda text: typed_roles([text], known), can_ask=asks
+        ",".join(typed), question, lambda text: typed_roles([text], allowed_roles), can_ask=asks
     )
 
 
-def _read_domain(kit: Kit | None, given: dict[str, Any], *, asks: bool) -> SecurityDomain | None:
-    def read(text: str) -> SecurityDomain:
-        given["sd_file"] = typed_path(text)
-        return join.shown_domain(kit, given["sd_file"])
+def _read_domain(kit: Kit | None, params: dict[str, Any], *, asks: bool) -> SecurityDomain | None:
+    """Read the file of `--sd-file`; None without that option. A corrected path goes to `params`."""
 
-    if not given["sd_file"]:
+    def read(text: str) -> SecurityDomain:
+        params["sd_file"] = typed_path(text)
+        return join.shown_domain(kit, params["sd_file"])
+
+    if not params["sd_file"]:
         return None
     question = "Path of the security domain file"
-    return read_or_ask(str(given["sd_file"]), question, read, can_ask=asks)
+    return read_or_ask(str(params["sd_file"]), question, read, can_ask=asks)
 
 
-def _about(home: Home, kit: Kit | None, given: dict[str, Any], *, asks: bool) -> tuple[str, str]:
-    """Return name and contact, and have a custodian accept the duties."""
-    before = read_identity(home)
-    name, contact = given["name"] or (before.name if before else ""), given["contact"]
-    if not name and not asks:
-        raise UsageError("your name is missing", hint="Add --name, such as --name ada.")
+def _read_name_and_contact(
+    home: Home, kit: Kit | None, params: dict[str, Any], *, asks: bool
+) -> tuple[str, str]:
+    """Return the person's name and contact, and have a custodian accept a custodian's duties.
+
+    Raises:
+        UsageError: the name is missing, another person has joined in this state directory, or the
+            duties were not accepted.
+    """
+    previous = read_identity(home)
+    name = params["name"] or (previous.name if previous else "")
     if name:
         name = read_or_ask(name, "Your name", valid_name, can_ask=asks)
-    else:
+    elif asks:
         name = ask("Your name", valid_name, home.user)
-    same_key = before and given["key"] and before.key_file == str(given["key"].absolute())
-    if before and before.name.lower() != name.lower() and not (given["new_key"] or same_key):
+    else:
+        raise UsageError("your name is missing", hint="Add --name, such as --name ada.")
+    is_same_key = previous and params["key"] and previous.key_file == str(params["key"].absolute())
+    may_rename = params["new_key"] or is_same_key
+    if previous and previous.name.lower() != name.lower() and not may_rename:
         raise UsageError(
-            f"{before.name} has already joined from this account, and its key is theirs",
+            f"{previous.name} has already joined from this account, and its key is theirs",
             hint="Each person joins on their own machine, or with their own DRENGINE_HOME. To"
             " correct your name, add --new-key.",
         )
-    known = kit.content.people.named(name) if kit else None
-    if contact is None and kit and known:
-        contact = kit.content.people.contacts.get(known.name, "")
+
+    contact = params["contact"]
+    member = kit.content.people.named(name) if kit else None
+    if contact is None and kit and member:
+        contact = kit.content.people.contacts.get(member.name, "")
     if contact is None and asks:
         question = "How can you be reached at night (optional)"
         contact = click.prompt(question, default="", show_default=False, err=True)
-    if given["custodian_key"] or given["module"]:
-        warn_of_system()
-        output.talk(ACKNOWLEDGEMENT)
-        if not (given["acknowledge"] or (asks and click.confirm("Do you agree?", err=True))):
-            hint = "Run the command again, and answer y." if asks else "Add --acknowledge."
-            raise UsageError("you did not accept the duties above", hint=hint)
-    return known.name if known else name, (contact or "").strip()
+
+    if params["custodian_key"] or params["module"]:
+        _require_acknowledgement(is_given=params["acknowledge"], asks=asks)
+    return member.name if member else name, (contact or "").strip()
 
 
-def _identity(person: Person, name: str, given: dict[str, Any]) -> Identity:
-    if path := given["ssh_key"]:
+def _require_acknowledgement(*, is_given: bool, asks: bool) -> None:
+    """Show a custodian's duties, and raise `UsageError` unless the person accepts them."""
+    warn_of_system()
+    output.talk(ACKNOWLEDGEMENT)
+    if is_given:
+        return
+    if asks and click.confirm("Do you agree?", err=True):
+        return
+    hint = "Run the command again, and answer y." if asks else "Add --acknowledge."
+    raise UsageError("you did not accept the duties above", hint=hint)
+
+
+def _choose_identity(person: Person, name: str, params: dict[str, Any]) -> Identity:
+    """Return an unsaved identity with the key that the options name, or else the present key.
+
+    A person who has no key yet gets a new one.
+    """
+    if path := params["ssh_key"]:
         public = public_key_of(_public_half(path))
         return Identity(name, public.kind, str(path.absolute()), public.text)
-    if given["new_key"]:
+    if params["new_key"]:
         return person.with_new_key(name)
-    if not given["key"] and (before := read_identity(person.home)):
-        return replace(before, name=name)
-    return person.with_key(name, given["key"])
+    if not params["key"]:
+        previous = read_identity(person.home)
+        if previous:
+            return replace(previous, name=name)
+    return person.with_key(name, params["key"])
 
 
-def _holder(person: Person, given: dict[str, Any]) -> KeySource | TokenSource | None:
-    resolve, reference = SecretResolver(reporter=Terminal(person.home)), given["custodian_secret"]
-    if given["module"]:
+def _custodian_key_source(person: Person, params: dict[str, Any]) -> KeySource | TokenSource | None:
+    """Return the token or file with the custodian key; None if the person is no custodian."""
+    resolve = SecretResolver(reporter=Terminal(person.home))
+    reference = params["custodian_secret"]
+    if params["module"]:
         pin = resolve.whole(reference or "prompt:PIN of the token (one try)").reveal().encode()
-        return TokenSource(given["module"], given["token_label"], given["cert"], pin=pin)
-    if not given["custodian_key"]:
+        return TokenSource(params["module"], params["token_label"], params["cert"], pin=pin)
+    if not params["custodian_key"]:
         return None
-    is_new = not (given["signing_key"] or join.signing_key_file(person.home).exists())
+    is_new = not (params["signing_key"] or join.signing_key_file(person.home).exists())
     secret = resolve.whole(reference) if reference else person.passphrase(is_new=is_new)
-    return KeySource(given["custodian_key"], given["cert"], secret.reveal().encode())
+    return KeySource(params["custodian_key"], params["cert"], secret.reveal().encode())
 
 
 def _with_custody(
     person: Person, kit: Kit | None, request: JoinRequest, custodian: join.Custodian, *, asks: bool
 ) -> JoinRequest:
+    """Add the proof that the person has the custodian key to a request.
+
+    At a terminal, a passphrase that doesn't open a key is asked again.
+    """
     while True:
         try:
             custody = join.prove_custody(person.home, kit, request, custodian, person.passphrase())
@@ -302,55 +350,60 @@ def _with_custody(
             if not error.locked_file:
                 raise
             holder = custodian.holder
-            is_holder = (
+            is_custodian_key_locked = (
                 isinstance(holder, KeySource) and holder.path.name == Path(error.locked_file).name
             )
-            if not asks or (person.reference and not is_holder):
+            if not asks or (person.reference and not is_custodian_key_locked):
                 error.hint = _IF_OWN_PASSPHRASE
                 raise
             show_mistake(error)
-        if isinstance(holder, KeySource) and is_holder:
+        if isinstance(holder, KeySource) and is_custodian_key_locked:
             secret = person.ask_secret(f"Passphrase of {holder.path.name}").reveal().encode()
             custodian = replace(custodian, holder=replace(holder, passphrase=secret))
         else:
             person.forget_passphrase()
 
 
-def _show(
+def _print_result(
     home: Home,
     kit: Kit | None,
-    me: Identity,
+    identity: Identity,
     request: JoinRequest,
-    given: dict[str, Any],
+    params: dict[str, Any],
     output_format: str,
     *,
     is_delivered: bool,
 ) -> int:
     admitted = kit is not None and is_admitted(kit.content.people, request)
-    lines = [f"✓ Your key is {me.key_file}. Keep a copy of it."]
+    lines = [f"✓ Your key is {identity.key_file}. Keep a copy of it."]
     if custody := request.custody:
-        signing = given["signing_key"] or join.signing_key_file(home)
-        lines.append(f"✓ Your custodian key works. In a ceremony you sign with {signing}.")
-        lines.append(
-            "✓ You have shown the security domain file. Repeat this command within a year."
-            if custody.domain
-            else "⚠ If you keep a copy of the security domain file, show it with --sd-file."
-        )
-    elif given["sd_file"]:
+        signing_key = params["signing_key"] or join.signing_key_file(home)
+        lines.append(f"✓ Your custodian key works. In a ceremony you sign with {signing_key}.")
+        if custody.domain:
+            lines.append(
+                "✓ You have shown the security domain file. Repeat this command within a year."
+            )
+        else:
+            lines.append(
+                "⚠ If you keep a copy of the security domain file, show it with --sd-file."
+            )
+    elif params["sd_file"]:
         lines.append(
             "✓ You can be the combiner of a ceremony. Custodians add --custodian-key FILE."
         )
     if admitted:
         roles = "" if IS_WINDOWS else " 'drengine people' shows the roles."
-        lines.append(f"✓ {me.name} is already admitted.{roles}")
+        lines.append(f"✓ {identity.name} is already admitted.{roles}")
     else:
-        owners = ", ".join(one.name for one in kit.content.people.with_role(OWNER)) if kit else ""
+        owners = (
+            ", ".join(owner.name for owner in kit.content.people.with_role(OWNER)) if kit else ""
+        )
         lines += ["", f"Your code:  {request.code}", ""]
         if kit is None:
             lines.append(
-                command("Next: send {} to an owner, and read them the code.", given["out"])
+                command("Next: send {} to an owner, and read them the code.", params["out"])
             )
-            lines.append(command("They run: drengine people --request {}", given["out"].name))
+            lines.append(command("They run: drengine people --request {}", params["out"].name))
             lines.append("Then ask them for the kit's twelve words. You need those in a recovery.")
         elif not is_delivered:
             lines.append("⚠ No owner can admit you yet. Join again when the kit can be written.")
@@ -361,5 +414,10 @@ def _show(
             lines.append("They run: drengine people")
             if not (request.custody or IS_WINDOWS):
                 lines.append("To start a recovery now, don't wait for that. Run: drengine recover")
-    facts = {"name": me.name, "code": request.code, "key": me.key_file, "admitted": admitted}
+    facts = {
+        "name": identity.name,
+        "code": request.code,
+        "key": identity.key_file,
+        "admitted": admitted,
+    }
     return output.result(output_format, "drengine/joined/v1", facts, *lines)

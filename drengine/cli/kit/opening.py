@@ -17,22 +17,22 @@ from drengine.cli.asking import read_or_ask
 from drengine.cli.terminal import Terminal
 from drengine.errors import KitUnavailable
 
-_QUESTION: Final = "The kit's address"
+_ADDRESS_QUESTION: Final = "The kit's address"
 
 
 @contextmanager
 def open_typed_kit(
     home: Home, options: KitOptions, sign_in: SignIn, use: Use, *, asks: bool
 ) -> Iterator[Kit]:
-    """Do what `open_kit` does. If no kit is at the address that was given, ask for it again."""
+    """Open a kit as `open_kit` does. If no kit is at the typed address, ask for it again."""
     with ExitStack() as stack:
 
         def open_at(typed: str) -> Kit:
-            address = typed and read_or_ask(typed, _QUESTION, kit_address, can_ask=asks)
-            named = replace(options, address=address)
-            return stack.enter_context(open_kit(home, named, sign_in, use, Terminal(home)))
+            address = typed and read_or_ask(typed, _ADDRESS_QUESTION, kit_address, can_ask=asks)
+            with_address = replace(options, address=address)
+            return stack.enter_context(open_kit(home, with_address, sign_in, use, Terminal(home)))
 
         can_ask = asks and bool(options.address)
         yield read_or_ask(
-            options.address, _QUESTION, open_at, can_ask=can_ask, mistake=KitUnavailable
+            options.address, _ADDRESS_QUESTION, open_at, can_ask=can_ask, mistake=KitUnavailable
         )

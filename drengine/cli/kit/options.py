@@ -49,12 +49,15 @@ def kit_options(command: Callable[..., int]) -> Any:
 
     @wraps(command)
     def with_kit(*, config: Path | None, kit: str, words: str, **others: Any) -> int:
-        given = KitOptions(config, kit, words)
+        chosen_kit = KitOptions(config, kit, words)
         if can_ask(others.get("output_format", "text")):
-            given = replace(
-                given, ask_words=ask_words, ask_which=ask_which_kit, correct_words=correct_words
+            chosen_kit = replace(
+                chosen_kit,
+                ask_words=ask_words,
+                ask_which=ask_which_kit,
+                correct_words=correct_words,
             )
-        return command(kit=given, **others)
+        return command(kit=chosen_kit, **others)
 
     return options(config_option, _address_option, words_option)(with_kit)
 
@@ -81,7 +84,10 @@ def ask_words() -> str:
 
 
 def correct_words(typed: str, digests: Sequence[str]) -> str:
-    """Ask for the kit's words until they are those of a version. An empty answer gives up."""
+    """Return the kit's words, and ask again until they match one of the versions' digests.
+
+    After an empty answer, the last words are returned although they don't match.
+    """
     from drengine.ceremony.documents.spoken import compare_words  # noqa: PLC0415 - not for --help
 
     for attempt in count(1):

@@ -1,4 +1,7 @@
-"""Define the `people` command; `app/kit/people` does the work."""
+"""List, admit and remove the people of a kit: `drengine people`.
+
+This module asks and prints; `app.kit.people` does the work.
+"""
 
 from __future__ import annotations
 
@@ -49,11 +52,11 @@ from drengine.text import one_line
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
-_SIGNATURES: Final = 2
+_REQUIRED_SIGNATURES: Final = 2
 T = TypeVar("T")
 
 _PATH = click.Path(path_type=Path)
-_changing = options(
+_change_options = options(
     click.option("--admit", multiple=True, metavar="CODE", help="Admit the person with this code."),
     click.option("--role", multiple=True, metavar="NAME=ROLE[,ROLE]", help="Give roles."),
     click.option("--drop-role", multiple=True, metavar="NAME=ROLE", help="Take roles away."),
@@ -71,7 +74,7 @@ _changing = options(
 
 
 @click.command("people")
-@_changing
+@_change_options
 @click.option("--export", type=_PATH, help="Write trust/ and register/ into this new folder.")
 @passphrase_option
 @kit_options
@@ -98,7 +101,8 @@ def people_command(
       drengine people --remove sam
       drengine people --export for-auditors     the folders for 'verify' and for a ceremony
     """
-    home, asks = Home.from_environment(), can_ask(output_format)
+    home = Home.from_environment()
+    asks = can_ask(output_format)
     person = Person(home, passphrase, keeps_asking=True)
     use = Use.CHANGE if any(wanted.values()) else Use.READ
     if wanted["compromised"] and not wanted["remove"]:
@@ -106,35 +110,49 @@ def people_command(
     require_unambiguous(kit.config_path)
     with open_typed_kit(home, kit, SignIn(auth), use, asks=asks) as opened:
         for path in wanted.pop("request"):
-            read_or_ask(str(path), "Path of the request", partial(_submit, opened), can_ask=asks)
-        gates, before, was_owner = gates_of(opened), opened.version, bool(_own_name(opened))
+            read_or_ask(
+                str(path),
+                "Path of the request",
+                partial(_submit_request_file, opened),
+                can_ask=asks,
+            )
+        gates = gates_of(opened)
+        version_before = opened.version
+        was_owner = bool(_own_owner_name(opened))
         if any(wanted.values()):
-            _change(opened, person, wanted, known_roles(gates), asks=asks)
-        elif asks and not export and not opened.problem and (owner := _own_name(opened)):
-            _guide(opened, person, owner, gates)
+            _apply_options(opened, person, wanted, known_roles(gates), asks=asks)
+        elif asks and not export and not opened.problem:
+            owner = _own_owner_name(opened)
+            if owner:
+                _guide_owner(opened, person, owner, gates)
         if was_owner and not opened.problem:
-            _update_copies(opened, before)
-        for folder in people.export_folders(opened, export) if export else ():
-            output.talk(f"✓ Wrote {folder}")
-        listing = _listing(opened, gates)
-        lines = list(_lines(listing))
+            _update_copies(opened, version_before)
+        if export:
+            for folder in people.export_folders(opened, export):
+                output.talk(f"✓ Wrote {folder}")
+        listing = _people_json(opened, gates)
+        lines = list(_format_people(listing))
         if _depends_on_one_owner(opened, listing):
             lines.append(publish.IF_OWNERS_HAVE_LEFT)
         return output.result(output_format, "drengine/people/v1", listing, *lines)
 
 
-def _submit(kit: Kit, typed: str) -> None:
+def _submit_request_file(kit: Kit, typed: str) -> None:
     path = typed_path(typed)
     submit(kit, read_file(path, "the request"), str(path))
 
 
 def _update_copies(kit: Kit, before: Version) -> None:
-    """Write the newest version wherever it is missing, and say whether cards are outdated."""
+    """Write the newest version to the kit and to the local files, where it is missing.
+
+    Also warns if the changes since version `before` make the emergency cards outdated.
+    """
     with suppress(KitUnavailable):  # an owner may only be able to read here
         kit.put_versions_back()
     if kit.file and not kit.is_held_back:  # the files may have the newer versions
         written = [kit.file.path] if publish.update_file(kit) else []
-        if write_lock(lock := lock_path(kit.file.path), kit.chain):
+        lock = lock_path(kit.file.path)
+        if write_lock(lock, kit.chain):
             written.append(lock)
         if written:
             output.talk(f"✓ Wrote, to commit: {', '.join(map(str, written))}")
@@ -143,45 +161,50 @@ def _update_copies(kit: Kit, before: Version) -> None:
 
 
 def _depends_on_one_owner(kit: Kit, listing: dict[str, Any]) -> bool:
-    """Return whether something waits for an owner whom no other owner could stand in for."""
-    owners = len(kit.content.people.with_role(OWNER))
-    if owners > _SIGNATURES:
+    """Return whether a proposal or a request waits for an owner who has no substitute."""
+    owner_count = len(kit.content.people.with_role(OWNER))
+    if owner_count > _REQUIRED_SIGNATURES:
         return False
-    return bool(listing["proposals"] or (listing["waiting"] and not _own_name(kit)))
+    return bool(listing["proposals"] or (listing["waiting"] and not _own_owner_name(kit)))
 
 
-def _own_name(kit: Kit) -> str:
-    """Return the name of this home's person if they are an owner."""
-    me = read_identity(kit.home)
-    return kit.content.people.signer_in_role(me.key.keyid, OWNER) if me else ""
+def _own_owner_name(kit: Kit) -> str:
+    """Return the name of the person who has joined here if they are an owner; otherwise empty."""
+    identity = read_identity(kit.home)
+    return kit.content.people.signer_in_role(identity.key.keyid, OWNER) if identity else ""
 
 
-def _change(
-    kit: Kit, person: Person, wanted: dict[str, Any], roles: Sequence[str], *, asks: bool
+def _apply_options(
+    kit: Kit, person: Person, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> None:
-    wishes = _read_wishes(kit, wanted, roles, asks=asks)
+    """Make the changes that the options ask for, and sign them as an owner."""
+    wishes = _read_wishes(kit, changes, roles, asks=asks)
     owner = publish.require_owner(kit.content, person.joined().key.keyid)
-    if wanted["withdraw"]:
+    if changes["withdraw"]:
         publish.propose(kit, kit.content, person.signer(person.joined()))
         output.talk("✓ You have no open proposal now.")
-    if typed := wanted["sign"].strip().lower():
-        if not (found := [one for one in _to_sign(kit) if one.id == typed]):
-            raise InputError(f"there is no open proposal {typed}", hint="drengine people")
-        _countersign(kit, person, found[0], asks=asks)
-    if wanted["new_job_key"]:
+    if proposal_id := changes["sign"].strip().lower():
+        matches = [proposal for proposal in _signable_proposals(kit) if proposal.id == proposal_id]
+        if not matches:
+            raise InputError(f"there is no open proposal {proposal_id}", hint="drengine people")
+        _countersign(kit, person, matches[0], asks=asks)
+    if changes["new_job_key"]:
         wishes.job_key = create_job_key(kit.home)
-    if wishes and _sign(kit, person, owner, wishes, asks=asks) and wishes.job_key:
+    if not wishes:
+        return
+    is_signed = _sign(kit, person, owner, wishes, asks=asks)
+    if is_signed and wishes.job_key:
         path = job_key_file(kit.home, wishes.job_key)
         output.talk(f"When the change is in effect, give the daily job its new key: {path}")
 
 
 def _read_wishes(
-    kit: Kit, wanted: dict[str, Any], roles: Sequence[str], *, asks: bool
+    kit: Kit, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
 ) -> people.Wishes:
     """Return what the options ask for. A mistyped code, name or role is asked again."""
     requests = people.waiting(kit)
-    held = [role for member in kit.content.people.register.people for role in member.roles]
-    droppable = list(dict.fromkeys((*roles, *held)))
+    held_roles = [role for member in kit.content.people.register.people for role in member.roles]
+    droppable = list(dict.fromkeys((*roles, *held_roles)))
 
     def read_name(typed: str) -> str:
         return people.require_known_name(kit.content.people, requests, typed.strip())
@@ -194,87 +217,96 @@ def _read_wishes(
         return read_name(name), chosen
 
     def read_each(option: str, question: str, read: Callable[[str], T]) -> list[T]:
-        return [read_or_ask(text, question, read, can_ask=asks) for text in wanted[option]]
+        return [read_or_ask(text, question, read, can_ask=asks) for text in changes[option]]
 
     return people.Wishes(
         kit.home.clock().now_ms(),
         admit=[
             read_or_ask(code, "The person's code", _code_reader(requests), can_ask=asks)
-            for code in wanted["admit"]
+            for code in changes["admit"]
         ],
         roles=read_each("role", "NAME=ROLE to give", partial(read_roles, known=roles)),
         dropped=read_each("drop_role", "NAME=ROLE to drop", partial(read_roles, known=droppable)),
         remove=tuple(read_each("remove", "The person to remove", read_name)),
-        is_compromised=wanted["compromised"],
+        is_compromised=changes["compromised"],
     )
 
 
 def _code_reader(requests: Sequence[JoinRequest]) -> Callable[[str], JoinRequest]:
-    """Return what finds the request with a code, and counts the attempts at that code."""
+    """Return a function that finds the request with a code, and counts how often it was tried."""
     attempts = count(1)
     return lambda code: people.with_code(requests, code, next(attempts))
 
 
-def _to_sign(kit: Kit) -> list[publish.Proposal]:
-    """Return what a second owner can sign now."""
+def _signable_proposals(kit: Kit) -> list[publish.Proposal]:
+    """Return the proposals that a second owner can sign now."""
     proposed = [] if kit.is_held_back else publish.proposals(kit)
     return [*publish.half_signed_proposals(kit), *proposed]
 
 
-def _guide(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
-    for proposal in _to_sign(kit):
+def _guide_owner(kit: Kit, person: Person, owner: str, gates: Sequence[Gate]) -> None:
+    """Ask an owner to sign another owner's proposal, and then to admit each person who waits."""
+    for proposal in _signable_proposals(kit):
         if proposal.by != owner and _countersign(kit, person, proposal, asks=True):
             break
     if kit.is_held_back:
         return
     planned = publish.planned_by(kit, owner).people
-    requests = [one for one in people.waiting(kit) if not is_admitted(planned, one)]
+    requests = [request for request in people.waiting(kit) if not is_admitted(planned, request)]
     wishes = people.Wishes(kit.home.clock().now_ms())
     if requests:
         output.talk(
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
         )
-    for name in dict.fromkeys(one.name for one in requests):
-        own = [one for one in requests if one.name == name]
-        _ask_about(kit, wishes, own, known_roles(gates))
+    for name in dict.fromkeys(request.name for request in requests):
+        requests_of_person = [request for request in requests if request.name == name]
+        _ask_to_admit(kit, wishes, requests_of_person, known_roles(gates))
     if wishes:
         _sign(kit, person, owner, wishes, asks=True)
 
 
-def _ask_about(
-    kit: Kit, wishes: people.Wishes, own: Sequence[JoinRequest], roles: Sequence[str]
+def _ask_to_admit(
+    kit: Kit, wishes: people.Wishes, requests: Sequence[JoinRequest], roles: Sequence[str]
 ) -> None:
-    name = own[-1].name
-    as_custodian = " as a custodian" if own[-1].custody else ""
+    """Ask for the code and roles of one person, and add them to `wishes` unless that is skipped.
+
+    Parameters:
+        requests: the open requests with that person's name.
+    """
+    name = requests[-1].name
+    as_custodian = " as a custodian" if requests[-1].custody else ""
     output.talk(f"\n{name} wants to join{as_custodian}. Call a number that you know to be theirs.")
     question = f"  The code that {name} reads to you (Enter to skip)"
-    read_code = _code_reader(own)
+    read_code = _code_reader(requests)
     if request := ask(question, lambda code: read_code(code) if code else None, ""):
         wishes.admit.append(request)
-        offered = request.roles
+        suggested_roles = request.roles
         if run := people.incident_started_with(kit, request.key.keyid):
             output.talk(f"  {name} has started the incident {one_line(run)}.")
             output.talk(f"  To sign its journal, {name} needs the role {OPERATOR}.")
-            offered = tuple(dict.fromkeys((*offered, OPERATOR)))
-        chosen = ask(
+            suggested_roles = tuple(dict.fromkeys((*suggested_roles, OPERATOR)))
+        chosen_roles = ask(
             f"  Roles of {name}",
             lambda text: () if text.lower() == "none" else typed_roles([text], roles),
-            ",".join(offered) or "none",
+            ",".join(suggested_roles) or "none",
         )
-        wishes.roles.append((name, chosen))
+        wishes.roles.append((name, chosen_roles))
 
 
-def _confirmed(title: str, before: Content, after: Content, *, asks: bool) -> bool:
+def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool) -> bool:
+    """Print the changes, and return whether to sign them. Without a terminal, they are signed."""
     output.talk("\n  ".join([f"\n{title}", *changes_to_sign(before, after)]))
     return not asks or click.confirm("Sign these changes?", err=True)
 
 
 def _sign(kit: Kit, person: Person, owner: str, wishes: people.Wishes, *, asks: bool) -> bool:
+    """Sign or propose the changes; return False if nothing changes, or if the owner declines."""
     planned = publish.planned_by(kit, owner)
-    if (content := wishes.apply(planned)) == planned:
+    content = wishes.apply(planned)
+    if content == planned:
         output.talk("Nothing to change: it is already so, or already proposed.")
         return False
-    if not _confirmed("Changes:", kit.content, content, asks=asks):
+    if not _confirm_changes("Changes:", kit.content, content, asks=asks):
         return False
     if publish.publish(kit, wishes.apply, person.signer(person.joined())):
         output.talk("⏸ Not in effect yet. A second owner must sign it with: drengine people")
@@ -284,59 +316,72 @@ def _sign(kit: Kit, person: Person, owner: str, wishes: people.Wishes, *, asks: 
 
 
 def _countersign(kit: Kit, person: Person, proposal: publish.Proposal, *, asks: bool) -> bool:
+    """Sign another owner's proposal; return False if this owner declines."""
     base = publish.base_of(kit, proposal)
-    if not _confirmed(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
+    if not _confirm_changes(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
         return False
     publish.countersign(kit, proposal, person.signer(person.joined()))
     output.talk(f"✓ Signed version {proposal.version.number}.")
     return True
 
 
-def _listing(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
-    def described(one: publish.Proposal) -> dict[str, Any]:
-        base = publish.base_of(kit, one)
-        return {"id": one.id, "by": one.by, "changes": changes_to_sign(base, one.version.content)}
-
-    proposed = [] if kit.problem else _to_sign(kit)
-    waiting = [
-        one.name
-        for one in people.waiting(kit)
-        if not any(is_admitted(each.version.content.people, one) for each in proposed)
-    ]
-    return {
+def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
+    """Return the kit's people, open requests and proposals, as `-o json` prints them."""
+    proposals = [] if kit.problem else _signable_proposals(kit)
+    waiting_names = []
+    for request in people.waiting(kit):
+        is_proposed = any(
+            is_admitted(proposal.version.content.people, request) for proposal in proposals
+        )
+        if not is_proposed:
+            waiting_names.append(request.name)
+    listing: dict[str, Any] = {
         "kit": kit.address,
         "version": kit.version.number,
         "words": kit.version.words,
-        "people": [asdict(one) for one in people.members(kit)],
+        "people": [asdict(member) for member in people.members(kit)],
         # Without their codes: an owner must hear those from the people themselves.
-        "waiting": list(dict.fromkeys(waiting)),
+        "waiting": list(dict.fromkeys(waiting_names)),
         "need_operator_role": people.starters_without_role(kit),
-        "proposals": [described(one) for one in proposed],
-        "outdated": [] if kit.problem else [described(one) for one in people.overtaken(kit)],
-        "advice": [*(one.text for one in unfilled_roles(kit, gates)), *people.advice(kit.content)],
+        "proposals": [_proposal_json(kit, proposal) for proposal in proposals],
     }
+    outdated = [] if kit.problem else people.overtaken(kit)
+    listing["outdated"] = [_proposal_json(kit, proposal) for proposal in outdated]
+    role_advice = [unfilled.text for unfilled in unfilled_roles(kit, gates)]
+    listing["advice"] = [*role_advice, *people.advice(kit.content)]
+    return listing
 
 
-def _lines(listing: dict[str, Any]) -> Iterator[str]:
-    width = max(len(one["name"]) for one in listing["people"])
+def _proposal_json(kit: Kit, proposal: publish.Proposal) -> dict[str, Any]:
+    base = publish.base_of(kit, proposal)
+    changes = changes_to_sign(base, proposal.version.content)
+    return {"id": proposal.id, "by": proposal.by, "changes": changes}
+
+
+def _format_people(listing: dict[str, Any]) -> Iterator[str]:
+    """Yield the result of `_people_json` as lines of text."""
+    width = max(len(member["name"]) for member in listing["people"])
     yield ""
-    for one in listing["people"]:
-        shown = f" (showed the file on {one['domain_shown'][:10]})" if one["domain_shown"] else ""
-        roles = ", ".join([*one["roles"], *([f"custodian{shown}"] if one["custodian"] else [])])
-        contact = f" · {one['contact']}" if one["contact"] else ""
-        yield f"  {one['name']:<{width}}  {roles or 'no role'}{contact}"
+    for member in listing["people"]:
+        roles = list(member["roles"])
+        if member["custodian"]:
+            shown_at = member["domain_shown"]
+            proof = f" (showed the file on {shown_at[:10]})" if shown_at else ""
+            roles.append(f"custodian{proof}")
+        contact = f" · {member['contact']}" if member["contact"] else ""
+        yield f"  {member['name']:<{width}}  {', '.join(roles) or 'no role'}{contact}"
     yield f"\nThe words of version {listing['version']}:"
     yield f"  {listing['words']}\n"
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in listing["advice"])
     for name in listing["need_operator_role"]:
         yield f"⚠ {name} has started an incident, and needs the role operator to sign its journal."
         yield command("  An owner runs: drengine people --role {}", f"{name}={OPERATOR}")
-    for one in listing["proposals"]:
-        yield "\n  ".join([f"⏸ {one['by']} proposes:", *one["changes"]])
-        yield command("  A second owner signs it: drengine people --sign {}", one["id"])
-    for one in listing["outdated"]:
-        title = f"⚠ Another change came first, so {one['by']} must propose this again:"
-        yield "\n  ".join([title, *one["changes"]])
+    for proposal in listing["proposals"]:
+        yield "\n  ".join([f"⏸ {proposal['by']} proposes:", *proposal["changes"]])
+        yield command("  A second owner signs it: drengine people --sign {}", proposal["id"])
+    for proposal in listing["outdated"]:
+        title = f"⚠ Another change came first, so {proposal['by']} must propose this again:"
+        yield "\n  ".join([title, *proposal["changes"]])
     if listing["waiting"]:
         yield f"⏸ Waiting to be admitted: {', '.join(listing['waiting'])}"
         yield "  An owner runs this command in a terminal, or with --admit CODE --role NAME=ROLE."

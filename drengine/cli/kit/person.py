@@ -36,7 +36,7 @@ _IF_FORGOTTEN: Final = (
 
 @dataclass(slots=True)
 class Person:
-    """Asks for the passphrase once, unless it is mistyped.
+    """The person at this terminal, who is asked for their passphrase once unless they mistype it.
 
     Attributes:
         reference: the value of `--passphrase`.
@@ -50,7 +50,7 @@ class Person:
     _passphrase: Secret | None = None
 
     def passphrase(self, *, is_new: bool = False) -> Secret:
-        """Return the passphrase. A new one that is typed must be repeated."""
+        """Return the passphrase, and read it on first use. A new one must be typed twice."""
         if self._passphrase is not None:
             return self._passphrase
         if self.reference:
@@ -62,7 +62,7 @@ class Person:
         return self._passphrase
 
     def forget_passphrase(self) -> None:
-        """Have the passphrase asked again, because it was wrong."""
+        """Discard a wrong passphrase, so that it is asked again."""
         self._passphrase = None
 
     def _choose_passphrase(self) -> Secret:
@@ -71,7 +71,7 @@ class Person:
         return chosen
 
     def ask_secret(self, question: str) -> Secret:
-        """Ask for a passphrase at the terminal."""
+        """Ask for a passphrase at the terminal; raise `UsageError` if there is no terminal."""
         try:
             return SecretResolver(reporter=Terminal(self.home)).whole(f"prompt:{question}")
         except Waiting:
@@ -81,12 +81,13 @@ class Person:
             ) from None
 
     def joined(self) -> Identity:
-        """Return who has joined in this home.
+        """Return the identity of the person who has joined in this state directory.
 
         Raises:
-            UsageError: no one has.
+            UsageError: no one has joined.
         """
-        if (identity := read_identity(self.home)) is None:
+        identity = read_identity(self.home)
+        if identity is None:
             raise UsageError(
                 "you have no key on this machine",
                 hint="drengine join   # with --key FILE if you have brought your key",
@@ -94,19 +95,23 @@ class Person:
         return identity
 
     def with_key(self, name: str, key_file: Path | None = None) -> Identity:
-        """Return an unsaved identity with a given key file, or with this home's own or new one."""
-        name, is_new = valid_name(name), not (key_file or default_key_file(self.home).exists())
+        """Return an unsaved identity with the key in `key_file`.
+
+        Without `key_file`, the key in the state directory is used, and created if there is none.
+        """
+        name = valid_name(name)
+        is_new = not (key_file or default_key_file(self.home).exists())
         self.passphrase(is_new=is_new)
         return self._unlock(lambda secret: identity_with_key(self.home, name, key_file, secret))
 
     def with_new_key(self, name: str) -> Identity:
-        """Return an unsaved identity with a new key. This home's earlier keys are renamed."""
+        """Return an unsaved identity with a new key. The earlier key files are renamed."""
         require_long(self.passphrase(is_new=True).reveal().encode(), "your key")
         set_keys_aside(self.home)
         return self.with_key(name)
 
     def signer(self, identity: Identity) -> Signer:
-        """Open a person's key."""
+        """Open the key of an identity, and return a signer for it."""
         if identity.kind == "ssh":
             return ssh_signer(Path(identity.key_file), identity.public)
         path = Path(identity.key_file)
@@ -125,7 +130,9 @@ class Person:
                 return open_key(self.passphrase())
             except WrongPassphrase as error:
                 tries += 1
-                if self.reference or (tries == _TRIES and not self.keeps_asking):
+                if self.reference:  # reading the reference again would give the same passphrase
+                    raise
+                if tries == _TRIES and not self.keeps_asking:
                     raise
                 error.hint = _IF_FORGOTTEN if self.keeps_asking else ""
                 show_mistake(error)

@@ -1,4 +1,4 @@
-"""Compare recorded answers with the lab's: `drengine lab compare`."""
+"""Compare Azure's recorded responses with the lab's: `drengine lab compare`."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from drengine.drills.answer_differences import Comparison, Difference, Recording
 
 _MOST_BYTES: Final = 300 * 1024 * 1024
-_SHOWN: Final = 3
-_TYPES: Final = {"method": str, "url": str, "status": int, "at_ms": int, "headers": dict}
+_MOST_REQUESTS: Final = 3
+_RESPONSE_FIELDS: Final = {"method": str, "url": str, "status": int, "at_ms": int, "headers": dict}
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,58 +67,66 @@ def compare_command(
     """
     if other is not None and (settings or estate):
         raise click.UsageError("--set and --estate are for a new lab; leave --with out.")
-    from drengine.drills.answer_differences import compare  # noqa: PLC0415 - as above
-    from drengine.drills.processes import Terminated  # noqa: PLC0415 - for this command only
+    from drengine.drills.answer_differences import compare  # noqa: PLC0415 - for this command only
+    from drengine.drills.processes import Terminated  # noqa: PLC0415 - as above
 
-    chosen = settings_of(settings)
-    recorded = _read(folder)
+    lab_settings = settings_of(settings)
+    recorded = _read_recordings(folder)
     try:
-        of_lab = _read(other) if other else _record_lab(recorded, estate, chosen)
-        found = compare([file.answers for file in recorded], [file.answers for file in of_lab])
-    except Terminated as ended:
+        lab_recordings = (
+            _read_recordings(other) if other else _record_lab(recorded, estate, lab_settings)
+        )
+        comparison = compare(
+            [file.answers for file in recorded], [file.answers for file in lab_recordings]
+        )
+    except Terminated as interruption:
         output.talk("Interrupted; the lab is ended, too.")
-        return ended.exit_code
+        return interruption.exit_code
     except RecursionError:
         raise InputFileError(
             f"reading the answers in {folder}: they are nested too deeply"
         ) from None
     schema = "drengine/answer-differences/v1"
-    return output.result(output_format, schema, asdict(found), *_lines(found))
+    return output.result(output_format, schema, asdict(comparison), *_format_comparison(comparison))
 
 
-def _read(folder: Path) -> list[_RecordingFile]:
-    """Read all recordings of a folder, which must have some, and nothing else."""
+def _read_recordings(folder: Path) -> list[_RecordingFile]:
+    """Read all recordings in a folder.
+
+    Raises:
+        InputFileError: the folder has no recording, or one of them is invalid.
+    """
     from drengine.app.record_answers import SUFFIX  # noqa: PLC0415 - loads Azure's libraries
 
-    # Trackers take no .jsonl: people attach it as .jsonl.txt.
+    # Issue trackers don't accept .jsonl files, so people attach them as .jsonl.txt.
     files = sorted({*folder.glob(f"*{SUFFIX}"), *folder.glob(f"*{SUFFIX}.txt")})
     if not files:
         raise InputFileError(
             f"there are no recorded answers (*{SUFFIX}) in {folder}",
             hint="'drengine recover --what-if --hsm NAME --record-answers FOLDER' records some.",
         )
-    return [_recording(file) for file in files]
+    return [_read_recording(file) for file in files]
 
 
-def _recording(file: Path) -> _RecordingFile:
+def _read_recording(file: Path) -> _RecordingFile:
     from drengine.app.record_answers import FORMAT  # noqa: PLC0415 - as above
 
     data = utf8_bytes(read_file(file, "recorded answers", max_bytes=_MOST_BYTES))
-    *lines, last = data.split(b"\n")
-    with suppress(ValueError, RecursionError):  # broken off where the command was killed
-        json.loads(last)
-        lines.append(last)
+    *lines, last_line = data.split(b"\n")
+    with suppress(ValueError, RecursionError):  # incomplete if the command was killed
+        json.loads(last_line)
+        lines.append(last_line)
     try:
-        first, *answers = [json.loads(line) for line in lines if line.strip()]
-        known = isinstance(first, dict) and first.get("format") == FORMAT
+        header, *responses = [json.loads(line) for line in lines if line.strip()]
+        has_format = isinstance(header, dict) and header.get("format") == FORMAT
     except (ValueError, RecursionError):
-        known, first, answers = False, {}, []
-    if not known or not all(map(_is_answer, answers)):
+        has_format, header, responses = False, {}, []
+    if not has_format or not all(map(_is_response, responses)):
         raise InputFileError(f"reading recorded answers {file}: it is not a file of {FORMAT}")
-    return _RecordingFile(_command_in(first), answers)
+    return _RecordingFile(_recorded_command(header), responses)
 
 
-def _command_in(header: dict[str, Any]) -> RecordedCommand:
+def _recorded_command(header: dict[str, Any]) -> RecordedCommand:
     """Return the command that a file's first line names; earlier releases named none."""
     from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
 
@@ -129,11 +137,11 @@ def _command_in(header: dict[str, Any]) -> RecordedCommand:
             return RecordedCommand()
 
 
-def _is_answer(found: Any) -> bool:
+def _is_response(line_json: Any) -> bool:
     return (
-        isinstance(found, dict)
-        and "body" in found
-        and all(isinstance(found.get(name), kind) for name, kind in _TYPES.items())
+        isinstance(line_json, dict)
+        and "body" in line_json
+        and all(isinstance(line_json.get(name), kind) for name, kind in _RESPONSE_FIELDS.items())
     )
 
 
@@ -146,10 +154,10 @@ def _record_lab(
     from drengine.lab import estatefile  # noqa: PLC0415 - as above
 
     kinds_by_file = [repeat_commands.as_repeatable(file.command) for file in recorded]
-    wanted = {kind for kinds in kinds_by_file for kind in kinds}
-    repeatable = [kind for kind in repeat_commands.Repeatable if kind in wanted]
-    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-compare-") as place:
-        folder = Path(place)
+    needed_kinds = {kind for kinds in kinds_by_file for kind in kinds}
+    repeatable = [kind for kind in repeat_commands.Repeatable if kind in needed_kinds]
+    with ends_once(), tempfile.TemporaryDirectory(prefix="drengine-compare-") as temporary:
+        folder = Path(temporary)
         answers = folder / "answers"
         if repeatable:
             output.talk(f"Repeating in a new lab: {', '.join(kind.value for kind in repeatable)} …")
@@ -157,12 +165,13 @@ def _record_lab(
             repeat_commands.repeat_in_lab(repeatable, folder, answers, estate_file, settings)
         if not all(kinds_by_file):
             _record_drill(folder / "evidence", answers, estate, settings)
-        return _read(answers)
+        return _read_recordings(answers)
 
 
 def _record_drill(
     evidence: Path, answers: Path, estate: Path | None, settings: dict[str, Any] | None
 ) -> None:
+    """Run a drill in a new lab, and record the lab's responses in the folder `answers`."""
     from drengine.cli.lab.drill import silently  # noqa: PLC0415 - as above
     from drengine.drills import drill  # noqa: PLC0415 - as above
 
@@ -170,31 +179,31 @@ def _record_drill(
     request = drill.DrillRequest(evidence, settings=settings, record_answers=answers)
     if estate:
         request = drill.in_estate(request, estate)
-    result = drill.hold(request, drill.Watching(lambda _: None, silently))
-    if result.exit_code:
-        output.talk(f"⚠ The recovery ended as {result.verdict}; its answers are compared.")
+    drill_result = drill.hold(request, drill.Watching(lambda _: None, silently))
+    if drill_result.exit_code:
+        output.talk(f"⚠ The recovery ended as {drill_result.verdict}; its answers are compared.")
 
 
-def _lines(found: Comparison) -> Iterator[str]:
-    for each in found.differences:
-        yield f"{each.kind}{': ' if each.where else ''}{each.where}"
-        yield from _describe(each)
-    count, kinds = len(found.differences), found.compared
-    yield (
-        f"{count or 'No'} difference{'s' if count > 1 else ''} in the answers to {kinds}"
-        f" {'kind of request' if kinds == 1 else 'kinds of requests'}."
-    )
-    if found.missing_roles:
+def _format_comparison(comparison: Comparison) -> Iterator[str]:
+    for difference in comparison.differences:
+        separator = ": " if difference.where else ""
+        yield f"{difference.kind}{separator}{difference.where}"
+        yield from _format_difference(difference)
+    count = len(comparison.differences)
+    plural = "s" if count > 1 else ""
+    kinds = "kind of request" if comparison.compared == 1 else "kinds of requests"
+    yield f"{count or 'No'} difference{plural} in the answers to {comparison.compared} {kinds}."
+    if comparison.missing_roles:
         yield "Not counted, because you and the lab's operator have different roles:"
-        for refusal in found.missing_roles:
-            yield from _describe(refusal)
-    if found.not_compared:
-        yield f"Not compared, because the lab was not asked: {len(found.not_compared)}"
-        yield from (f"  {request}" for request in found.not_compared)
+        for refusal in comparison.missing_roles:
+            yield from _format_difference(refusal)
+    if comparison.not_compared:
+        yield f"Not compared, because the lab was not asked: {len(comparison.not_compared)}"
+        yield from (f"  {request}" for request in comparison.not_compared)
 
 
-def _describe(difference: Difference) -> Iterator[str]:
+def _format_difference(difference: Difference) -> Iterator[str]:
     yield f"  recorded: {difference.recorded}; the lab: {difference.lab}"
-    yield from (f"  {request}" for request in difference.requests[:_SHOWN])
-    if (more := len(difference.requests) - _SHOWN) > 0:
-        yield f"  and {more} more kinds of requests"
+    yield from (f"  {request}" for request in difference.requests[:_MOST_REQUESTS])
+    if len(difference.requests) > _MOST_REQUESTS:
+        yield f"  and {len(difference.requests) - _MOST_REQUESTS} more kinds of requests"

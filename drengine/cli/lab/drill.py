@@ -68,7 +68,9 @@ hour or more. Only the wait until the databases lose access to their keys is ski
     "name",
     default=FULL_RECOVERY,
     required=False,
-    shell_complete=lambda _ctx, _param, typed: [n for n in SITUATIONS if n.startswith(typed)],
+    shell_complete=lambda _ctx, _param, typed: [
+        name for name in SITUATIONS if name.startswith(typed)
+    ],
 )
 @click.option(
     "--out",
@@ -138,21 +140,26 @@ def drill_command(
     from drengine.drills import drill, watched  # noqa: PLC0415 - as above
     from drengine.drills.processes import Terminated, ends_once  # noqa: PLC0415 - as above
 
-    typed = name
-    name, own = _runbooks(typed, output_format, protects=not recover_only, **of_runbooks)
+    typed_name = name
+    name, own_runbooks = _choose_drill(
+        typed_name, output_format, protects=not recover_only, **of_runbooks
+    )
     folder = out or Path(f"drengine-drill-{time.strftime('%Y%m%d-%H%M%S')}")
     quiet = output_format == "json"
-    usual = watched.SPEED if serve else math.inf
+    if realtime:
+        speed = 1.0
+    elif not speed:
+        speed = watched.SPEED if serve else math.inf
     request = drill.DrillRequest(
         folder.absolute(),
         keep,
-        1.0 if realtime else speed or usual,
+        speed,
         name,
         tsa,
         settings_of(settings),
         serve=serve,
         protects=not recover_only,
-        own=own,
+        own=own_runbooks,
     )
     if estate is not None:
         request = drill.in_estate(request, estate)
@@ -164,28 +171,30 @@ def drill_command(
     screen = DrillScreen(
         verbose=verbose, has_rebuilt=name == FULL_RECOVERY, creates_quickly=creates_quickly
     )
-    watching = drill.Watching(
-        say=(lambda _: None) if quiet else screen.say,
-        detail=(lambda _: None) if quiet else screen.detail,
-        follow=silently if quiet else screen.follow,
-        pause=_pause,
-    )
+    if quiet:
+        watching = drill.Watching(
+            say=lambda _: None, detail=lambda _: None, follow=silently, pause=_wait_for_enter
+        )
+    else:
+        watching = drill.Watching(
+            say=screen.say, detail=screen.detail, follow=screen.follow, pause=_wait_for_enter
+        )
     try:
         with crashes_in(request.out), ends_once():
             result = drill.hold(request, watching)
-    except Terminated as ended:
+    except Terminated as interruption:
         output.talk("Interrupted; everything that the drill started was ended, too.")
-        return ended.exit_code
+        return interruption.exit_code
     problems = result.problems + (result.follow_up.problems if result.follow_up else ())
     code = VerificationError.exit_code if problems else result.exit_code
     if quiet:
-        output.emit("drengine/drill/v1", _facts(result, code))
+        output.emit("drengine/drill/v1", _drill_json(result, code))
     else:
-        screen.print_result(result, code, typed)
+        screen.print_result(result, code, typed_name)
     return code
 
 
-def _runbooks(
+def _choose_drill(
     name: str,
     output_format: str,
     *,
@@ -195,6 +204,7 @@ def _runbooks(
     shipped_runbook: bool,
     config: Path | None,
 ) -> tuple[str, OwnRunbooks]:
+    """Return the drill's name and the user's own runbooks, after asking about their commands."""
     from drengine.cli.terminal import Terminal  # noqa: PLC0415 - lazy for --help
     from drengine.drills.own_runbooks import choose_runbooks  # noqa: PLC0415 - as above
 
@@ -208,21 +218,24 @@ def _runbooks(
         )
         return run_commands or (can_ask(output_format) and click.confirm("Run them?", err=True))
 
-    given, terminal = named_values("--input", inputs), Terminal(Home.from_environment())
+    input_values = named_values("--input", inputs)
+    terminal = Terminal(Home.from_environment())
     config = None if shipped_runbook else KitOptions(config).config_path
-    return choose_runbooks(name, given, config, protects=protects, agrees=agrees, reporter=terminal)
+    return choose_runbooks(
+        name, input_values, config, protects=protects, agrees=agrees, reporter=terminal
+    )
 
 
-def _pause() -> None:
+def _wait_for_enter() -> None:
     output.talk(
         "The run has ended. Finish on the page; Enter here seals the evidence and ends the drill."
     )
     sys.stdin.readline()
 
 
-def _facts(result: DrillResult, code: int) -> dict[str, Any]:
-    after = result.follow_up
-    return {
+def _drill_json(result: DrillResult, code: int) -> dict[str, Any]:
+    run_seconds = None if result.run_seconds is None else round(result.run_seconds, 1)
+    document: dict[str, Any] = {
         "run": result.run,
         "verdict": result.verdict,
         "outcome": list(result.outcome),
@@ -232,11 +245,15 @@ def _facts(result: DrillResult, code: int) -> dict[str, Any]:
         "problems": list(result.problems),
         "lab": str(result.lab) if result.lab else None,
         "seconds": round(result.seconds, 1),
-        "run_seconds": None if result.run_seconds is None else round(result.run_seconds, 1),
+        "run_seconds": run_seconds,
         "exit_code": code,
-        "protection": after.protection if after else None,
-        "follow_up": _facts(after, after.exit_code) if after else None,
+        "protection": None,
+        "follow_up": None,
     }
+    if follow_up := result.follow_up:
+        document["protection"] = follow_up.protection
+        document["follow_up"] = _drill_json(follow_up, follow_up.exit_code)
+    return document
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -56,7 +57,7 @@ class DrillScreen:
 
     def say(self, line: str) -> None:
         """Print a line and count its rows."""
-        self._printed_rows += _rows([line])
+        self._printed_rows += _count_rows([line])
         output.say(line)
 
     def detail(self, line: str) -> None:
@@ -67,22 +68,23 @@ class DrillScreen:
     @contextmanager
     def follow(self, view: RunView, clock: Clock) -> Iterator[Listen]:
         """Print each phase of a run when it ends; with --verbose, each event."""
-        is_follow_up, self._is_follow_up = self._is_follow_up, True
+        is_follow_up = self._is_follow_up
+        self._is_follow_up = True  # the first run is the recovery, and any other its follow-up
         if not is_follow_up:
             self._print_expectations(view)
         if self._verbose:
             yield Lines().listen
             return
         began_ms = clock.now_ms()
-        shown: set[str] = set()
+        printed_phases: set[str] = set()
         has_shown_keys = is_follow_up
-        # Of a recovery's follow-up, the result is enough unless a phase fails.
-        done = () if is_follow_up else ("done",)
+        # For a follow-up run, only the phases that don't succeed are printed.
+        states_to_print = () if is_follow_up else ("done",)
 
         def show(*states: str) -> None:
             for phase in phases_of(view) if view.states else ():
-                if phase.state in states and phase.id not in shown:
-                    shown.add(phase.id)
+                if phase.state in states and phase.id not in printed_phases:
+                    printed_phases.add(phase.id)
                     self._print_phase(phase, view.started_ms())
 
         def listen(state: RunState, record: Record) -> None:
@@ -90,17 +92,19 @@ class DrillScreen:
             is_first = state.run == view.root_run and record.type is RecordType.RUN_CREATED
             if is_first and self._has_rebuilt and not is_follow_up:
                 self._print_event(began_ms - view.started_ms(), _REBUILD_BEGINS)
-            if not has_shown_keys and (back_ms := keys_back_at(view)):
-                has_shown_keys = True
-                self._print_event(back_ms - view.started_ms(), _keys_back_event(view))
+            if not has_shown_keys:
+                back_ms = keys_back_at(view)
+                if back_ms:
+                    has_shown_keys = True
+                    self._print_event(back_ms - view.started_ms(), _keys_back_event(view))
             if state.run == view.root_run:
-                show(*done)
+                show(*states_to_print)
 
         yield listen
-        show(*done, "failed", "stopped", "waiting")
+        show(*states_to_print, "failed", "stopped", "waiting")
 
     def _print_expectations(self, view: RunView) -> None:
-        """Print what the times of the run rest on, and how the plan's estimate relates to them."""
+        """Print the plan's estimate, and which time the drill assumes for creating an HSM."""
         key_ms = sum(leg["expected_ms"] * leg["times"] for leg in view.key_path)
         if key_ms and self._has_rebuilt:
             self.say(
@@ -131,30 +135,30 @@ class DrillScreen:
         elif self._printed_rows == _PROGRESS_ROWS:
             self.say("   … (--verbose shows every step)")
 
-    def print_result(self, result: DrillResult, code: int, named: str = FULL_RECOVERY) -> None:
+    def print_result(self, result: DrillResult, code: int, drill_name: str = FULL_RECOVERY) -> None:
         """Print how the drill ended. Only the explanation is shortened, never the verdict."""
-        verdict = f"{output.banner('drill', lab=True)}  {_verdict(result, code)}"
-        explanation = self._wrap(self._explanation(result))
-        closing = [*self._files(result)]
-        closing += _next_lines(result, code, named, has_rebuilt=self._has_rebuilt)
+        verdict = f"{output.banner('drill', lab=True)}  {_format_verdict(result, code)}"
+        explanation = self._wrap(self._explanation_lines(result))
+        closing = [*self._file_lines(result)]
+        closing += _next_lines(result, code, drill_name, has_rebuilt=self._has_rebuilt)
         if self._creates_quickly and not code and not result.has_losses:
-            closing.append(_slow_rebuild_line(named))
-        room = max(_ENDING_ROWS - _rows([verdict, *closing]), 1)
+            closing.append(_slow_rebuild_line(drill_name))
+        room = max(_ENDING_ROWS - _count_rows([verdict, *closing]), 1)
         if len(explanation) > room and not self._verbose:
             explanation[room - 1 :] = ["  … The report has the rest."]
         for line in (verdict, *explanation, *closing):
             self.say(line)
 
-    def _explanation(self, result: DrillResult) -> list[str]:
-        after = result.follow_up
-        runs = [result] if after is None else [result, after]
+    def _explanation_lines(self, result: DrillResult) -> list[str]:
+        follow_up = result.follow_up
+        runs = [result] if follow_up is None else [result, follow_up]
         texts = [f"✗ {problem}" for run in runs for problem in run.problems]
-        if after is None:
+        if follow_up is None:
             texts += [*result.outcome, *result.reasons, *_keys_back_lines(result.keys_back)]
-        elif _is_protected(after):
-            texts += [*_keys_back_lines(result.keys_back), *_both_outcomes(result, after)]
+        elif _is_protected(follow_up):
+            texts += [*_keys_back_lines(result.keys_back), *_combine_outcomes(result, follow_up)]
         else:  # what is still broken comes first
-            texts += [*_both_outcomes(result, after), *_keys_back_lines(result.keys_back)]
+            texts += [*_combine_outcomes(result, follow_up), *_keys_back_lines(result.keys_back)]
         if key_count := runs[-1].key_count:  # every result begins with the newest count
             texts = [key_count, *(text for text in texts if text != key_count)]
         keys = f"{result.keys}." if result.keys else ""
@@ -175,15 +179,21 @@ class DrillScreen:
             for row in textwrap.wrap(line, width, break_on_hyphens=False)
         ]
 
-    def _files(self, result: DrillResult) -> Iterator[str]:
-        program, bundle = command_prefix.program(), _near(result.evidence)
+    def _file_lines(self, result: DrillResult) -> Iterator[str]:
+        program = command_prefix.program()
+        bundle = _relative_to_cwd(result.evidence)
         if result.lab:
             yield command("Lab     {} lab down --home {}   # stops it", program, result.lab / "lab")
         if self._verbose:
-            yield from [f"Log     {result.lab / 'engine.log'}"] if result.lab else []
+            if result.lab:
+                yield f"Log     {result.lab / 'engine.log'}"
             yield f"Journal {bundle / 'journals'}"
-        page = _near(result.report) if result.report else bundle / "reports" / "report.html"
-        evidence = page.parent if result.report else bundle
+        if result.report:
+            page = _relative_to_cwd(result.report)
+            evidence = page.parent
+        else:
+            page = bundle / "reports" / "report.html"
+            evidence = bundle
         yield f"Report  {page}"
         yield command("Verify  {} verify {} --trust {}", program, evidence, bundle.parent / TRUST)
 
@@ -192,19 +202,19 @@ def _is_protected(follow_up: DrillResult) -> bool:
     return follow_up.protection == "protected" and not follow_up.problems
 
 
-def _verdict(result: DrillResult, code: int) -> str:
+def _format_verdict(result: DrillResult, code: int) -> str:
     """Return the one line that says how the recovery and its follow-up ended."""
     took = f"{result.seconds:.0f} s"
     if result.simulated_ms is not None:
         took = f"{spell_ms(result.simulated_ms)} (simulated; {took} here)"
     recovery = f"{result.verdict} in {took}"
-    reserved = f"{recovery}, {result.reservation}" if result.reservation else recovery
+    with_reservation = f"{recovery}, {result.reservation}" if result.reservation else recovery
     if code:
-        return f"✗ {reserved}"
+        return f"✗ {with_reservation}"
     if result.follow_up is None:
-        return f"⚠ {reserved}" if result.reservation else f"✓ {recovery}"
+        return f"⚠ {with_reservation}" if result.reservation else f"✓ {recovery}"
     if not _is_protected(result.follow_up):
-        return f"⚠ not protected: {reserved}"
+        return f"⚠ not protected: {with_reservation}"
     if result.has_losses:
         return f"⚠ protected, with losses: {recovery}"
     if result.has_lost_nothing:
@@ -212,34 +222,35 @@ def _verdict(result: DrillResult, code: int) -> str:
     return f"✓ protected: {recovery}"
 
 
-def _both_outcomes(recovery: DrillResult, follow_up: DrillResult) -> list[str]:
-    """Return what the recovery and its follow-up found, without repeating or contradicting it."""
-    later = [*follow_up.outcome, *follow_up.reasons]
+def _combine_outcomes(recovery: DrillResult, follow_up: DrillResult) -> list[str]:
+    """Return the outcomes of a recovery and its follow-up run, without repeated or old lines."""
+    follow_up_lines = [*follow_up.outcome, *follow_up.reasons]
     if not follow_up.protection:
-        later.insert(0, f"The result of {PROTECT_AGAIN} is: {follow_up.verdict}.")
+        follow_up_lines.insert(0, f"The result of {PROTECT_AGAIN} is: {follow_up.verdict}.")
     outcome = recovery.outcome
     if _is_protected(follow_up) and recovery.lasting is not None:
         outcome = recovery.lasting  # the follow-up has the newer counts
-    lines = [line for line in (*outcome, *recovery.reasons) if line not in later]
+    lines = [line for line in (*outcome, *recovery.reasons) if line not in follow_up_lines]
     if lines:
         lines[0] = f"When the recovery ended: {lines[0]}"
     if follow_up.reseeded:
         groups = enumerated(follow_up.reseeded)
         lines.append(f"{PROTECT_AGAIN} then created {groups} again and reseeded the secondaries.")
-    return [*lines, *later]
+    return [*lines, *follow_up_lines]
 
 
 def _keys_back_lines(back: KeysBack | None) -> list[str]:
+    """Return a line that compares the keys' return with the auto-heal window; none if unknown."""
     if back is None:
         return []
     when = f"The keys were back at {clock_ms(back.after_loss_ms)}"
     if back.inaccessible_ms is None:
         return [f"{when}, before any database became inaccessible."]
     late_ms = back.inaccessible_ms - back.window_ms
-    result = f"{spell_ms(late_ms)} too late for" if late_ms > 0 else "inside"
+    relation = f"{spell_ms(late_ms)} too late for" if late_ms > 0 else "inside"
     outage = f"databases had been inaccessible for {spell_ms(back.inaccessible_ms)}"
     window = f"it allows {back.window_ms / 60_000:g} min"
-    return [f"{when}, {result} Azure's auto-heal window: {outage}, and {window}."]
+    return [f"{when}, {relation} Azure's auto-heal window: {outage}, and {window}."]
 
 
 def _keys_back_event(view: RunView) -> str:
@@ -250,27 +261,31 @@ def _keys_back_event(view: RunView) -> str:
     return f"The keys are back; the databases must now stay online for {soak_ms / 60_000:g} min"
 
 
-def _slow_rebuild_line(named: str) -> str:
+def _slow_rebuild_line(drill_name: str) -> str:
     """Return the command for the rebuild with the longer of the recorded times."""
+    program = command("{}", command_prefix.program())
     setting = f"--set create_hsm={SLOW_CREATION_SECONDS}"
     return (
-        f"Or      {command('{}', command_prefix.program())} {_same_drill(named)} {setting}"
+        f"Or      {program} {_drill_arguments(drill_name)} {setting}"
         f"   # {SLOW_CREATION_SECONDS // 60} min: misses the window, shows reseeding"
     )
 
 
-def _same_drill(named: str) -> str:
-    return "drill" if named == FULL_RECOVERY else command("drill {}", named)
+def _drill_arguments(drill_name: str) -> str:
+    return "drill" if drill_name == FULL_RECOVERY else command("drill {}", drill_name)
 
 
-def _next_lines(result: DrillResult, code: int, named: str, *, has_rebuilt: bool) -> Iterator[str]:
+def _next_lines(
+    result: DrillResult, code: int, drill_name: str, *, has_rebuilt: bool
+) -> Iterator[str]:
     program = command("{}", command_prefix.program())
     home = command("{}", result.lab / "lab") if result.lab else ""
     in_lab = f"{program} lab exec --home {home} -- {program}"
     if code and home:
         yield f"Next    {in_lab} status {result.run}"
     elif code:
-        yield f"Next    {program} {_same_drill(named)} --keep --verbose   # with the same options"
+        same_drill = _drill_arguments(drill_name)
+        yield f"Next    {program} {same_drill} --keep --verbose   # with the same options"
     elif home and result.outcome and result.follow_up is None:
         yield f"Next    {in_lab} plan {PROTECT_AGAIN} --class drill --out protect.json"
     elif has_rebuilt:
@@ -279,9 +294,10 @@ def _next_lines(result: DrillResult, code: int, named: str, *, has_rebuilt: bool
         yield f"Next    {program} lab up   # play a recovery yourself"
 
 
-def _near(path: Path) -> Path:
+def _relative_to_cwd(path: Path) -> Path:
     return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
 
 
-def _rows(lines: Sequence[str]) -> int:
-    return sum(max(-(-len(output.unstyled(line)) // _COLUMNS), 1) for line in lines)
+def _count_rows(lines: Sequence[str]) -> int:
+    """Return how many rows the lines take on a screen of 100 columns."""
+    return sum(max(math.ceil(len(output.unstyled(line)) / _COLUMNS), 1) for line in lines)

@@ -1,6 +1,10 @@
-"""Carry out several commands in one process during a drill.
+"""Run several commands in one process during a drill.
 
 Loading Azure's libraries for each command would take more than a second every time.
+
+Each line of standard input is a command: its arguments, and whether it takes turns with the lab's
+clock. Each line of standard output is an exit code, or says that a run waits; the next line of
+input then lets it continue. What the commands print goes to standard error.
 """
 
 from __future__ import annotations
@@ -17,26 +21,23 @@ from drengine.clock import ACTIVITY, Activity
 from drengine.drills.turns import Turns, Wait
 
 
-# Each line of standard input is a command: its arguments, and whether it takes turns with the lab's
-# clock. Each line of standard output is an exit code, or says that a run waits; the next line of
-# input then lets it continue. What the commands print goes to standard error.
 def main() -> None:
-    """Carry out commands until the input ends; what is under way then is asked to stop."""
+    """Run commands until the input ends. A command that is still running then gets SIGTERM."""
     from drengine.cli.main import run  # noqa: PLC0415 - after the streams are set up
 
     lines: SimpleQueue[str] = SimpleQueue()
     busy = Event()
-    with os.fdopen(os.dup(1), "w", encoding="ascii", buffering=1) as answers:
+    with os.fdopen(os.dup(1), "w", encoding="ascii", buffering=1) as responses:
 
         def hand_over(wait: Wait) -> bool:
-            answers.write(json.dumps({"wait": wait._asdict()}) + "\n")
+            responses.write(json.dumps({"wait": wait._asdict()}) + "\n")
             if lines.get():
                 return True
             lines.put("")  # the loop below must see the end of the input, too
             return False
 
         os.dup2(2, 1)
-        Thread(target=_listen, args=(lines, busy), daemon=True).start()
+        Thread(target=_read_input, args=(lines, busy), daemon=True).start()
         while line := lines.get():
             command = json.loads(line)
             if command["takes_turns"]:
@@ -45,12 +46,15 @@ def main() -> None:
                 ACTIVITY.set(Activity())
             code = run(command["arguments"])
             busy.clear()
-            answers.write(json.dumps({"code": code}) + "\n")
+            responses.write(json.dumps({"code": code}) + "\n")
 
 
-# The input also ends when the drill's own process is killed: then no one would ever approve what
-# the run waits for, and it would stay for ever.
-def _listen(lines: SimpleQueue[str], busy: Event) -> None:
+def _read_input(lines: SimpleQueue[str], busy: Event) -> None:
+    """Queue the lines of standard input, and at its end an empty line.
+
+    The input also ends when the drill's own process is killed. No one would then approve what the
+    run waits for, so a running command is stopped.
+    """
     for line in sys.stdin:
         busy.set()
         lines.put(line)

@@ -38,7 +38,7 @@ def fault_group() -> None:
 @home_option
 @click.argument("words", nargs=-1, required=True, metavar="[NAME] [MEMBER=VALUE]...")
 @output.output_option
-def add_command(*, home: Path, words: tuple[str, ...], output_format: str) -> int:
+def add_fault_command(*, home: Path, words: tuple[str, ...], output_format: str) -> int:
     """Add a fault: a named one, members of a rule, or both.
 
     Members: kind, host, method, path (complete regular expressions), who (clients, instances,
@@ -47,33 +47,34 @@ def add_command(*, home: Path, words: tuple[str, ...], output_format: str) -> in
     """
     from drengine.lab import commands  # noqa: PLC0415 - the lab is loaded by its commands only
 
-    found = commands.add_fault(home, **_rule(words))
-    text = f"Fault {found['id']} ({found['kind']}) is active."
-    return output.result(output_format, "drengine/lab-fault/v1", found, text)
+    fault = commands.add_fault(home, **_parse_fault_rule(words))
+    text = f"Fault {fault['id']} ({fault['kind']}) is active."
+    return output.result(output_format, "drengine/lab-fault/v1", fault, text)
 
 
-_NUMBERS = dict.fromkeys(("count", "skip", "seed", "status"), int)
-_FRACTIONS = dict.fromkeys(("probability", "seconds"), float)
+_INTEGER_MEMBERS = dict.fromkeys(("count", "skip", "seed", "status"), int)
+_FLOAT_MEMBERS = dict.fromkeys(("probability", "seconds"), float)
 
 
-def _rule(words: tuple[str, ...]) -> dict[str, Any]:
+def _parse_fault_rule(words: tuple[str, ...]) -> dict[str, Any]:
+    """Return the rule that `[NAME] [MEMBER=VALUE]...` describes; raise if a number is invalid."""
     rule: dict[str, Any] = {}
     for word in words:
-        member, equals, value = word.partition("=")
+        member, equals, text = word.partition("=")
         if not equals:
             rule["name"] = word
             continue
-        kind = {**_NUMBERS, **_FRACTIONS}.get(member, str)
+        convert = {**_INTEGER_MEMBERS, **_FLOAT_MEMBERS}.get(member, str)
         try:
-            rule[member] = kind(value)
+            rule[member] = convert(text)
         except ValueError:
-            raise InputError(f"the fault's {member} must be a number, found {value!r}.") from None
+            raise InputError(f"the fault's {member} must be a number, found {text!r}.") from None
     return rule
 
 
 @fault_group.command("names")
 @output.output_option
-def names_command(*, output_format: str) -> int:
+def fault_names_command(*, output_format: str) -> int:
     """Show the named faults of the service and its SDKs."""
     from drengine.lab.faults import NAMED  # noqa: PLC0415 - as above
 
@@ -85,23 +86,23 @@ def names_command(*, output_format: str) -> int:
 @fault_group.command("list")
 @home_option
 @output.output_option
-def list_command(*, home: Path, output_format: str) -> int:
+def list_faults_command(*, home: Path, output_format: str) -> int:
     """Show the active faults, and how often each was applied."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found = commands.list_faults(home)
+    faults = commands.list_faults(home)
     lines = [
-        f"{one['id']}  {one['kind']:14} {one['method']} {one['host']}{one['path']}"
-        f"  {one['hit']} of {one['count'] or 'all'}"
-        for one in found
+        f"{fault['id']}  {fault['kind']:14} {fault['method']} {fault['host']}{fault['path']}"
+        f"  {fault['hit']} of {fault['count'] or 'all'}"
+        for fault in faults
     ]
-    return output.result(output_format, "drengine/lab-faults/v1", {"faults": found}, *lines)
+    return output.result(output_format, "drengine/lab-faults/v1", {"faults": faults}, *lines)
 
 
 @fault_group.command("clear")
 @home_option
 @output.output_option
-def clear_command(*, home: Path, output_format: str) -> int:
+def clear_faults_command(*, home: Path, output_format: str) -> int:
     """Remove all faults."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 

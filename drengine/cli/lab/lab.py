@@ -72,26 +72,26 @@ def up_command(
     """Start the lab. A new lab gets a default set of resources."""
     from drengine.lab import commands, estatefile  # noqa: PLC0415 - loaded by the lab's commands only
 
-    chosen = settings_of(settings)
+    lab_settings = settings_of(settings)
     if fresh and (home / "identity.json").exists():
-        _refuse_under_way(home)
+        _refuse_if_run_is_driven(home)
         if estate is not None:
             estatefile.read(estate)  # a bad file must not cost the old lab
         output.talk(f"The old lab was stopped and moved to {commands.set_aside(home)}.")
     status = commands.up_from_file(
-        home, estate, speed=speed, fast=fast, settings=chosen, port=port, console=console
+        home, estate, speed=speed, fast=fast, settings=lab_settings, port=port, console=console
     )
     return _print_status(home, status, output_format)
 
 
-def _refuse_under_way(home: Path) -> None:
-    """Refuse to take a lab away from a process that drives a run in it."""
+def _refuse_if_run_is_driven(home: Path) -> None:
+    """Raise `Locked` if a process is driving a run in the lab."""
     from drengine.app.status.view import read_run  # noqa: PLC0415 - loads the journal
 
-    here = Home.from_environment()
-    if not here.lab_has_runs(home):
+    own_home = Home.from_environment()
+    if not own_home.lab_has_runs(home):
         return
-    with here.in_lab(home).open(only_reads=True) as store:
+    with own_home.in_lab(home).open(only_reads=True) as store:
         for run in (row.run for row in store.runs() if "/" not in row.run):
             if owner := read_run(store, run).owner:
                 raise Locked(
@@ -132,10 +132,10 @@ def env_command(*, home: Path, output_format: str) -> int:
     """
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found = commands.env(home)
-    unset = commands.to_unset(os.environ, found)
-    lines = [f"export {name}={shlex.quote(value)}" for name, value in sorted(found.items())]
-    facts = {"env": found, "unset": unset}
+    variables = commands.env(home)
+    unset = commands.to_unset(os.environ, variables)
+    lines = [f"export {name}={shlex.quote(value)}" for name, value in sorted(variables.items())]
+    facts = {"env": variables, "unset": unset}
     schema = "drengine/lab-env/v1"
     return output.result(output_format, schema, facts, f"unset {' '.join(unset)}", *lines)
 
@@ -186,19 +186,23 @@ def log_command(*, home: Path, after: int, effects: bool, counts: bool, output_f
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     if counts:
-        found = commands.effects(home, after)
-        lines = [f"{count:5} {effect}" for effect, count in found.items()]
-        return output.result(output_format, "drengine/lab-effects/v1", {"effects": found}, *lines)
-    calls = [call for call in commands.log(home, after) if not effects or call.get("effect")]
-    lines = [_call_line(call) for call in calls]
-    return output.result(output_format, "drengine/lab-log/v1", {"calls": calls}, *lines)
+        effect_counts = commands.effects(home, after)
+        lines = [f"{count:5} {effect}" for effect, count in effect_counts.items()]
+        return output.result(
+            output_format, "drengine/lab-effects/v1", {"effects": effect_counts}, *lines
+        )
+    requests = [
+        request for request in commands.log(home, after) if not effects or request.get("effect")
+    ]
+    lines = [_format_request(request) for request in requests]
+    return output.result(output_format, "drengine/lab-log/v1", {"calls": requests}, *lines)
 
 
-def _call_line(call: dict[str, Any]) -> str:
-    at = time.strftime("%H:%M:%S", time.gmtime(call["virtual_ms"] / 1000))
-    effect = f"  [{call['effect']} {call['target'] or ''}]" if call.get("effect") else ""
-    request = f"{call['method']:6} {call['status']} {call['host']}{call['path']}"
-    return f"{call['seq']:5} {at} {request}{effect}"
+def _format_request(request: dict[str, Any]) -> str:
+    at = time.strftime("%H:%M:%S", time.gmtime(request["virtual_ms"] / 1000))
+    effect = f"  [{request['effect']} {request['target'] or ''}]" if request.get("effect") else ""
+    summary = f"{request['method']:6} {request['status']} {request['host']}{request['path']}"
+    return f"{request['seq']:5} {at} {summary}{effect}"
 
 
 @lab.command("clock")
@@ -218,10 +222,10 @@ def clock_command(
     """Show or change the lab's clock."""
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found = commands.set_clock(home, speed=speed, advance_seconds=advance)
-    at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(found["now_ms"] / 1000))
-    text = f"{at}, {found['speed']:g} virtual seconds per second"
-    return output.result(output_format, "drengine/lab-clock/v1", found, text)
+    clock = commands.set_clock(home, speed=speed, advance_seconds=advance)
+    at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(clock["now_ms"] / 1000))
+    text = f"{at}, {clock['speed']:g} virtual seconds per second"
+    return output.result(output_format, "drengine/lab-clock/v1", clock, text)
 
 
 @lab.command("disaster", short_help="Cause a disaster.")
@@ -249,19 +253,19 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
     from drengine.drills import rehearsal  # noqa: PLC0415 - loads the store
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
-    found = commands.disaster(home, kind, target)
+    disaster = commands.disaster(home, kind, target)
     status = commands.status(home)
-    region = found["target"] if kind == "region-lost" else ""
+    region = disaster["target"] if kind == "region-lost" else ""
     source = status["source_hsm"]
-    is_lost = found.get("hsm") == source["name"] or region == region_key(source["location"])
+    is_lost = disaster.get("hsm") == source["name"] or region == region_key(source["location"])
     if is_lost:
         rehearsal.write_inputs(home, status, region)
     elif kind == "region-back":
         rehearsal.forget_inputs(home)
-    lines = [f"{kind}: {found.get('hsm') or found.get('target')}."]
+    lines = [f"{kind}: {disaster.get('hsm') or disaster.get('target')}."]
     if is_lost and output_format == "text":
         lines += _next_lines(home, status)
-    return output.result(output_format, "drengine/lab-disaster/v1", found, *lines)
+    return output.result(output_format, "drengine/lab-disaster/v1", disaster, *lines)
 
 
 lab.add_command(fault_group)
@@ -271,38 +275,44 @@ lab.add_command(compare_command)
 def _next_lines(home: Path, status: dict[str, Any]) -> list[str]:
     from drengine.drills import rehearsal  # noqa: PLC0415 - loads the store
 
-    found = rehearsal.next_commands(Home.from_environment(), home, status)
-    return [f"{'Then' if at else 'Next'}: {text}" for at, text in enumerate(found)]
+    next_commands = rehearsal.next_commands(Home.from_environment(), home, status)
+    return [
+        f"{'Then' if position else 'Next'}: {text}" for position, text in enumerate(next_commands)
+    ]
 
 
 def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int:
     if output_format == "json":
         output.emit("drengine/lab-status/v1", status)
         return 0
-    source, domain, storage = (status[n] for n in ("source_hsm", "security_domain", "storage"))
+    source, domain, storage = status["source_hsm"], status["security_domain"], status["storage"]
     running = f"running, process {status['pid']}" if status["running"] else "stopped"
     output.say(f"Lab             {status['home']} ({running})")
     if status.get("console"):
         output.say(f"Console         {status['console']}")
     output.say(f"Clock           {status['clock']['speed']:g} virtual seconds per second")
     output.say(f"Subscription    {status['subscription']}, group {status['resource_group']}")
-    names = {one["id"]: one["name"] for one in status["subscriptions"][1:]}
-    for one in status["subscriptions"][1:]:
-        unreadable = "" if one["readable"] else ", unreadable"
-        output.say(f"Subscription    {one['id']} ({one['name']}{unreadable})")
-    gone = "" if source["state"] == "there" else f": {source['state']}"
-    output.say(f"Source HSM      {source['name']} in {source['location']}{gone}")
-    keys = len(domain["keys"])
-    output.say(f"Security domain {domain['file']} ({domain['required']} of {keys} keys)")
+    subscription_names = {
+        subscription["id"]: subscription["name"] for subscription in status["subscriptions"][1:]
+    }
+    for subscription in status["subscriptions"][1:]:
+        unreadable = "" if subscription["readable"] else ", unreadable"
+        output.say(f"Subscription    {subscription['id']} ({subscription['name']}{unreadable})")
+    loss = "" if source["state"] == "there" else f": {source['state']}"
+    output.say(f"Source HSM      {source['name']} in {source['location']}{loss}")
+    key_count = len(domain["keys"])
+    output.say(f"Security domain {domain['file']} ({domain['required']} of {key_count} keys)")
     output.say(f"Backup          {storage['account']}/{storage['container']}")
     output.say(f"                folder {status['backup']['folder']}")
-    for each in status["instances"]:
-        databases = ", ".join(each["databases"])
-        where = f", in {names[each['subscription']]}" if each["subscription"] in names else ""
-        output.say(f"Instance        {each['name']} ({each['role']}{where}): {databases}")
-    if gone:
-        again = command("drengine lab up --fresh --home {}", status["home"])
-        output.say(f"A fresh lab     {again}")
+    for instance in status["instances"]:
+        databases = ", ".join(instance["databases"])
+        where = ""
+        if instance["subscription"] in subscription_names:
+            where = f", in {subscription_names[instance['subscription']]}"
+        output.say(f"Instance        {instance['name']} ({instance['role']}{where}): {databases}")
+    if loss:
+        fresh_command = command("drengine lab up --fresh --home {}", status["home"])
+        output.say(f"A fresh lab     {fresh_command}")
     else:
         from drengine.drills.rehearsal import protect_lines  # noqa: PLC0415 - not for --help
 

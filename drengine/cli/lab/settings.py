@@ -13,7 +13,7 @@ from drengine.cli.options import named_values
 from drengine.errors import InputError
 
 
-def _estate_file(
+def _find_estate_file(
     _context: click.Context, _option: click.Parameter, name: str | None
 ) -> Path | None:
     if name is None:
@@ -27,24 +27,30 @@ estate_option = click.option(
     "--estate",
     metavar="NAME|FILE",
     type=click.Path(dir_okay=False),
-    callback=_estate_file,
+    callback=_find_estate_file,
     help="The resources of a new lab: the built-in estate landing-zone, or a YAML or JSON file;"
     " see 'drengine explain lab'.",
 )
 
 
 def settings_of(pairs: tuple[str, ...]) -> dict[str, Any] | None:
-    """Return the lab's settings that NAME=VALUE arguments give, None without any."""
+    """Return the lab's settings from NAME=VALUE arguments, or None if there are none.
+
+    A value is read as JSON only if the setting doesn't accept it as text.
+
+    Raises:
+        InputError: a setting is unknown, or can't have that value.
+    """
     from drengine.lab.settings import misfit  # noqa: PLC0415 - only where settings are given
 
-    found: dict[str, Any] = {}
-    for name, value in named_values("--set", pairs).items():
-        found[name] = value
-        if misfit(name, value):  # `null` is a word where the setting takes words
+    settings: dict[str, Any] = {}
+    for name, text in named_values("--set", pairs).items():
+        settings[name] = text
+        if misfit(name, text):  # `null` stays text if the setting accepts text
             with suppress(ValueError):
-                found[name] = json.loads(value)
-        if wrong := misfit(name, found[name]):
+                settings[name] = json.loads(text)
+        if problem := misfit(name, settings[name]):
             raise InputError(
-                f"--set {name}={value}: {wrong}", hint="'drengine explain lab' lists the settings."
+                f"--set {name}={text}: {problem}", hint="'drengine explain lab' lists the settings."
             )
-    return found or None
+    return settings or None

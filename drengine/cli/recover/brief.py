@@ -49,21 +49,23 @@ def say(lines: Iterable[str]) -> None:
     )
 
 
-def same_command() -> str:
+def continue_command() -> str:
     """Return the command that continues this recovery."""
     return command("drengine {}", [word for word in typed_words() if word != "--new"])
 
 
 def show_loss(situation: Situation) -> None:
-    """Print what happened and when, and what not to do."""
-    proposal, lost = situation.proposal, situation.proposal.lost
+    """Print what happened to the HSM and when, and what the operator must not do."""
+    proposal = situation.proposal
+    lost = proposal.lost
     banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
     diagnosis = f"{lost.name} {one_line(lost.state)}. " if output.is_news(lost.name) else ""
+    source = proposal.sources.get("incident_at", "your input")
+    _, source_in_azure = lost.began
     since = f"Lost since {proposal.began}"
-    source, (_, azures_source) = proposal.sources.get("incident_at", "your input"), lost.began
     if not proposal.began:
         since = "The time of the loss is unknown, so the RTO counts from now"
-    elif source != azures_source:  # a stated value is always shown as one
+    elif source != source_in_azure:  # a time that doesn't come from Azure is shown with its source
         since += f": {source}"
     output.say_wrapped([f"{banner}  {diagnosis}{since}."])
     advice = _PAUSE_PIPELINES
@@ -81,8 +83,9 @@ def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bo
         has_own_approvers: --approvers replaces the kit's people.
     """
     outcome = situation.possible[situation.number - 1]
-    way, target = outcome.way, planned.plan.root.inputs.get("target_hsm")
-    title = _title(situation.number, outcome)
+    way = outcome.way
+    target = planned.plan.root.inputs.get("target_hsm")
+    title = _option_title(situation.number, outcome)
     if target and str(target) not in title:
         title += f" ({target})"
     people = people_for(situation, way, planned.plan)
@@ -95,12 +98,13 @@ def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bo
     if situation.users.gaps:
         more = "more" if situation.users.found else "consumers"
         takes += f" (there may be {more}: see --verbose)"
-    say([f"{title}.", f"{takes}.{needs}", _irreversible(planned)])
+    say([f"{title}.", f"{takes}.{needs}", _format_irreversible(planned)])
 
 
 def show_risks(situation: Situation, planned: Planned, now_ms: int) -> None:
     """Print the auto-heal deadline, and who may stay without a key with the planned option."""
-    lost, doubts = situation.proposal.lost, [*way_doubts(situation.expected)]
+    lost = situation.proposal.lost
+    doubts = [*way_doubts(situation.expected)]
     if situation.is_region_lost and lost.live:
         doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
     say([*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)])
@@ -115,15 +119,17 @@ def _may_have_waiting_databases(situation: Situation) -> bool:
 
 
 def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list[str]:
-    way, lost, back = situation.chosen, situation.proposal.lost, key_back(planned, now_ms)
+    """Return the lines about the auto-heal deadline; none if no database can be waiting."""
+    way, lost = situation.chosen, situation.proposal.lost
+    estimate = key_back(planned, now_ms)
     findings: Any = chain(*planned.findings.values())
     databases = {
         name for finding in findings for name in (finding.facts or {}).get(INACCESSIBLE, ())
     }
     if not (databases or _may_have_waiting_databases(situation)):
         return []
-    lines = [deadline_line(back, now_ms)] if back else []
-    if not back or lost.is_unresponsive:
+    lines = [deadline_line(estimate, now_ms)] if estimate else []
+    if not estimate or lost.is_unresponsive:
         lines.append("The auto-heal deadline is 30 min after a database becomes inaccessible.")
     if databases:  # their deadline has begun, so the old name adds no risk
         lines.insert(0, f"Inaccessible now: {some_of(sorted(databases))}.")
@@ -132,22 +138,23 @@ def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list
     return lines
 
 
-def _title(number: int, outcome: Outcome) -> str:
+def _option_title(number: int, outcome: Outcome) -> str:
     return f"Option {number}: {outcome.way.title[:1].upper()}{outcome.way.title[1:]}"
 
 
-def _irreversible(planned: Planned) -> str:
+def _format_irreversible(planned: Planned) -> str:
+    """Return the plan's points of no return, and any new warnings about creating an HSM."""
     points = planned.plan.summary["points_of_no_return"]
     titles = dict.fromkeys(point["title"] for point in points)
     steps = (
         f"Can't be undone: {'; '.join(titles)}." if titles else "No step is a point of no return."
     )
-    of_new_hsm = (
+    new_hsm_warnings = (
         output.brief_text(finding.to_json())
         for finding in chain(*planned.warnings.values())
         if finding.rule == "new-hsm"
     )
-    return " ".join((steps, *filter(None, of_new_hsm)))
+    return " ".join((steps, *filter(None, new_hsm_warnings)))
 
 
 def show_other_options(situation: Situation) -> None:
@@ -155,7 +162,7 @@ def show_other_options(situation: Situation) -> None:
     for number, outcome in enumerate(situation.possible, 1):
         if number != situation.number:
             risk = "; not every consumer gets its key" if outcome.at_risk.stranded else ""
-            say([f"{_title(number, outcome)} ({outcome.range_text}{risk})."])
+            say([f"{_option_title(number, outcome)} ({outcome.range_text}{risk})."])
 
 
 def show_checks(planned: Planned, warnings: Iterable[str], now_ms: int, *, in_full: bool) -> None:
@@ -178,7 +185,8 @@ def show_end(
     Parameters:
         has_failed: an error follows, which says what to do next.
     """
-    view, protection = recovery.view, recovery.view.protection
+    view = recovery.view
+    protection = view.protection
     unsigned = protection.unsigned if protection else None
     output.say()
     if ended := recovery.evidence:
@@ -191,7 +199,8 @@ def show_end(
         )
     if tasks := view.open_tasks:
         output.say(describe_open_tasks(tasks))
-    for task in tasks if verbose else tasks[:1]:  # the most urgent one is the first
+    shown_tasks = tasks if verbose else tasks[:1]  # the first task is the most urgent
+    for task in shown_tasks:
         text = task.text if verbose else shorten(one_line(task.text), _TASK_WIDTH)
         output.say(f"  ○ {task.id} {text}")
     show_bundles(session, offers_sealing=unsigned is None)
@@ -203,15 +212,15 @@ def show_end(
 
 
 def _result_lines(session: Session, ended: Ended, *, verbose: bool) -> Iterator[str]:
-    """Yield the present state, and then what the recovery's own run adds to it."""
+    """Yield the estate's present state, and then the other results of the recovery run itself."""
     if ended.lasting is not None and not verbose:
         ended = ended._replace(outcome=(), reasons=(), results=(*ended.results, *ended.lasting))
     yield from ended.results
     for run, verdict in session.late_verdicts().items():
         yield f"Result for the instances found later: {verdict} (run {run})."
     yield from ended.unknown
-    own = ended._replace(results=(), is_followed_up=False).lines()
-    earlier = [line for line in own if line not in ended.results]
+    recovery_lines = ended._replace(results=(), is_followed_up=False).lines()
+    earlier = [line for line in recovery_lines if line not in ended.results]
     if earlier and ended.outcome and ended.is_followed_up:  # the follow-up may have changed these
         yield "Before the follow-up run:"
     yield from earlier
@@ -219,30 +228,33 @@ def _result_lines(session: Session, ended: Ended, *, verbose: bool) -> Iterator[
 
 def next_steps(session: Session, protection: Protection) -> list[str]:
     """Return what to do about an estate that isn't protected."""
-    again, kit = same_command(), session.request.kit
+    again = continue_command()
+    kit = session.request.kit
     if protection.unsigned:
         return [
             f"Next: {protection.unsigned.command}",
             f"Then, to seal the evidence and continue: {again}",
         ]
-    comparison = next((item for item in protection.missing if item.is_whole_comparison), None)
+    comparison = next(
+        (missing for missing in protection.missing if missing.is_whole_comparison), None
+    )
     if comparison is None:
         return [f"Next: {again}   # at a terminal, once what is missing is in place"]
     with session.home.open(only_reads=True) as store:
         if kit and inventory_before_loss(kit, store, protection.recovery):
             return [f"Next: {again}   # at a terminal, to compare with the kit's inventory"]
-    accepting = command("drengine {}", _words_accepting(comparison.id))
-    why = "after you have compared the estate with your own records; an approver must agree"
+    accept_command = command("drengine {}", _arguments_accepting(comparison.id))
+    condition = "after you have compared the estate with your own records; an approver must agree"
     with_file = f"If you have an inventory from before the loss: {protection.command}"
     lines = [f"{with_file} --input inventory=FILE"]
     if kit and kit.problem:
-        lines.append(f"Without any inventory: {accepting}   # {why}")
+        lines.append(f"Without any inventory: {accept_command}   # {condition}")
         return [*lines, f"Next: {again}   # at a terminal, once the kit with its inventory is back"]
-    return [*lines, f"Next: {accepting}   # {why}"]
+    return [*lines, f"Next: {accept_command}   # {condition}"]
 
 
-def _words_accepting(item_id: str) -> list[str]:
-    """Return the words of this command, with one more id in the input `accept_missing`."""
+def _arguments_accepting(item_id: str) -> list[str]:
+    """Return the arguments of this command, with one more id in the input `accept_missing`."""
     words = [word for word in typed_words() if word != "--new"]
     for index, word in enumerate(words):
         if word.removeprefix("--input=").startswith(f"{ACCEPT_MISSING}="):
@@ -262,13 +274,13 @@ def show_bundles(session: Session, *, offers_sealing: bool = True) -> None:
     for run in session.bundles:
         if run in verified:
             continue
-        sealed = bundle_folder(session.home.folder, run)
-        if sealed.exists() and not session.request.kit:
-            output.say(command("To verify the evidence: drengine verify {} --trust FOLDER", sealed))
-        elif sealed.exists():
-            reasons = command("For the reasons: drengine verify {}", sealed)
+        folder = bundle_folder(session.home.folder, run)
+        if folder.exists() and not session.request.kit:
+            output.say(command("To verify the evidence: drengine verify {} --trust FOLDER", folder))
+        elif folder.exists():
+            reasons = command("For the reasons: drengine verify {}", folder)
             output.say(f"✗ The evidence of {run} failed verification. {reasons}")
         elif offers_sealing:
             key = [] if session.request.kit else ["--key", "FILE"]
-            words = [run, *key, "--out", str(sealed)]
-            output.say(command("To seal the evidence: drengine evidence seal {}", words))
+            arguments = [run, *key, "--out", str(folder)]
+            output.say(command("To seal the evidence: drengine evidence seal {}", arguments))

@@ -1,4 +1,7 @@
-"""Define the `recover` command; `app/recover` does the work."""
+"""Recover a lost HSM: `drengine recover`.
+
+`recover_command` has the main path; `app.recover` and `app.incident` do the work.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.runs.plan import CLASS_HELP, CLASSES, inputs_option, planning_options
 from drengine.cli.runs.run import copying_options, notify_option, starting_options
 from drengine.cli.terminal import Terminal
+from drengine.errors import DrError, UsageError
 from drengine.model.addresses import hsm_name
 from drengine.model.runbook import RunClass
 
@@ -51,7 +55,7 @@ if TYPE_CHECKING:
 @click.option(
     "--class",
     "run_class",
-    type=click.Choice([each for each in CLASSES.choices if each != RunClass.ROUTINE]),
+    type=click.Choice([name for name in CLASSES.choices if name != RunClass.ROUTINE]),
     default=str(RunClass.INCIDENT),
     show_default=True,
     help=CLASS_HELP,
@@ -115,36 +119,74 @@ def recover_command(
     run' does. The exit codes are those of 'drengine run'. More: drengine explain recover
     """
     # These modules load Azure's libraries, which --help does not need.
+    from drengine.app.incident.session import Session  # noqa: PLC0415
     from drengine.app.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
     from drengine.app.recover.find_ways import RecoverRequest, named_hsm  # noqa: PLC0415
+    from drengine.app.recover.own_runbook import with_way_file  # noqa: PLC0415
     from drengine.app.whatif.findings import last_readiness, with_findings  # noqa: PLC0415
     from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
     from drengine.cli.runs.write_plan import given_inputs  # noqa: PLC0415
 
-    operator = _operator(**options)
-    given = given_inputs(inputs_file, inputs, warn=Terminal(operator.home))
+    operator = _create_operator(**options)
+    home = operator.home
+    input_values = given_inputs(inputs_file, inputs, warn=Terminal(home))
     if what_if and (way or operator.starts or operator.has_out):
         raise click.UsageError("--what-if can't be combined with --way, --start or --out.")
-    home, kit = operator.home, None if no_kit else operator.access.options
-    request = RecoverRequest(hsm, way, files, RunClass(run_class), given, nearby=(Path(),))
-    # A resource id also says in which tenant a kit is that this machine doesn't know yet.
+    request = RecoverRequest(hsm, way, files, RunClass(run_class), input_values, nearby=(Path(),))
+
+    # Open the kit, if there is one, and sign in to the HSM's tenant. A resource id also says in
+    # which tenant a kit is that this machine doesn't know yet.
+    kit = None if no_kit else operator.access.options
     kit_sign_in = follow_hsm(operator.sign_in, hsm, Terminal(home))
     with kit_for_planning(home, kit, kit_sign_in, Terminal(home), named_hsm(request)[0]) as opened:
         estate_hsm = ""
         if opened and (not hsm or is_of_estate(opened, hsm_name(hsm))):
             estate_hsm = opened.config.hsm
         operator.sign_in = follow_hsm(operator.sign_in, hsm, Terminal(home), estate_hsm)
+        operator.kit = opened
         request = replace(request, kit=opened, use_shipped=shipped_runbook)
+
+        # --what-if only shows how each loss would end.
         if what_if:
             table = forecast(home, request, operator.sign_in, Terminal(home))
             # Reading the last check would contact the kits that this machine knows.
             readiness = None if no_kit else last_readiness(home, table.hsm, Terminal(home))
             table = with_findings(table, readiness.todo if readiness else ())
             return show_forecast(table, readiness, operator.output_format, verbose=operator.verbose)
-        return operator.recover(request, is_new=new)
+
+        # Without --start, only a person with a kit is offered to start. Others get a plan file.
+        request = with_way_file(request, operator.questions, Terminal(home))
+        request = replace(request, is_attended=operator.can_ask and not operator.starts)
+        offers_to_start = operator.can_ask and request.kit and not operator.has_out
+        if not (operator.starts or offers_to_start):
+            operator.write_plan_only(request)
+            return 0
+
+        # Start or continue the recovery, and then the runs that must follow it.
+        lost_hsm = named_hsm(request)[0].lower()
+        if not lost_hsm:
+            raise UsageError("without a kit, --start needs the HSM's name", hint="Add --hsm NAME.")
+        session = Session(
+            home=home,
+            request=replace(request, switches_consumers=not operator.starts),
+            hsm=lost_hsm,
+            sign_in=operator.sign_in,
+            access=operator.access,
+            operator=operator,
+            reporter=Terminal(home),
+            copies=not operator.outputs.no_copy,
+        )
+        try:
+            session.carry_out(is_new=new)
+        except DrError:
+            # An error in a follow-up run must not hide the result of the recovery.
+            if session.bundles and operator.is_text:
+                operator.show_end(session, has_failed=True)
+            raise
+        return operator.show_end(session)
 
 
-def _operator(
+def _create_operator(
     *,
     out: Path,
     kit: KitOptions,
@@ -162,7 +204,8 @@ def _operator(
     from drengine.cli.recover.operator import TerminalOperator  # noqa: PLC0415
     from drengine.cli.runs.foreground import home_for_driving  # noqa: PLC0415
 
-    home, source = home_for_driving(), click.get_current_context().get_parameter_source
+    home = home_for_driving()
+    source = click.get_current_context().get_parameter_source
     return TerminalOperator(
         home=home,
         sign_in=SignIn(auth),

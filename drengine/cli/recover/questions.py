@@ -37,17 +37,22 @@ class TerminalQuestions:
         return TerminalQuestions(is_text and sys.stdin.isatty() and sys.stderr.isatty(), is_text)
 
     def which_hsm(self, candidates: Mapping[str, str]) -> str:
-        """Ask which HSM to recover."""
+        """Ask which HSM to recover; empty if no one can be asked.
+
+        Parameters:
+            candidates: for each HSM's name, why it may be the lost one.
+        """
         if not self.can_ask:
             return ""
         names = list(candidates)
         for name, why in candidates.items():
             output.talk(f"  {name}: {why}")
-        known = {name.lower(): name for name in names}
+        by_lower_case = {name.lower(): name for name in names}
         while True:
             typed: str = click.prompt("Which HSM is meant?", default=names[0], err=True)
-            if (meant := known.get(typed.strip().lower())) is not None:
-                return meant
+            chosen_hsm = by_lower_case.get(typed.strip().lower())
+            if chosen_hsm is not None:
+                return chosen_hsm
             output.talk(f"✗ It is none of these: {', '.join(names)}")
 
     def is_permanently_lost(self, hsm: HsmResource) -> bool:
@@ -62,17 +67,17 @@ class TerminalQuestions:
     def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
         """Ask whether a region is lost, although the HSM responds from its other region."""
         if is_known_silent:
-            seen = f"but not in {region}"
+            observation = f"but not in {region}"
         else:
-            seen = f"but this machine can't tell whether it does in {region}"
+            observation = f"but this machine can't tell whether it does in {region}"
         return self.can_ask and click.confirm(
-            f"{hsm.name} answers, {seen}. Is that region lost for good, or not waited for?",
+            f"{hsm.name} answers, {observation}. Is that region lost for good, or not waited for?",
             default=False,
             err=True,
         )
 
     def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
-        """Ask whether a region is lost, if this machine reaches neither of the HSM's two."""
+        """Ask whether a region is lost, if this machine reaches the HSM in neither region."""
         return self.can_ask and click.confirm(
             f"{hsm.name} does not answer this machine. One of its two regions is {region}. Is that"
             " region lost for good, or not waited for?",
@@ -97,15 +102,15 @@ class TerminalQuestions:
             output.say_wrapped([one_line(f"{hsm} {state}. Azure doesn't show when.")], err=True)
         return ask_incident(now_ms)
 
-    def documents_path(self, hsm: str, found: Sequence[str]) -> Path | None:
+    def documents_path(self, hsm: str, domain_files: Sequence[str]) -> Path | None:
         """Ask for the HSM's security-domain file or its folder; None if unknown."""
-        asked = f"Which folder has the security-domain file of {hsm}, and its inventory if any?"
-        if found and self.can_ask:
-            output.talk(f"These are security-domain files: {', '.join(found)}")
-            asked = f"Which file is that of {hsm}?"
+        question = f"Which folder has the security-domain file of {hsm}, and its inventory if any?"
+        if domain_files and self.can_ask:
+            output.talk(f"These are security-domain files: {', '.join(domain_files)}")
+            question = f"Which file is that of {hsm}?"
         while self.can_ask:
             typed: str = click.prompt(
-                f"{asked} Press Enter if unknown", default="", show_default=False, err=True
+                f"{question} Press Enter if unknown", default="", show_default=False, err=True
             )
             if not typed.strip():
                 return None
@@ -118,9 +123,10 @@ class TerminalQuestions:
     def input_value(self, name: str, description: str, check: CheckInputs) -> str:
         """Ask for an input until it is valid; empty if unknown."""
         while self.can_ask:
-            asked = f"{name}: {description}"
-            typed: str = click.prompt(asked, default="", show_default=False, err=True)
-            if not (answer := unquoted(typed)):
+            question = f"{name}: {description}"
+            typed: str = click.prompt(question, default="", show_default=False, err=True)
+            answer = unquoted(typed)
+            if not answer:
                 break
             try:
                 check({name: answer})
@@ -134,15 +140,17 @@ class TerminalQuestions:
         """Ask whether to use the shipped runbook."""
         if self.can_ask:
             output.talk(f"✗ {why}")
-        asked = "Use the runbook that comes with drengine, without your steps, roles and defaults?"
-        return self.can_ask and click.confirm(asked, default=False, err=True)
+        question = (
+            "Use the runbook that comes with drengine, without your steps, roles and defaults?"
+        )
+        return self.can_ask and click.confirm(question, default=False, err=True)
 
     def reject_domain_file(self, path: Path) -> None:
         """Report that a file is not a security-domain file."""
         output.talk(f"✗ {path} is not a security-domain file")
 
     def report_unusable(self, files: Sequence[str]) -> bool:
-        """List damaged files, unless the output is JSON."""
+        """List damaged files unless the output is JSON, and return whether they were listed."""
         if self.is_text:
             output.talk(f"⚠ Not usable: {named(list(files))}")
         return self.is_text

@@ -35,7 +35,9 @@ def proposal_json(situation: Situation, recovery: Recovery) -> dict[str, Any]:
     """Return the member `proposal` of the plan's JSON output."""
     proposal, chosen = situation.proposal, situation.chosen
     takeovers = [
-        one for one in situation.outcomes if one.way.runbook == chosen.runbook == TAKE_OVER
+        outcome
+        for outcome in situation.outcomes
+        if outcome.way.runbook == chosen.runbook == TAKE_OVER
     ]
     failovers = takeovers[0].failovers if takeovers else ()
     ranked = rank_options(situation.outcomes)
@@ -46,14 +48,14 @@ def proposal_json(situation: Situation, recovery: Recovery) -> dict[str, Any]:
         "lost_since": proposal.began,
         "planned": chosen.runbook,
         "keeps_name": chosen.keeps_name,
-        "ways": [_way_json(outcome, ranked) for outcome in situation.outcomes],
+        "ways": [_option_json(outcome, ranked) for outcome in situation.outcomes],
         "users": {**asdict(situation.users), "gaps": list(situation.users.gaps)},
         "sources": recovery.sources,
         "warnings": [*recovery.warnings, *situation.earlier, *failovers],
     }
 
 
-def _way_json(outcome: Outcome, ranked: Sequence[Outcome]) -> dict[str, Any]:
+def _option_json(outcome: Outcome, ranked: Sequence[Outcome]) -> dict[str, Any]:
     way, at_risk = outcome.way, outcome.at_risk
     return {
         "runbook": way.runbook,
@@ -80,18 +82,26 @@ def _way_json(outcome: Outcome, ranked: Sequence[Outcome]) -> dict[str, Any]:
 
 
 def show_situation(situation: Situation) -> None:
-    """Print the state of the HSM, who uses it, and each way to recover it."""
-    proposal, lost, earlier = situation.proposal, situation.proposal.lost, situation.earlier
-    output.say(f"{output.styled(lost.name, bold=True)} {one_line(lost.state)}")
-    if (its := proposal.hsm_subscription) and not is_same_id(its, proposal.subscription):
-        output.say(f"Its subscription is {its}; you are signed in to {proposal.subscription}")
-    how = proposal.sources.get("incident_at", "your input")
-    output.say(f"Lost since {proposal.began}: {how}" if proposal.began else "Lost since: unknown")
-    output.say_wrapped(map(one_line, (_users_line(situation.users), *loss_warnings(situation))))
+    """Print the state of the HSM, its consumers, and each recovery option."""
+    proposal = situation.proposal
+    output.say(f"{output.styled(proposal.lost.name, bold=True)} {one_line(proposal.lost.state)}")
+    hsm_subscription = proposal.hsm_subscription
+    if hsm_subscription and not is_same_id(hsm_subscription, proposal.subscription):
+        output.say(
+            f"Its subscription is {hsm_subscription}; you are signed in to {proposal.subscription}"
+        )
+    if proposal.began:
+        source = proposal.sources.get("incident_at", "your input")
+        output.say(f"Lost since {proposal.began}: {source}")
+    else:
+        output.say("Lost since: unknown")
+    output.say_wrapped(map(one_line, (_consumers_line(situation.users), *loss_warnings(situation))))
     for gap in situation.users.gaps[:_GAPS_SHOWN]:
         output.say(one_line(f"⚠ There may be more users: {with_remedy(gap)}"))
-    if more := situation.users.gaps[_GAPS_SHOWN:]:
-        output.say(f"⚠ The search has {counted(len(more), 'more gap')}; -o json lists them all")
+    if other_gaps := situation.users.gaps[_GAPS_SHOWN:]:
+        output.say(
+            f"⚠ The search has {counted(len(other_gaps), 'more gap')}; -o json lists them all"
+        )
     for outcome in situation.outcomes:
         way = outcome.way
         if way.why_not:
@@ -99,14 +109,14 @@ def show_situation(situation: Situation) -> None:
             output.say_wrapped([one_line(f"{mark}: {way.title}: {way.why_not}")])
             continue
         output.say(f"{'⚠' if outcome.at_risk.stranded else '✓'} Possible: {way.title}")
-        for line in _way_lines(outcome, situation.users, is_repeated=bool(earlier)):
+        for line in _option_lines(outcome, situation.users, is_repeated=bool(situation.earlier)):
             output.say(f"  {one_line(line)}")
     output.say(ASSUMPTION)
-    for line in _other_ways(situation):
+    for line in _other_option_commands(situation):
         output.say(line)
 
 
-def _other_ways(situation: Situation) -> Iterator[str]:
+def _other_option_commands(situation: Situation) -> Iterator[str]:
     for outcome in rank_options(situation.outcomes):
         if outcome.way != situation.chosen:
             yield f"To plan the other way: {situation.proposal.retry_with(outcome.way)}"
@@ -114,27 +124,29 @@ def _other_ways(situation: Situation) -> Iterator[str]:
 
 @contextmanager
 def naming_other_ways(situation: Situation, *, is_needed: bool) -> Iterator[None]:
-    """Add the commands for the other ways to an error in planning the chosen one."""
+    """If planning fails and `is_needed`, add the other options' commands to the error's hint."""
     try:
         yield
     except DrError as error:
         if is_needed:
-            error.hint = "\n".join((error.hint, *_other_ways(situation))).strip()
+            error.hint = "\n".join((error.hint, *_other_option_commands(situation))).strip()
         raise
 
 
 def loss_warnings(situation: Situation) -> Iterator[str]:
-    """Yield the warnings that apply to every way."""
-    began, (at, how) = situation.proposal.began, situation.proposal.lost.began
-    if (azure_ms := instant_ms(at)) is not None and began and utc_seconds(azure_ms) != began:
+    """Yield the warnings that apply to every recovery option."""
+    began = situation.proposal.began
+    began_in_azure, source = situation.proposal.lost.began
+    azure_ms = instant_ms(began_in_azure)
+    if azure_ms is not None and began and utc_seconds(azure_ms) != began:
         yield (
-            f"⚠ Azure has another time, {utc_seconds(azure_ms)}: {how}. Check yours: the"
+            f"⚠ Azure has another time, {utc_seconds(azure_ms)}: {source}. Check yours: the"
             " choice of the backup depends on it"
         )
-    yield from (f"⚠ {one}" for one in situation.earlier)
+    yield from (f"⚠ {warning}" for warning in situation.earlier)
 
 
-def _users_line(users: UserSearch) -> str:
+def _consumers_line(users: UserSearch) -> str:
     searched = counted(users.subscriptions, "subscription")
     text = f"Users of its keys: {users.found or 'none'} found in {searched}"
     if not users.whole_tenant:
@@ -142,26 +154,32 @@ def _users_line(users: UserSearch) -> str:
     return text
 
 
-def _way_lines(outcome: Outcome, users: UserSearch, *, is_repeated: bool) -> Iterator[str]:
+def _option_lines(outcome: Outcome, users: UserSearch, *, is_repeated: bool) -> Iterator[str]:
+    """Yield when a recovery option gives the databases their key, and whom it may leave out."""
     missing = outcome.protectors_missing
-    who = (
-        "Databases that still lack their key have it" if is_repeated else "Databases have their key"
-    )
     if missing and missing == users.instances:
         yield "No SQL managed instance gets its key this way"
     else:
-        who = "The databases of the other instances have their key" if missing else who
-        yield f"{who} after {outcome.range_text}, {_HEALS[outcome.heals]}"
+        if missing:
+            claim = "The databases of the other instances have their key"
+        elif is_repeated:
+            claim = "Databases that still lack their key have it"
+        else:
+            claim = "Databases have their key"
+        yield f"{claim} after {outcome.range_text}, {_HEALS[outcome.heals]}"
     if _covers_everyone(outcome, users):
         yield "Covers all known users of this HSM"
     yield from way_doubts(outcome)
 
 
 def _covers_everyone(outcome: Outcome, users: UserSearch) -> bool:
-    """Return whether a way is known to give each known consumer its key."""
+    """Return whether a recovery option is known to give each known consumer its key."""
     coverage, at_risk = outcome.way.coverage, outcome.at_risk
-    is_doubted = at_risk.certain or at_risk.uncertain or at_risk.delayed or coverage.unconfirmed
-    return bool(users.found) and coverage.has_source and not is_doubted and not at_risk.stopped
+    if not users.found:
+        return False
+    if not coverage.has_source or coverage.unconfirmed:
+        return False  # the option isn't known to restore every key that is in use
+    return not (at_risk.certain or at_risk.uncertain or at_risk.delayed or at_risk.stopped)
 
 
 def way_doubts(outcome: Outcome) -> Iterator[str]:
@@ -178,7 +196,7 @@ def way_doubts(outcome: Outcome) -> Iterator[str]:
     if not coverage.has_source:  # no backup was found, or a quicker way made it unnecessary
         del doubts[_UNCONFIRMED]
         yield "No backup has been compared with the keys in use"
-    yield from (f"{what}: {named(names)}" for what, names in doubts.items() if names)
+    yield from (f"{doubt}: {named(names)}" for doubt, names in doubts.items() if names)
     yield from outcome.failovers
 
 

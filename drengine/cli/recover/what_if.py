@@ -28,13 +28,15 @@ def show_forecast(
         readiness: what `ready` says about the HSM; None if no check is known.
     """
     document = {"what_if": table.to_json(), "readiness": readiness and readiness.to_json()}
-    lines = _lines(table, readiness, verbose)
+    lines = _format_forecast(table, readiness, verbose)
     return output.result(output_format, "drengine/what-if/v1", document, *lines)
 
 
-def _lines(found: Forecast, readiness: HsmReadiness | None, verbose: bool) -> Iterator[str]:
-    yield f"If {found.hsm} were lost now (nothing was changed, and no plan was written):"
-    for row in found.losses:
+def _format_forecast(
+    table: Forecast, readiness: HsmReadiness | None, verbose: bool
+) -> Iterator[str]:
+    yield f"If {table.hsm} were lost now (nothing was changed, and no plan was written):"
+    for row in table.losses:
         yield from ("", f"{_choose_mark(row)} {row.loss.capitalize()}")
         for label, text in row.cells().items():
             yield from _format_cell(label, text)
@@ -43,9 +45,9 @@ def _lines(found: Forecast, readiness: HsmReadiness | None, verbose: bool) -> It
                 yield from _format_cell("Warnings", warning)
         elif row.warnings:
             yield from _format_cell("Warnings", f"{len(row.warnings)}; --verbose shows them")
-    yield from _format_unknowns(found, readiness, verbose)
+    yield from _format_unknowns(table, readiness, verbose)
     yield from _format_findings(readiness)
-    yield from ("", found.permissions)
+    yield from ("", table.permissions)
 
 
 def _format_findings(readiness: HsmReadiness | None) -> Iterator[str]:
@@ -73,22 +75,24 @@ def _choose_mark(row: LossForecast) -> str:
 
 
 def _format_unknowns(
-    found: Forecast, readiness: HsmReadiness | None, verbose: bool
+    table: Forecast, readiness: HsmReadiness | None, verbose: bool
 ) -> Iterator[str]:
-    """Yield each failed read with its remedy, and the other gaps of the search for consumers.
+    """Yield each failed read with its remedy, and the other scopes that weren't checked.
 
-    Those that the check has found are left out: they follow with its remedy or its acceptance.
+    Those that the daily check reports are left out: `_format_findings` shows them.
     """
-    checked: set[str] = set()
+    reported_by_check: set[str] = set()
     if readiness:
-        checked |= {finding.message for finding in readiness.todo}
-        checked |= {accepted.finding.message for accepted in readiness.accepted}
-    failed = {read for unread in found.unread for read in unread.reads}
-    gaps = sorted({gap for row in found.losses for gap in row.gaps} - failed - checked)
-    if gaps or failed - checked:
+        reported_by_check |= {finding.message for finding in readiness.todo}
+        reported_by_check |= {accepted.finding.message for accepted in readiness.accepted}
+    failed_reads = {read for unread in table.unread for read in unread.reads}
+    gaps = sorted(
+        {gap for row in table.losses for gap in row.gaps} - failed_reads - reported_by_check
+    )
+    if gaps or failed_reads - reported_by_check:
         yield from ("", "? What is unknown")
-    for unread in found.unread:
-        if reads := [read for read in unread.reads if read not in checked]:
+    for unread in table.unread:
+        if reads := [read for read in unread.reads if read not in reported_by_check]:
             yield from _format_cell("Not read", _shorten(reads, verbose))
             yield from _format_cell("To settle it", unread.remedy)
     yield from _format_cell("Gaps", _shorten([with_remedy(gap) for gap in gaps], verbose))
@@ -102,6 +106,7 @@ def _shorten(texts: Sequence[str], verbose: bool) -> str:
 
 
 def _format_cell(label: str, text: str) -> Iterator[str]:
+    """Yield a text wrapped to the terminal's width, with the label before its first line."""
     width = max(shutil.get_terminal_size((100, 24)).columns - _LABEL_WIDTH, 40)
     wrapper = textwrap.TextWrapper(width, break_long_words=False, break_on_hyphens=False)
     lines = [line for part in text.splitlines() for line in wrapper.wrap(one_line(part))]

@@ -1,1 +1,1 @@
-"""Check and explain runbooks."""
+"""List, create, check and explain runbooks."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 
-class Text(NamedTuple):
+class CodeExplanation(NamedTuple):
     """The explanation of a code."""
 
     title: str
@@ -46,119 +46,126 @@ EXIT_CODES: Final[Mapping[str, str]] = {
     "143": "Interrupted by SIGTERM. The journal shows what was done; 'resume' continues the run.",
 }
 
-_CERTAIN: Final = "The journal shows everything that was done before. "
+_JOURNAL_IS_COMPLETE: Final = "The journal shows everything that was done before. "
 
-CODES: Final[Mapping[str, Text]] = {
-    "DR-U001": Text("The command line is wrong", "See the command's --help. Nothing was done."),
-    "DR-I001": Text("An input is not valid", "The message names it. Nothing was changed."),
-    "DR-I010": Text(
+CODES: Final[Mapping[str, CodeExplanation]] = {
+    "DR-U001": CodeExplanation(
+        "The command line is wrong", "See the command's --help. Nothing was done."
+    ),
+    "DR-I001": CodeExplanation(
+        "An input is not valid", "The message names it. Nothing was changed."
+    ),
+    "DR-I010": CodeExplanation(
         "A runbook is not valid",
         "The message shows file, line and column. 'drengine validate FILE' lists all errors.",
     ),
-    "DR-I011": Text(
+    "DR-I011": CodeExplanation(
         "An expression cannot be evaluated",
         "A ${...} uses an unknown name, or mixes types. The message shows the position in the"
         " expression.",
     ),
-    "DR-I020": Text(
+    "DR-I020": CodeExplanation(
         "A file cannot be used",
         "It cannot be read, is too large, or has the wrong content. Nothing was changed.",
     ),
-    "DR-I030": Text("A limit is exceeded", "The input is larger or deeper than drengine reads."),
-    "DR-S001": Text(
-        "A step failed", _CERTAIN + "Correct the cause; then 'drengine resume' continues the run."
+    "DR-I030": CodeExplanation(
+        "A limit is exceeded", "The input is larger or deeper than drengine reads."
     ),
-    "DR-S002": Text(
+    "DR-S001": CodeExplanation(
+        "A step failed",
+        _JOURNAL_IS_COMPLETE + "Correct the cause; then 'drengine resume' continues the run.",
+    ),
+    "DR-S002": CodeExplanation(
         "An operation takes longer than its limit",
         "The operation is still running in Azure. 'drengine resume' continues to wait for it;"
         " nothing is sent again.",
     ),
-    "DR-S003": Text(
+    "DR-S003": CodeExplanation(
         "The result in Azure is not as expected",
         "Azure accepted the request, but the result differs from what the step should produce."
         " The message shows the differences. 'drengine resume' checks it again.",
     ),
-    "DR-S004": Text(
+    "DR-S004": CodeExplanation(
         "It is not known whether a step is done",
         "Every check failed until the step's time limit. Nothing was sent. 'drengine resume'"
         " checks again.",
     ),
-    "DR-S005": Text(
+    "DR-S005": CodeExplanation(
         "A deleted resource is still there",
         "Azure accepted the request, but the resource was still there half an hour later."
         " 'drengine resume' tries again. If something still uses the resource, remove that first.",
     ),
-    "DR-S006": Text(
+    "DR-S006": CodeExplanation(
         "No child run of a step succeeded",
         "All were cancelled or rolled back, so the step is not done. Do the rest of it manually,"
         " then use 'drengine skip' with a reason or 'drengine mark-done' with evidence; the"
         " report shows both. If at least one child run finishes, the run continues.",
     ),
-    "DR-W001": Text(
+    "DR-W001": CodeExplanation(
         "The run is waiting",
         "'drengine status' shows what the run waits for, and the command that continues it."
         " Nothing is lost by waiting.",
     ),
-    "DR-P001": Text(
+    "DR-P001": CodeExplanation(
         "The plan is stale",
         "The plan file or one of its input files has changed. Restore the file, or make a new"
         " plan. Nothing was sent.",
     ),
-    "DR-L001": Text(
+    "DR-L001": CodeExplanation(
         "Locked or reserved",
         "Another process is driving the run, or an unfinished run has reserved the target. The"
         " message names it, and 'drengine status RUN' shows it. 'drengine cancel' ends a run for"
         " good.",
     ),
-    "DR-G001": Text(
+    "DR-G001": CodeExplanation(
         "Refused by a guard",
         "A rule is not fulfilled. The message shows what was found and what was expected; the"
         " step sent nothing. 'drengine explain RULE' shows the rule's source and advice.",
     ),
-    "DR-G002": Text(
+    "DR-G002": CodeExplanation(
         "A person must check this",
         "The resource that the step would create already exists, but this run did not create it."
         " Nothing was sent.",
     ),
-    "DR-G010": Text(
+    "DR-G010": CodeExplanation(
         "Lab and cloud do not match",
         "A plan, session or answer is for the lab, and the other side is Azure, or the reverse."
         " Nothing was sent. For the lab use 'drengine lab exec -- ...'; for Azure unset"
         " DRENGINE_LAB.",
     ),
-    "DR-G020": Text(
+    "DR-G020": CodeExplanation(
         "A gate was rejected",
         "A person rejected the request; the journal has the reason. 'drengine resume' asks again. A"
         " run that had created its HSM meanwhile deletes it instead, and ends: to recover after"
         " all, make a new plan.",
     ),
-    "DR-V001": Text(
+    "DR-V001": CodeExplanation(
         "Evidence does not verify",
         "The folder is incomplete or was changed. The message lists the problems. Get the folder"
         " from its source again; do not rely on this copy.",
     ),
-    "DR-K001": Text(
+    "DR-K001": CodeExplanation(
         "The kit is refused",
         "It is older, forked or foreign, or nobody has confirmed its words on this machine. Nothing"
         " in it was used or overwritten. Ask an owner for the words that 'drengine people' shows;"
         " 'drengine explain kit' says how to repair a kit.",
     ),
-    "DR-K002": Text(
+    "DR-K002": CodeExplanation(
         "The kit can't be reached",
         "Check its address. A folder must be mounted. For a container you need the role Storage"
         " Blob Data Contributor, and the account's firewall must admit this machine.",
     ),
-    "DR-O001": Text(
+    "DR-O001": CodeExplanation(
         "An outcome is unknown",
         "The answer to a request was lost, and drengine could not find out whether it took"
         " effect. It was not repeated, because that could destroy something. Check it in Azure"
         " (the journal contains the commands), then 'drengine resolve RUN STEP --found' or"
         " '--absent', with a reason.",
     ),
-    "DR-A001": Text(
+    "DR-A001": CodeExplanation(
         "Azure answered with an error", "The message shows the text and code from Azure."
     ),
-    "DR-A010": Text(
+    "DR-A010": CodeExplanation(
         "Not signed in, or a permission is missing",
         "Use 'az login', or grant the permission that the message names. A new role takes some"
         " minutes to reach an HSM or an instance. If the permission exists, a firewall or private"
@@ -166,105 +173,105 @@ CODES: Final[Mapping[str, Text]] = {
         " permissions for a run without changing anything. After you activate a group in"
         " Privileged Identity Management, try again: a new token is fetched after a 403.",
     ),
-    "DR-A020": Text(
+    "DR-A020": CodeExplanation(
         "Azure asked to slow down", "The request had no effect. drengine tries again later."
     ),
-    "DR-A030": Text(
+    "DR-A030": CodeExplanation(
         "An operation failed in Azure",
         "The operation started and then failed. For the code from Azure: 'drengine explain CODE'.",
     ),
-    "DR-C001": Text(
+    "DR-C001": CodeExplanation(
         "The ceremony was refused", "The message says why. No key and no share was disclosed."
     ),
-    "DR-C002": Text(
+    "DR-C002": CodeExplanation(
         "The quorum is not valid",
         "There are too few keys, one custodian is there twice, or the keys are for another"
         " security domain. The message shows the numbers.",
     ),
-    "DR-C003": Text(
+    "DR-C003": CodeExplanation(
         "A custodian's key is not accepted",
         "The message names the key file and the thumbprint of its certificate. Give the right key"
         " of this custodian; the other keys may be correct.",
     ),
-    "DR-C004": Text(
+    "DR-C004": CodeExplanation(
         "The security-domain file is not valid",
         "It is damaged, was changed, or is another kind of file. Use another copy; all copies"
         " have the same SHA-256.",
     ),
-    "DR-J001": Text(
+    "DR-J001": CodeExplanation(
         "The journal's store cannot be used", "The message says why, and which folder."
     ),
-    "DR-J002": Text(
+    "DR-J002": CodeExplanation(
         "The journal is damaged",
         "A record does not follow from the one before it. drengine never repairs this. Use"
         " another copy of the home or export; 'drengine journal verify' names the record.",
     ),
-    "DR-J003": Text(
+    "DR-J003": CodeExplanation(
         "The store failed",
         "The disk reported an error, so it is not known whether the last record was saved. The"
         " process ended on purpose. Repair the disk; then 'drengine resume' reads what was saved.",
     ),
-    "DR-J004": Text(
+    "DR-J004": CodeExplanation(
         "Another process took the run over",
         "This process can no longer write to the journal and has ended. It wrote nothing after"
         " that.",
     ),
-    "DR-J005": Text(
+    "DR-J005": CodeExplanation(
         "Another host has the run",
         "The run was handed over ('drengine journal export --hand-over'), or another host took it"
         " over, as the target HSM's tag 'drengine-holder' shows. This host sends nothing more for"
         " it. Continue on the host that the message names. If the run was never imported there,"
         " 'drengine take-over RUN --reason' takes it back.",
     ),
-    "DR-J006": Text(
+    "DR-J006": CodeExplanation(
         "A record is too long",
         "It is longer than 1 MiB or has no canonical form. Nothing was written, and the journal"
         " is complete.",
     ),
-    "DR-J007": Text(
+    "DR-J007": CodeExplanation(
         "The journal could not be copied off this host",
         "The folder of --copy-to was missing, full or did not answer for minutes. The run stopped"
         " before its next change; operations in Azure continue. 'drengine resume' uses the same"
         " folder again, with --copy-to FOLDER another one, and with --no-copy none.",
     ),
-    "DR-X001": Text(
+    "DR-X001": CodeExplanation(
         "A bug in drengine",
         "The message names the file with the traceback, in which secrets are removed. All earlier"
         " records stay valid.",
     ),
 }
 
-_RBAC: Final = Text(
+_RBAC: Final = CodeExplanation(
     "An instance's identity has no permission to use the key",
     "A new role takes up to ten minutes to become active, so drengine tries again before the step"
     " fails. After that: the identity needs 'Managed HSM Crypto Service Encryption User' on the"
     " key.",
 )
-_NETWORK: Final = Text(
+_NETWORK: Final = CodeExplanation(
     "An instance cannot reach the HSM",
     "Check name resolution, routes, the HSM's firewall and private endpoints. The instance"
     " connects to the HSM, not this machine: test from its subnet.",
 )
-_KEY: Final = Text(
+_KEY: Final = CodeExplanation(
     "The key cannot be used as a protector",
     "It is disabled, expired, of a size that SQL does not support (it supports RSA 2048 and"
     " 3072), an old version, or its HSM lacks purge protection. That stays on for ever:"
     " az keyvault update-hsm --hsm-name HSM --enable-purge-protection true",
 )
-_MISSING: Final = Text(
+_MISSING: Final = CodeExplanation(
     "The key or its version does not exist",
     "It was not restored, or the version is wrong. Compare it with the inventory.",
 )
-_GEO: Final = Text(
+_GEO: Final = CodeExplanation(
     "The partner of a failover group lacks the key",
     "Both members need the same key before either of them switches: the secondary first.",
 )
-_BUSY: Final = Text(
+_BUSY: Final = CodeExplanation(
     "Another operation is changing the same resource",
     "drengine waits and reads the state again; you need not do anything.",
 )
 
-SERVICE_CODES: Final[Mapping[str, Text]] = {
+SERVICE_CODES: Final[Mapping[str, CodeExplanation]] = {
     **dict.fromkeys(
         (
             "AzureKeyVaultNoServerIdentity",
@@ -332,42 +339,42 @@ SERVICE_CODES: Final[Mapping[str, Text]] = {
         ),
         _BUSY,
     ),
-    "AzureKeyVaultKeyThumbprintIsDifferent": Text(
+    "AzureKeyVaultKeyThumbprintIsDifferent": CodeExplanation(
         "The key on the new HSM is not the one that SQL expects",
         "It may be a newer version of the right key, or another key. Compare its versions with"
         " the inventory: where the old version is there, link it and try again; where it is not,"
         " check which backup was restored.",
     ),
-    "CannotDropDatabaseAKVError": Text(
+    "CannotDropDatabaseAKVError": CodeExplanation(
         "A database cannot be deleted while its key does not work",
         "Link the key on the new HSM to the instance and revalidate it, then resume the run.",
     ),
-    "CMKOperationNotAllowed": Text(
+    "CMKOperationNotAllowed": CodeExplanation(
         "The instance has no access to its key at the moment",
         "Revalidate the key first, then set the protector; the runbook does both. If the cloud's"
         " SQL API has no such request, choose 'Revalidate key' in the Azure portal, then resume.",
     ),
-    "PlannedFailoverTimedOut": Text(
+    "PlannedFailoverTimedOut": CodeExplanation(
         "A planned failover needs both sides, and one did not answer in time",
         "The group is as before. Where the old primary is lost, fail over without it: plan"
         " mhsm-region-failover again with forced=true. What it had not sent is lost then.",
     ),
-    "InstanceFailoverGroupBusy": Text(
+    "InstanceFailoverGroupBusy": CodeExplanation(
         "The failover group is busy with another change", "The run waits for that by itself."
     ),
-    "ManagedInstanceContainsInaccessibleDatabases": Text(
+    "ManagedInstanceContainsInaccessibleDatabases": CodeExplanation(
         "A failover group with inaccessible databases can't fail over or be deleted",
         "For a failover, repair access to the key first, on the member that is primary now. If a"
         " failback or the group's deletion is refused, open a support request. Drop no database"
         " while the group exists, although Azure suggests it.",
     ),
-    "CloudLifterFogInaccessibleDbRoleMismatch": Text(
+    "CloudLifterFogInaccessibleDbRoleMismatch": CodeExplanation(
         "The roles changed while a database was inaccessible",
         "Fail back to the old roles, then revalidate the key: az sql instance-failover-group"
         " set-primary --allow-data-loss, with the resource group and region of the old primary."
         " 'drengine status' prints the complete command.",
     ),
-    "RoleAssignmentExists": Text(
+    "RoleAssignmentExists": CodeExplanation(
         "The role assignment already exists", "This is not an error: the step is done."
     ),
 }

@@ -16,7 +16,7 @@ from drengine.installation import manual_pages
 from drengine.model.catalogue import ActionSpec, Irreversible, Repeat
 from drengine.text import spell_ms
 
-_ACTIONS: Final = "drengine/action-catalogue/v1"
+_ACTIONS_SCHEMA: Final = "drengine/action-catalogue/v1"
 _REPEATS: Final = {
     Repeat.READ: "reads only",
     Repeat.BY_NAME: "same name, same result",
@@ -38,21 +38,22 @@ _SCOPES: Final = {
 
 
 def _action_json(spec: ActionSpec) -> dict[str, Any]:
+    parameters = [
+        {
+            "name": parameter.name,
+            "description": parameter.description,
+            "required": parameter.required,
+            "type": parameter.type,
+        }
+        for parameter in spec.parameters
+    ]
     return {
         "name": spec.name,
         "title": spec.title,
         "rest": spec.rest,
         "repeat": str(spec.repeat),
         "changes": spec.changes,
-        "parameters": [
-            {
-                "name": each.name,
-                "description": each.description,
-                "required": each.required,
-                "type": each.type,
-            }
-            for each in spec.parameters
-        ],
+        "parameters": parameters,
         "outputs": list(spec.outputs),
         "expected_ms": spec.expected_ms,
         "expected_source": spec.expected_source,
@@ -66,7 +67,7 @@ def _action_json(spec: ActionSpec) -> dict[str, Any]:
     }
 
 
-def _action_text(spec: ActionSpec) -> Iterator[str]:
+def _format_action(spec: ActionSpec) -> Iterator[str]:
     yield output.styled(spec.name, bold=True) + f"  {spec.title}"
     yield f"  REST      {spec.rest or 'none'}"
     yield f"  Repeat    {_REPEATS[spec.repeat]}"
@@ -74,15 +75,15 @@ def _action_text(spec: ActionSpec) -> Iterator[str]:
     if spec.quiet_ms:
         yield f'  Quiet     "absent" is not believed before {spell_ms(spec.quiet_ms)}'
     if spec.irreversible:
-        yield f"  Undo      {_undo_text(spec.irreversible)}"
+        yield f"  Undo      {_format_irreversible(spec.irreversible)}"
     if spec.creates:
         yield f"  Creates   the HSM that {' and '.join(spec.creates)} names"
     if spec.recovers:
         yield "  Recovers  a run with this action is a recovery, and must prove its result"
-    for each in spec.parameters:
-        notes = ", ".join(filter(None, (each.type, "" if each.required else "optional")))
-        need = f" ({notes})" if notes else ""
-        yield f"  with      {each.name}: {each.description}{need}"
+    for parameter in spec.parameters:
+        notes = ", ".join(filter(None, (parameter.type, "" if parameter.required else "optional")))
+        remark = f" ({notes})" if notes else ""
+        yield f"  with      {parameter.name}: {parameter.description}{remark}"
     yield f"  outputs   {', '.join(spec.outputs) or 'none'}"
     if needs := (*spec.needs.always, *spec.needs.at_times):
         yield f"  inputs    {', '.join(needs)}"
@@ -94,7 +95,7 @@ def _action_text(spec: ActionSpec) -> Iterator[str]:
             yield from (f"    {name}" for name in names)
 
 
-def _undo_text(rule: Irreversible) -> str:
+def _format_irreversible(rule: Irreversible) -> str:
     when = f" if {rule.when} is true" if rule.when else ""
     unless = ", unless the run created the HSM and can still purge it"
     return f"can't be undone{when}{unless if rule.unless_disposable else ''}: {rule.reason}"
@@ -138,17 +139,17 @@ def explain_command(*, code: str, output_format: str) -> int:
     custodians, 'lab' for practice, or the name of a shipped runbook.
     """
     if code == "exit-codes":
-        return _exit_codes(output_format)
+        return _print_exit_codes(output_format)
     if code == "actions":
-        return _action_list(output_format)
+        return _print_actions(output_format)
     if code == "states":
-        return _states(output_format)
+        return _print_states(output_format)
     if page := manual_pages().get(code.lower()):
-        return _page(page.stem, page.read_text("utf-8"), output_format)
-    found = _explanation(code)
-    if found is None:
-        return _action(code, output_format)
-    title, body = found
+        return _print_page(page.stem, page.read_text("utf-8"), output_format)
+    explanation = _find_explanation(code)
+    if explanation is None:
+        return _print_action(code, output_format)
+    title, body = explanation
     if output_format == "json":
         return output.emit("drengine/explanation/v1", {"code": code, "title": title, "text": body})
     output.say(output.styled(code, bold=True) + f"  {title}")
@@ -157,29 +158,30 @@ def explain_command(*, code: str, output_format: str) -> int:
     return 0
 
 
-def _page(name: str, text: str, output_format: str) -> int:
+def _print_page(name: str, text: str, output_format: str) -> int:
     if output_format == "json":
         title, _, body = text.partition("\n")
-        found = {"code": name, "title": title.lstrip("# "), "text": body.strip()}
-        return output.emit("drengine/explanation/v1", found)
+        document = {"code": name, "title": title.lstrip("# "), "text": body.strip()}
+        return output.emit("drengine/explanation/v1", document)
     for line in text.splitlines():
         output.say(line)
     return 0
 
 
-def _action_list(output_format: str) -> int:
+def _print_actions(output_format: str) -> int:
     from drengine.actions.registry import CATALOGUE  # noqa: PLC0415 - only where it is asked for
 
     specs = list(CATALOGUE.actions.values())
     if output_format == "json":
-        return output.emit(_ACTIONS, {"actions": [_action_json(spec) for spec in specs]})
+        return output.emit(_ACTIONS_SCHEMA, {"actions": [_action_json(spec) for spec in specs]})
     for spec in specs:
         output.say(f"{spec.name:30} {spec.title}  ({_REPEATS[spec.repeat]})")
     output.say("To explain one: drengine explain NAME")
     return 0
 
 
-def _action(name: str, output_format: str) -> int:
+def _print_action(name: str, output_format: str) -> int:
+    """Print the description of an action; raise `InputError` if it is unknown or unusable."""
     from drengine.actions.registry import CATALOGUE  # noqa: PLC0415 - only where it is asked for
 
     spec = CATALOGUE.actions.get(name)
@@ -194,13 +196,13 @@ def _action(name: str, output_format: str) -> int:
             " an action ('drengine explain actions') or a page such as 'guide'",
         )
     if output_format == "json":
-        return output.emit(_ACTIONS, {"actions": [_action_json(spec)]})
-    for line in _action_text(spec):
+        return output.emit(_ACTIONS_SCHEMA, {"actions": [_action_json(spec)]})
+    for line in _format_action(spec):
         output.say(line)
     return 0
 
 
-def _states(output_format: str) -> int:
+def _print_states(output_format: str) -> int:
     from drengine.engine.core import describe_lifecycles  # noqa: PLC0415 - only where it is asked for
 
     if output_format == "json":
@@ -210,26 +212,27 @@ def _states(output_format: str) -> int:
     return 0
 
 
-def _exit_codes(output_format: str) -> int:
+def _print_exit_codes(output_format: str) -> int:
     if output_format == "json":
         return output.emit("drengine/exit-codes/v1", {"codes": dict(EXIT_CODES)})
     for number, meaning in EXIT_CODES.items():
-        first = f"{number:>4}  "
-        output.say(textwrap.fill(meaning, 98, initial_indent=first, subsequent_indent=" " * 6))
+        indent = f"{number:>4}  "
+        output.say(textwrap.fill(meaning, 98, initial_indent=indent, subsequent_indent=" " * 6))
     return 0
 
 
-def _explanation(code: str) -> tuple[str, str] | None:
-    if known := CODES.get(code.upper()):
-        return known
-    if known := SERVICE_CODES.get(code):
-        return known
+def _find_explanation(code: str) -> tuple[str, str] | None:
+    """Return the title and text for an error code, exit code or rule; None for anything else."""
+    if explanation := CODES.get(code.upper()):
+        return explanation
+    if explanation := SERVICE_CODES.get(code):
+        return explanation
     if meaning := EXIT_CODES.get(code):
         return "exit code", meaning
-    return _of_rule(code)
+    return _find_rule(code)
 
 
-def _of_rule(code: str) -> tuple[str, str] | None:
+def _find_rule(code: str) -> tuple[str, str] | None:
     from drengine.actions.registry import REGISTRY  # noqa: PLC0415 - only where it is asked for
 
     if rule := REGISTRY.rules.get(code):

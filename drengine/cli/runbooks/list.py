@@ -42,44 +42,51 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
       drengine runbooks our-recovery.yaml -o markdown > review.md
     """
     if runbook is not None:
-        return _show(runbook.strip(), output_format)
+        return _print_runbook(runbook.strip(), output_format)
     if output_format not in ("text", "json"):
         raise click.UsageError(f"-o {output_format} shows one runbook: give its name or file.")
     from drengine.app.runbooks.listing import runbooks_in  # noqa: PLC0415 - loads the document model
 
-    found = runbooks_in(Path.cwd())
+    runbooks = runbooks_in(Path.cwd())
     if output_format == "json":
-        return output.emit("drengine/runbooks/v1", {"runbooks": [asdict(each) for each in found]})
-    width = max(len(each.runbook) for each in found)
+        return output.emit(
+            "drengine/runbooks/v1",
+            {"runbooks": [asdict(listed_runbook) for listed_runbook in runbooks]},
+        )
+    width = max(len(listed_runbook.runbook) for listed_runbook in runbooks)
     for shipped in (True, False):
-        rows = [each for each in found if each.shipped is shipped]
+        rows = [listed_runbook for listed_runbook in runbooks if listed_runbook.shipped is shipped]
         if rows and not shipped:
             output.say()
             output.say(output.styled("In this folder", bold=True))
-        for each in rows:
-            wrong = f": {each.error}" if each.error else ""
-            output.say(f"{each.runbook:{width}}  {one_line(each.situation + wrong)}")
+        for listed_runbook in rows:
+            error = f": {listed_runbook.error}" if listed_runbook.error else ""
+            output.say(
+                f"{listed_runbook.runbook:{width}}  {one_line(listed_runbook.situation + error)}"
+            )
     output.talk("\nNext: " + command("drengine runbooks NAME   # its steps, approvals and checks"))
     return 0
 
 
-def _show(named: str, output_format: str) -> int:
+def _print_runbook(runbook: str, output_format: str) -> int:
     from drengine.app.runbooks import show  # noqa: PLC0415 - loads the actions
 
-    found = show.description_of(named)
+    description = show.description_of(runbook)
     if output_format == "json":
-        return output.emit("drengine/runbook-description/v1", asdict(found))
+        return output.emit("drengine/runbook-description/v1", asdict(description))
     if output_format != "text":
         render = show.markdown if output_format == "markdown" else show.mermaid
-        output.say("\n".join(render(found)))
+        output.say("\n".join(render(description)))
         return 0
     width = min(shutil.get_terminal_size((100, 24)).columns, 100)
     wrapper = textwrap.TextWrapper(width, break_long_words=False, break_on_hyphens=False)
-    for index, (depth, text) in enumerate(show.outline(found)):
+    for index, (depth, text) in enumerate(show.outline(description)):
         wrapper.initial_indent = ("", "  ", "      ", "        - ")[depth]
         wrapper.subsequent_indent = ("", "    ", "        ", "          ")[depth]
         if index and not depth:
             output.say()
         output.say(output.styled(wrapper.fill(text), bold=not depth))
-    output.talk("\nNext: " + command("drengine runbooks {} -o markdown   # a page to share", named))
+    output.talk(
+        "\nNext: " + command("drengine runbooks {} -o markdown   # a page to share", runbook)
+    )
     return 0

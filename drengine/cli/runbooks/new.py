@@ -49,26 +49,30 @@ def new_command(
         )
     path = Path(f"{name}.yaml")
     require_new(path, "the runbook", option="name")
-    text = _extension(name, extends) if extends else _text(name, source)
+    text = _extension_text(name, extends) if extends else _template_or_copy(name, source)
     write_new(path, text.encode(), "the runbook", mode=0o644)
-    following = command("drengine validate {}", path)
+    next_command = command("drengine validate {}", path)
     if output_format == "json":
-        return output.emit("drengine/new-runbook/v1", {"file": str(path), "next": following})
+        return output.emit("drengine/new-runbook/v1", {"file": str(path), "next": next_command})
     output.say(f"✓ {path}")
-    output.say(f"Next: {following}   # after you changed it")
+    output.say(f"Next: {next_command}   # after you changed it")
     return 0
 
 
-def _extension(name: str, extends: str) -> str:
+def _extension_text(name: str, extends: str) -> str:
+    """Return the text of a new runbook that adds steps to the shipped runbook `extends`."""
     from drengine.app.library import Library, catalogue  # noqa: PLC0415 - loads the document model
 
-    last = [step for step in Library(catalogue()).shipped(extends).steps if not step.clean_up][-1]
+    last_step = [step for step in Library(catalogue()).shipped(extends).steps if not step.clean_up][
+        -1
+    ]
     text = (template_folder() / "extension.yaml").read_text("utf-8")
-    place = last.phase or last.id
+    place = last_step.phase or last_step.id
     return text.replace("NAME", name).replace("BASE", extends).replace("PLACE", place)
 
 
-def _text(name: str, source: str | None) -> str:
+def _template_or_copy(name: str, source: str | None) -> str:
+    """Return the text of a new runbook: a copy of the shipped `source`, or else the template."""
     if source is None:
         text = (template_folder() / "runbook.yaml").read_text("utf-8")
         return text.replace("NAME.yaml", f"{name}.yaml").replace("name: NAME", f"name: {name}")
@@ -76,9 +80,9 @@ def _text(name: str, source: str | None) -> str:
 
     text = find_shipped(source).text.decode()
     digest = sha256_hex(text.encode())[:16]
-    head = (
+    header = (
         f"# A copy of {source} of drengine {__version__} (digest {digest}).\n"
         "# Later versions do not change it. Keep the line above: `drengine lint` reads it.\n"
         "# drengine explain runbooks   the manual of this format\n"
     )
-    return head + re.sub(r"^name: .*$", f"name: {name}", text, count=1, flags=re.MULTILINE)
+    return header + re.sub(r"^name: .*$", f"name: {name}", text, count=1, flags=re.MULTILINE)

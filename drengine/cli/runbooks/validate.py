@@ -11,10 +11,10 @@ from drengine.app.home import Home
 from drengine.cli import output
 from drengine.errors import RunbookError
 
-_files = click.argument("files", nargs=-1, required=True, metavar="RUNBOOK...")
+_runbooks_argument = click.argument("files", nargs=-1, required=True, metavar="RUNBOOK...")
 
 
-def _found(error: RunbookError) -> dict[str, Any]:
+def _error_json(error: RunbookError) -> dict[str, Any]:
     return {
         "file": error.file,
         "line": error.line,
@@ -25,7 +25,7 @@ def _found(error: RunbookError) -> dict[str, Any]:
 
 
 @click.command("validate")
-@_files
+@_runbooks_argument
 @click.option(
     "--approvers",
     type=click.Path(path_type=Path, file_okay=False),
@@ -46,17 +46,17 @@ def validate_command(
 
     home = Home.from_environment()
     problems: list[RunbookError] = []
-    good: list[str] = []
-    for named in files:
-        file, wrong = validate(home, named, approvers, drill=drill)
-        problems += wrong
-        if not wrong:
-            good.append(file)
+    valid_files: list[str] = []
+    for runbook in files:
+        file, errors = validate(home, runbook, approvers, drill=drill)
+        problems += errors
+        if not errors:
+            valid_files.append(file)
     if output_format == "json":
-        result = {"good": good, "problems": [_found(error) for error in problems]}
-        output.emit("drengine/validation/v1", result)
+        document = {"good": valid_files, "problems": [_error_json(error) for error in problems]}
+        output.emit("drengine/validation/v1", document)
         return RunbookError.exit_code if problems else 0
-    for file in good:
+    for file in valid_files:
         output.say(f"✓ {file}")
     for error in problems:
         output.say(f"✗ {error.message}" + (f" ({error.hint})" if error.hint else ""))
@@ -64,7 +64,7 @@ def validate_command(
 
 
 @click.command("lint")
-@_files
+@_runbooks_argument
 @click.option("--strict", is_flag=True, help="Exit with 3 if there is advice.")
 @output.output_option
 def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) -> int:
@@ -73,16 +73,18 @@ def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) ->
     from drengine.runbook.lint import lint  # noqa: PLC0415 - as above
 
     library = Library(catalogue())
-    found = {}
-    for named in files:
-        document = find_document(named)
+    advice_by_file = {}
+    for name in files:
+        document = find_document(name)
         runbook = library.load(document)
         original = library.shipped(runbook.origin) if runbook.origin in shipped() else None
-        found[document.file] = [str(each) for each in lint(runbook, catalogue(), original)]
+        advice_by_file[document.file] = [
+            str(suggestion) for suggestion in lint(runbook, catalogue(), original)
+        ]
     if output_format == "json":
-        output.emit("drengine/lint/v1", {"advice": found})
+        output.emit("drengine/lint/v1", {"advice": advice_by_file})
     else:
-        for file, advice in found.items():
+        for file, advice in advice_by_file.items():
             for line in advice or [f"✓ {file}: no advice"]:
                 output.say(line)
-    return RunbookError.exit_code if strict and any(found.values()) else 0
+    return RunbookError.exit_code if strict and any(advice_by_file.values()) else 0

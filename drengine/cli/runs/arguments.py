@@ -25,12 +25,12 @@ def run_to_act_on(store: JournalStore, text: str) -> RunId:
 
 
 def find_step(store: JournalStore, run: str, step: str) -> tuple[RunId, str]:
-    """Return the run and the step that are meant; a step of a child run as `STEP/…/STEP`, too.
+    """Return the run and the step that the arguments name.
 
-    The screens name it so below its root run.
+    A step of a child run can be given as `STEP/…/STEP` below its root run, as `status` shows it.
 
     Raises:
-        InputError: there is no such run, or several; or the step is a child run's.
+        InputError: no run matches, or several do; or the step belongs to a child run.
     """
     from drengine.app.decisions.steps import locate_step  # noqa: PLC0415 - few commands name a step
 
@@ -46,7 +46,7 @@ def typed_command() -> str:
 def complete_run(
     ctx: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Offer the runs of this home."""
+    """Return the runs of the state directory that begin with `incomplete`, for the shell."""
     del ctx, param
     home = Home.from_environment()
     if not home.has_runs():

@@ -1,4 +1,4 @@
-"""Define the `card` command."""
+"""Write a printable emergency card: `drengine card`."""
 
 from __future__ import annotations
 
@@ -69,36 +69,45 @@ def card_command(
       drengine card @latest --out card.pdf
       drengine card plan.json --approvers trust/ --register custodians/ --out card.html
     """
-    home, run, plan = Home.from_environment(), None, None
+    home = Home.from_environment()
+    run_card = None
+    recovery_plan = None
     if not run_or_plan:
         if approvers or register:
             raise UsageError("--approvers and --register need a plan file or a run")
-        plan = _read_plan(home, require_kit(home, kit, Terminal(home)), auth)
+        recovery_plan = _read_recovery_plan(home, require_kit(home, kit, Terminal(home)), auth)
     elif Path(run_or_plan).is_file():
-        run = card_of_plan(home, Path(run_or_plan), approvers, register)
+        run_card = card_of_plan(home, Path(run_or_plan), approvers, register)
     elif approvers is not None:
         raise UsageError(
             "--approvers is for a plan; a run has had its approvers since it began",
             hint=command("drengine card {} --out {}", run_or_plan, out),
         )
     else:
-        run = card_of_run(home, run_or_plan, register)
-    if run and run.kit.address:
-        named = kit.at(kit.address or run.kit.address, FoundBy.FLAG if kit.address else FoundBy.RUN)
+        run_card = card_of_run(home, run_or_plan, register)
+    if run_card and run_card.kit.address:
+        if kit.address:
+            run_kit = kit.at(kit.address, FoundBy.FLAG)
+        else:
+            run_kit = kit.at(run_card.kit.address, FoundBy.RUN)
         try:
-            plan = _read_plan(home, named, auth, run.kit.id)
+            recovery_plan = _read_recovery_plan(home, run_kit, auth, run_card.kit.id)
         except DrError as error:  # the page of the run is needed most when something is down
             output.talk(f"⚠ The kit's emergency card is left out: {error.message}")
-    write_card(run, plan, out, home.clock().now_ms())
+    write_card(run_card, recovery_plan, out, home.clock().now_ms())
     if out.suffix.lower() not in (".html", ".htm", ".pdf"):
         output.talk(f"⚠ {out} contains HTML. To open it in a browser, name it FILE.html.")
-    facts = {"card": str(out), "run": run.run if run else ""}
+    facts = {"card": str(out), "run": run_card.run if run_card else ""}
     return output.result(output_format, "drengine/card/v1", facts, f"✓ {out}")
 
 
-def _read_plan(home: Home, named: KitOptions, auth: AuthKind, kit_id: str = "") -> RecoveryPlan:
-    with read_kit(home, named, Terminal(home), sign_in=SignIn(auth)) as reading:
-        if (kit := reading.kit) is None:
+def _read_recovery_plan(
+    home: Home, options: KitOptions, auth: AuthKind, kit_id: str = ""
+) -> RecoveryPlan:
+    """Read the recovery plan from a kit. With `kit_id`, any other kit is refused."""
+    with read_kit(home, options, Terminal(home), sign_in=SignIn(auth)) as reading:
+        kit = reading.kit
+        if kit is None:
             raise reading.error or UsageError("there is no kit")
         if kit_id not in ("", kit.id):
             hint = "Give the run's own kit with --kit ADDRESS."

@@ -32,7 +32,8 @@ from drengine.model.plan import Plan
 
 def start_plan(path: Path, start: Start, **options: Any) -> int:
     """Start or continue the run of a plan file; return the exit code."""
-    home, words = home_for_driving(), typed_words() or ["run", str(path)]
+    home = home_for_driving()
+    words = typed_words() or ["run", str(path)]
     try:
         plan = read_plan_file(path)
     except DrError:
@@ -54,17 +55,23 @@ def resume_run(argument: str, **options: Any) -> int:
 
 
 def home_for_driving() -> Home:
-    """Return this process's home, in which the commands of runbooks also work in a lab."""
+    """Return the state directory, set up so that the commands of runbooks also work in a lab."""
     return replace(Home.from_environment(), lab_variables=lab_variables)
 
 
 def lab_variables(lab: Path, own: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the lab's variables, and those of a command's `own` that can't lead out of it."""
+    """Return the environment for a runbook's command in a lab.
+
+    The lab's variables override the command's `own`, except for PATH. Variables that could lead
+    out of the lab are removed.
+    """
     from drengine.lab.commands import env, to_unset  # noqa: PLC0415 - only in a lab
 
-    found = {**env(lab), **({"PATH": own["PATH"]} if "PATH" in own else {})}
-    unsafe = to_unset(own, found)
-    return {name: text for name, text in {**own, **found}.items() if name not in unsafe}
+    overrides = dict(env(lab))
+    if "PATH" in own:
+        overrides["PATH"] = own["PATH"]
+    unsafe = to_unset(own, overrides)
+    return {name: text for name, text in {**own, **overrides}.items() if name not in unsafe}
 
 
 def _drive(
@@ -80,6 +87,7 @@ def _drive(
     output_format: str,
     **outputs: Any,
 ) -> int:
+    """Drive a run until it stops, print how it ended, and return the exit code."""
     stop = StopOnSignals()
     result = drive(
         home,

@@ -60,14 +60,16 @@ def export_command(*, run: str, out: Path, hand_over: bool, to: str, output_form
 
     home = Home.from_environment()
     with home.open(only_reads=not hand_over) as store:
-        found = run_to_act_on(store, run) if hand_over else find_run(store, run)
-        head = export_journals(home, store, found, out, to if hand_over else None, Terminal(home))
+        run_id = run_to_act_on(store, run) if hand_over else find_run(store, run)
+        head = export_journals(home, store, run_id, out, to if hand_over else None, Terminal(home))
     if output_format == "json":
-        facts = {"run": found, "out": str(out), "head": {"seq": head.seq, "sha256": head.sha256}}
+        facts = {"run": run_id, "out": str(out), "head": {"seq": head.seq, "sha256": head.sha256}}
         return output.emit("drengine/exported/v1", facts)
-    output.say(f"✓ {found} to {out}; it ends with record {head.seq}, {head.sha256}")
-    take = "" if hand_over else " --take-over REASON"
-    output.say(command("Next, on the other host: drengine journal import {}", out) + take)
+    output.say(f"✓ {run_id} to {out}; it ends with record {head.seq}, {head.sha256}")
+    take_over_option = "" if hand_over else " --take-over REASON"
+    output.say(
+        command("Next, on the other host: drengine journal import {}", out) + take_over_option
+    )
     if hand_over:
         output.say("This host can no longer continue the run.")
     return 0
@@ -107,17 +109,19 @@ def copy_command(
     home = Home.from_environment()
     access = kit_access(home, kit, passphrase, output_format)
     with home.open() as store:
-        found = root_of(find_run(store, run))
+        run_id = root_of(find_run(store, run))
         review = partial(confirm_review, confirmed=confirm, output_format=output_format)
-        address = copy_to_kit(home, store, found, access, Terminal(home), review)
-        has_ended = fold(store.read(found)).status.is_over
-        is_only_closed = has_ended and unsigned_starter(store, found)
+        address = copy_to_kit(home, store, run_id, access, Terminal(home), review)
+        has_ended = fold(store.read(run_id)).status.is_over
+        is_only_closed = has_ended and unsigned_starter(store, run_id)
     if output_format == "json":
-        return output.emit("drengine/journal-copied/v1", {"run": found, "kit": address})
+        return output.emit("drengine/journal-copied/v1", {"run": run_id, "kit": address})
     if is_only_closed:
-        output.say(f"✓ The kit shows that {found} has ended. Only an operator can copy its journal")
+        output.say(
+            f"✓ The kit shows that {run_id} has ended. Only an operator can copy its journal"
+        )
     else:
-        output.say(f"✓ The kit has a current copy of {found}")
+        output.say(f"✓ The kit has a current copy of {run_id}")
     return 0
 
 
@@ -161,24 +165,24 @@ def import_command(
 
     home = Home.from_environment()
     if file is not None and (file.exists() or not candidate_kits(home, kit)):
-        found, follow = import_journals(home, file, take_over)
+        run_id, next_command = import_journals(home, file, take_over)
     else:
         from drengine.cli.runs.kit_journals import take_from_kit  # noqa: PLC0415 - only with a kit
 
         access = kit_access(home, kit, passphrase, output_format)
         run = file.name.strip() if file else ""
-        taken = take_from_kit(
+        imported = take_from_kit(
             run, access, SignIn(auth), reason=take_over, typed=confirm, output_format=output_format
         )
-        if taken is None:
+        if imported is None:
             return 0
-        found, follow = taken
+        run_id, next_command = imported
     if output_format == "json":
-        return output.emit("drengine/imported/v1", {"run": found, "next": follow})
-    output.say(f"✓ {found} was imported, and the take-over is recorded")
+        return output.emit("drengine/imported/v1", {"run": run_id, "next": next_command})
+    output.say(f"✓ {run_id} was imported, and the take-over is recorded")
     if take_over:
         output.say("It was taken over: check that the process on the other host has ended.")
-    output.say(f"Next: {follow}")
+    output.say(f"Next: {next_command}")
     return 0
 
 
@@ -192,7 +196,8 @@ def verify_command(*, run_or_folder: str, output_format: str) -> int:
     """
     folder = Path(run_or_folder)
     if folder.is_dir():
-        code = _report(problems := verify_folder(folder), str(folder), output_format)
+        problems = verify_folder(folder)
+        code = _print_problems(problems, str(folder), output_format)
         if problems and output_format == "text" and not (folder / "manifest.json").exists():
             output.talk(
                 "If only the last line is incomplete, the host failed while writing this copy"
@@ -200,19 +205,20 @@ def verify_command(*, run_or_folder: str, output_format: str) -> int:
             )
         return code
     with Home.from_environment().open(only_reads=True) as store:
-        found = find_run(store, run_or_folder)
-        return _report(verify_run(store, found), found, output_format)
+        run_id = find_run(store, run_or_folder)
+        return _print_problems(verify_run(store, run_id), run_id, output_format)
 
 
-def _report(problems: list[Problem], what: str, output_format: str) -> int:
+def _print_problems(problems: list[Problem], subject: str, output_format: str) -> int:
+    """Print the result of verifying the journals of a run or folder, and return the exit code."""
     if output_format == "json":
-        facts = {"of": what, "problems": [str(problem) for problem in problems]}
+        facts = {"of": subject, "problems": [str(problem) for problem in problems]}
         output.emit("drengine/journal-verified/v1", facts)
         return VerificationError.exit_code if problems else 0
     for problem in problems:
         output.say(f"✗ {problem}")
     if problems:
         return VerificationError.exit_code
-    output.say(f"✓ {what}: every record follows from the one before it")
+    output.say(f"✓ {subject}: every record follows from the one before it")
     output.say("  To detect missing last records, compare the head with a report or an approval.")
     return 0

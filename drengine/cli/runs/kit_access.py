@@ -1,4 +1,4 @@
-"""Give a run the kit's options and the operator's key. A run without a kit loads nothing more."""
+"""Give a run access to the kit and to the operator's key, which are loaded only when needed."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ def kit_access(
     """Return how a run reaches the kit. It asks for a passphrase only if a person is there."""
     signers: dict[str, Signer] = {}  # by key id; `recover` drives several runs, and asks once
 
-    def open_own_key(me: Identity) -> Signer:
+    def open_own_key(identity: Identity) -> Signer:
         from drengine.cli.kit.person import Person  # noqa: PLC0415 - loads the key formats
 
-        if not (passphrase or me.kind == "ssh" or can_ask(output_format)):
+        if not (passphrase or identity.kind == "ssh" or can_ask(output_format)):
             hint = "Add --passphrase env:NAME, file:PATH or fd:N."
             raise UsageError("your key needs a passphrase", hint=hint)
-        if me.key.keyid not in signers:
-            signers[me.key.keyid] = Person(home, passphrase).signer(me)
-        return signers[me.key.keyid]
+        if identity.key.keyid not in signers:
+            signers[identity.key.keyid] = Person(home, passphrase).signer(identity)
+        return signers[identity.key.keyid]
 
-    def create_key(before: Identity | None, name: str, why: str) -> Identity | None:
+    def create_key(previous: Identity | None, name: str, why: str) -> Identity | None:
         from drengine.cli.kit.new_key import offer_new_key  # noqa: PLC0415 - as above
         from drengine.cli.kit.person import Person  # noqa: PLC0415 - as above
 
         person = Person(home, passphrase)
-        me = offer_new_key(person, before, name, why, asks=can_ask(output_format))
-        if me:
-            signers[me.key.keyid] = person.signer(me)
-        return me
+        identity = offer_new_key(person, previous, name, why, asks=can_ask(output_format))
+        if identity:
+            signers[identity.key.keyid] = person.signer(identity)
+        return identity
 
     return KitAccess(kit, open_own_key, _record_result, create_key)
 

@@ -35,45 +35,54 @@ def take_from_kit(
     home = Home.from_environment()
     with open_kit(home, access.options, sign_in, Use.CHANGE, Terminal(home)) as kit:
         runs = kit_runs(kit)
-        listed = next((one for one in runs if one.run.lower() == run.lower()), None)
-        heads = [newest_head(kit, one) for one in ([listed] if listed else runs)]
+        named_run = next((kit_run for kit_run in runs if kit_run.run.lower() == run.lower()), None)
+        heads = [newest_head(kit, kit_run) for kit_run in ([named_run] if named_run else runs)]
         if kit.problem:
             raise kit.problem
         if not run:
-            _list(heads, output_format)
+            _print_copies(heads, output_format)
             return None
         for head in heads:
-            output.talk(_describe(head))
-        if listed is None:
+            output.talk(_format_copy(head))
+        if named_run is None:
             hint = "drengine journal import   # lists the runs in the kit"
             raise InputError(f"'{run}' is neither a file nor a run in the kit", hint=hint)
         for doubt in doubts_about(kit, heads[0]):
             output.talk(f"⚠ {doubt}")
         if not heads[0].is_over:
-            _confirm(heads[0], reason, typed, output_format)
+            _require_confirmation(heads[0], reason, typed, output_format)
         return import_from_kit(kit, heads[0], reason, access)
 
 
 def confirm_take_over(kit: Kit, head: CopyHead, hint: str) -> None:
-    """Describe an open run, and ask for its id at the terminal."""
-    for line in (*_describe(head).splitlines(), *(f"⚠ {one}" for one in doubts_about(kit, head))):
+    """Describe another machine's open run, and raise `InputError` unless its id is typed."""
+    for line in (
+        *_format_copy(head).splitlines(),
+        *(f"⚠ {doubt}" for doubt in doubts_about(kit, head)),
+    ):
         output.talk(line)
     try:
-        _confirm(head, "recover", "", "text")
+        _require_confirmation(head, "recover", "", "text")
     except InputError as error:
         error.hint = hint
         raise
 
 
 def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: str) -> None:
-    """Describe a run that an unverified person has driven, and ask for its id."""
-    run, first = view.root_run, view.root.first_record
-    output.talk(one_line(f"{run}  {first['class']}, {view.root.status}  {first['title']}"))
+    """Describe a run that an unverified person has driven, and ask for its id.
+
+    Raises:
+        InputError: the id is neither in `confirmed` nor typed.
+    """
+    run, first_record = view.root_run, view.root.first_record
+    output.talk(
+        one_line(f"{run}  {first_record['class']}, {view.root.status}  {first_record['title']}")
+    )
     names = ", ".join(dict.fromkeys(mark.operator.name for mark in view.root.unverified_marks))
     output.talk(one_line(f"  Driven without an operator's key, under the name {names}."))
     for name in ("source_hsm", "target_hsm", "target_container_url"):
-        if value := first["inputs"].get(name):
-            output.talk(one_line(f"  {name}: {value}"))
+        if input_value := first_record["inputs"].get(name):
+            output.talk(one_line(f"  {name}: {input_value}"))
     output.talk("⚠ With your signature, the daily check and other operators rely on this run.")
     output.talk(command("  Review it first: drengine report {}", run))
     if run not in confirmed and can_ask(output_format):
@@ -85,7 +94,7 @@ def confirm_review(view: RunView, *, confirmed: Sequence[str], output_format: st
         )
 
 
-def _describe(head: CopyHead) -> str:
+def _format_copy(head: CopyHead) -> str:
     return (
         f"{head.run}  {head.run_class}, {'ended' if head.is_over else 'open'}  {head.title}\n"
         f"  Last copied at {utc_seconds(head.at_ms)}, signed by {head.by}"
@@ -93,21 +102,36 @@ def _describe(head: CopyHead) -> str:
     )
 
 
-def _list(heads: list[CopyHead], output_format: str) -> None:
+def _print_copies(heads: list[CopyHead], output_format: str) -> None:
     if output_format == "json":
         rows = [
-            {"run": one.run, "title": one.title, "class": one.run_class, "ended": one.is_over}
-            | {"by": one.by, "retired_key": one.is_retired, "copied_at": utc_seconds(one.at_ms)}
-            for one in heads
+            {
+                "run": head.run,
+                "title": head.title,
+                "class": head.run_class,
+                "ended": head.is_over,
+                "by": head.by,
+                "retired_key": head.is_retired,
+                "copied_at": utc_seconds(head.at_ms),
+            }
+            for head in heads
         ]
         output.emit("drengine/kit-runs/v1", {"runs": rows})
         return
-    follow = "Next: drengine journal import RUN --take-over REASON"
-    for line in (*map(_describe, heads), follow if heads else "The kit has no runs."):
-        output.say(line)
+    for head in heads:
+        output.say(_format_copy(head))
+    if heads:
+        output.say("Next: drengine journal import RUN --take-over REASON")
+    else:
+        output.say("The kit has no runs.")
 
 
-def _confirm(head: CopyHead, reason: str, typed: str, output_format: str) -> None:
+def _require_confirmation(head: CopyHead, reason: str, typed: str, output_format: str) -> None:
+    """Warn of the risks of continuing an open run here, and require a reason and the run's id.
+
+    Parameters:
+        typed: the value of `--confirm`. If it is empty, the id is asked at a terminal.
+    """
     if not reason.strip():
         raise UsageError(
             "the run is open, so taking it over needs a reason", hint="Add --take-over REASON."

@@ -36,11 +36,11 @@ def notifications_command(*, send: bool, config: Path | None, output_format: str
 
     home = Home.from_environment()
     sent = send_pending(home, KitOptions(config), Terminal(home)) if send else 0
-    left = pending(home)
+    undelivered = pending(home)
     lines = [f"Delivered: {sent}"] if send else []
-    lines += [line for one in left for line in (one.title, f"  ⚠ {one}")]
-    is_due = any(one.due_ms for one in left)
+    lines += [line for message in undelivered for line in (message.title, f"  ⚠ {message}")]
+    is_due = any(message.due_ms for message in undelivered)
     lines.append("Next: drengine notifications --send" if is_due else "No message is waiting.")
-    facts = {"sent": sent, "unreached": [asdict(one) for one in left]}
+    facts = {"sent": sent, "unreached": [asdict(message) for message in undelivered]}
     output.result(output_format, "drengine/notifications/v1", facts, *lines)
     return 4 if send and is_due else 0

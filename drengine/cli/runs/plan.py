@@ -21,7 +21,7 @@ from drengine.model.runbook import RunClass
 if TYPE_CHECKING:
     from drengine.azure.auth import AuthKind
 
-CLASSES: Final = click.Choice([str(each) for each in RunClass])
+CLASSES: Final = click.Choice([str(run_class) for run_class in RunClass])
 CLASS_HELP: Final = "What the run is for; every screen and page shows it."
 inputs_option = click.option(
     "--inputs",

@@ -17,7 +17,7 @@ from drengine.cli.options import auth_option, options
 from drengine.cli.output import output_option, verbose_option
 from drengine.cli.runs.arguments import run_or_latest
 
-_wait = click.option(
+_wait_option = click.option(
     "--wait",
     is_flag=True,
     help="Keep running while the run waits for a person, instead of stopping with exit code 5.",
@@ -48,7 +48,7 @@ notify_option = click.option(
     " person is needed, after a failure and at the end. A resume uses the same ones again. See"
     " 'drengine explain notifications'.",
 )
-_driving = options(
+_driving_options = options(
     kit_options,
     passphrase_option,
     copying_options,
@@ -77,9 +77,9 @@ starting_options = options(
 
 @click.command("run")
 @click.argument("plan", type=click.Path(path_type=Path))
-@_wait
+@_wait_option
 @starting_options
-@_driving
+@_driving_options
 def run_command(
     *,
     plan: Path,
@@ -108,8 +108,8 @@ def run_command(
 
 @click.command("resume")
 @run_or_latest
-@_wait
-@_driving
+@_wait_option
+@_driving_options
 def resume_command(*, run: str, **driving: Any) -> int:
     """Continue RUN after a stop; @latest, the default, is the newest run.
 

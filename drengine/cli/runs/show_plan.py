@@ -40,8 +40,9 @@ from drengine.shell import command
 from drengine.text import one_line, shorten, spell_ms
 
 _SUMMARIZED: Final = {"name-available", NEW_ADDRESS, "pipelines", "stopped"}
-"""The rules whose warnings `recover` sums up: as the name, the consumers at risk and what not
-to do. It also sums up the auto-heal deadline, and the warnings with the fact `BRIEF`."""
+"""The rules whose warnings the summary of `recover` already covers, with the HSM's name, the
+consumers at risk and what not to do. That summary also covers the auto-heal deadline, and shortens
+the warnings that have the fact `BRIEF`."""
 
 T = TypeVar("T")
 
@@ -53,6 +54,7 @@ class _FanOutOfStep(PlannedFanOut):
 def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[str, Any]:
     """Return the JSON output for a plan that was written to `out`."""
     plan = planned.plan
+    estimate = key_back(planned, now_ms)
     return {
         "plan": str(out),
         "digest": plan.digest,
@@ -62,9 +64,9 @@ def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[
         "cloud": plan.cloud.to_json(),
         "claims": planned.targets,
         "summary": json.loads(canonical(plan.summary)),
-        "refused_now": _listed(planned.blocking),
-        "warned_now": _listed(planned.warnings),
-        "auto_heal": back.to_json() if (back := key_back(planned, now_ms)) else None,
+        "refused_now": _findings_json(planned.blocking),
+        "warned_now": _findings_json(planned.warnings),
+        "auto_heal": estimate.to_json() if estimate else None,
         "next": next_command(plan, out, planned.blocking, auth),
         "clock_begins_now": planned.clock_begins_now,
     }
@@ -81,35 +83,41 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
         say(f"⚠ {warning} Use --class tabletop to change nothing.")
     say()
     for name in ("reference", "purpose"):
-        if said := summary.get(name):
-            say(f"{name.capitalize():10}{said}")
+        if text := summary.get(name):
+            say(f"{name.capitalize():10}{text}")
     say(f"Plan      {out}")
     say(f"Digest    {plan.digest}")
     say(f"Run       {plan.run_id}   (the only run of this plan)")
     others = other_subscriptions(plan.root.inputs, cloud.subscription)
-    where = " and ".join((cloud.subscription, *others))
-    say(f"Acts in   {cloud.name}, subscription {where}, as {cloud.principal}")
-    say(f"Locks     {locked(planned.targets)}")
+    subscriptions = " and ".join((cloud.subscription, *others))
+    say(f"Acts in   {cloud.name}, subscription {subscriptions}, as {cloud.principal}")
+    say(f"Locks     {format_locks(planned.targets)}")
     backup = plan.root.discovery.get("backup")
     if isinstance(backup, Mapping):
         say(f"Backup    {backup.get('folder')}")
-    say(f"Expected  {_expected(summary)}")
+    say(f"Expected  {_format_duration_estimate(summary)}")
     for line in auto_heal.heal_lines(key_back(planned, now_ms)):
         say(line)
     for line in _time_warnings(planned, now_ms):
         say(line)
-    _list("Inputs", list(_inputs(plan, planned.runbook)), lambda each: shorten(each, 320))
+    _print_section(
+        "Inputs", list(_format_inputs(plan, planned.runbook)), lambda line: shorten(line, 320)
+    )
     _show_changes(plan)
-    _list("Points of no return", summary["points_of_no_return"], _point)
-    _list("Gates", summary["gates"], _gate)
-    _list("Deliveries", summary["deliveries"], lambda each: f"{each['step']}: {each['ask']}")
+    _print_section("Points of no return", summary["points_of_no_return"], _format_point)
+    _print_section("Gates", summary["gates"], _format_gate)
+    _print_section(
+        "Deliveries",
+        summary["deliveries"],
+        lambda delivery: f"{delivery['step']}: {delivery['ask']}",
+    )
     show_commands(plan)
-    fans: list[_FanOutOfStep] = [
+    fan_outs: list[_FanOutOfStep] = [
         {"step": step, **facts} for step, facts in summary["foreach"].items()
     ]
-    _list("Child runs", fans, fan_out_line)
-    _list("Warnings", summary["warnings"], str)
-    _list("Not signed by an owner", [mark.sentence for mark in marks_in(summary)], str)
+    _print_section("Child runs", fan_outs, format_fan_out)
+    _print_section("Warnings", summary["warnings"], str)
+    _print_section("Not signed by an owner", [mark.sentence for mark in marks_in(summary)], str)
     refused = planned.blocking
     _show_findings(refused, "would be refused now", "✗")
     _show_findings(planned.warnings, "would begin with warnings", "⚠")
@@ -125,7 +133,7 @@ def show_commands(plan: Plan) -> None:
     """Print the commands that a plan runs, if it has any."""
     commands = plan.summary.get("commands")
     if commands:
-        _list("Commands on this host", commands, _command)
+        _print_section("Commands on this host", commands, _format_command)
 
 
 def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[str]:
@@ -142,28 +150,32 @@ def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[s
         if in_full or not warning.endswith((FOR_PEOPLE, NO_CHILD_RUN, SIMULATED)):
             yield f"⚠ {warning}"
     yield from (f"⚠ {line}" for line in summarize_marks(marks_in(summary)))
-    marked = {
+    findings_by_mark = {
         "○": planned.reminders,
         "⚠": chain(*planned.warnings.values()),
         "✗": chain(*planned.blocking.values()),
     }
     names = names_in([planned.plan.root.inputs, planned.plan.root.discovery])
-    for mark, findings in marked.items():
-        texts = (_in_full(each) if in_full else _in_short(each, names) for each in findings)
+    for mark, findings in findings_by_mark.items():
+        texts = (
+            _format_finding(finding) if in_full else _format_finding_briefly(finding, names)
+            for finding in findings
+        )
         # Several steps may have the same check.
         yield from (f"{mark} {text}" for text in dict.fromkeys(texts) if text)
 
 
-def _in_full(finding: Finding) -> str:
+def _format_finding(finding: Finding) -> str:
     return f"{finding.message.rstrip('.')}. {finding.advice}".rstrip()
 
 
-def _in_short(finding: Finding, names: set[str]) -> str:
-    """Return a finding for the screen of `recover`; empty if that screen has it already."""
+def _format_finding_briefly(finding: Finding, names: set[str]) -> str:
+    """Format a finding for the summary of `recover`; empty if the summary already covers it."""
     if finding.holds and finding.refusal is not Refusal.CERTAIN:
         if finding.rule in _SUMMARIZED or finding.advice.endswith(KEEP_CACHED_KEY):
             return ""
-        if (brief := output.brief_text(finding.to_json())) is not None:
+        brief = output.brief_text(finding.to_json())
+        if brief is not None:
             return brief
     return describe_finding(finding.to_json(), names).rstrip()
 
@@ -181,7 +193,7 @@ def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> It
 def _show_changes(plan: Plan) -> None:
     changes = plan.root.discovery.get("changes")
     if isinstance(changes, Mapping) and "by_run" in changes:
-        _list(
+        _print_section(
             "Settings and resources to restore",
             changes["by_run"],
             lambda change: with_item_id(change["what"], change),
@@ -199,125 +211,152 @@ def _clock_warning(plan: Plan) -> str:
     )
 
 
-def locked(targets: list[str]) -> str:
+def format_locks(targets: list[str]) -> str:
     """Return the names of the resources that the run locks; only the first few of many."""
-    names = named([each.rpartition("/")[2].rpartition(":")[2] for each in targets])
+    names = named([target.rpartition("/")[2].rpartition(":")[2] for target in targets])
     return f"{names}: no other run can change them until this one ends" if names else "nothing"
 
 
-def _listed(findings: Mapping[str, Findings]) -> dict[str, list[dict[str, object]]]:
-    return {step: [finding.to_json() for finding in found] for step, found in findings.items()}
+def _findings_json(findings: Mapping[str, Findings]) -> dict[str, list[dict[str, object]]]:
+    return {
+        step: [finding.to_json() for finding in step_findings]
+        for step, step_findings in findings.items()
+    }
 
 
-def _show_findings(findings: Mapping[str, Findings], what: str, mark: str) -> None:
-    for step, found in findings.items():
+def _show_findings(findings: Mapping[str, Findings], heading: str, mark: str) -> None:
+    """Print a section for each step, without the warnings that were printed before."""
+    for step, step_findings in findings.items():
         lines = (
             one_line(f"{mark} {finding.rule}: {finding.message.rstrip('.')}. {finding.advice}")
-            for finding in found
+            for finding in step_findings
         )
-        if news := [line for line in lines if not output.is_repeated_warning(line)]:
-            _list(f"{step} {what}", news, str)
+        if new_lines := [line for line in lines if not output.is_repeated_warning(line)]:
+            _print_section(f"{step} {heading}", new_lines, str)
 
 
 def next_command(
     plan: Plan, out: Path, refused: Mapping[str, Findings], auth: AuthKind = USUAL_AUTH
 ) -> str:
     """Return the command that runs a plan, or that plans again with corrected inputs."""
-    needs_folders = plan.run_class is RunClass.INCIDENT and KIT not in plan.summary
-    elsewhere = " --copy-to FOLDER --approvers TRUST" if needs_folders else ""
-    advice = (finding.advice for found in refused.values() for finding in found)
-    if any(each.startswith(("Plan again", "Correct the")) for each in advice):
+    advice = (finding.advice for findings in refused.values() for finding in findings)
+    if any(text.startswith(("Plan again", "Correct the")) for text in advice):
         again = "drengine plan {} --class {} --inputs FILE --out {}   # with corrected inputs"
         runbook = "RUNBOOK" if "origin" in plan.summary else plan.root.runbook_name
         return command(again, runbook, plan.run_class, out)
-    first = "   # after you correct this, or with another plan" if refused else ""
-    signs_in = "" if auth == USUAL_AUTH else command(" --auth {}", auth)
-    return command("drengine run {}", out) + signs_in + elsewhere + first
+    command_line = command("drengine run {}", out)
+    if auth != USUAL_AUTH:
+        command_line += command(" --auth {}", auth)
+    if plan.run_class is RunClass.INCIDENT and KIT not in plan.summary:
+        command_line += " --copy-to FOLDER --approvers TRUST"
+    if refused:
+        command_line += "   # after you correct this, or with another plan"
+    return command_line
 
 
-def _inputs(plan: Plan, runbook: Runbook) -> Iterator[str]:
+def _format_inputs(plan: Plan, runbook: Runbook) -> Iterator[str]:
     """Yield one line for each input that is not empty."""
     for name, spec in runbook.inputs.items():
-        if (value := plan.root.inputs[name]) not in (None, "", [], {}):
-            if name == "public_access" and value and _keeps_firewall(plan):
-                value = "only as the source's firewall allows"
-            is_time = spec.type is InputType.DURATION and isinstance(value, int)
-            yield f"{name}: {format_duration(value) if is_time else _shown(value)}"
+        input_value = plan.root.inputs[name]
+        if input_value in (None, "", [], {}):
+            continue
+        if name == "public_access" and input_value and _keeps_firewall(plan):
+            text = "only as the source's firewall allows"
+        elif spec.type is InputType.DURATION and isinstance(input_value, int):
+            text = format_duration(input_value)
+        else:
+            text = _format_input(input_value)
+        yield f"{name}: {text}"
 
 
 def _keeps_firewall(plan: Plan) -> bool:
+    """Return whether the source HSM has a firewall, and no input overrides its rules."""
     network, inputs = plan.root.discovery.get("network"), plan.root.inputs
     is_overridden = inputs.get("allow_all_networks") or inputs.get("operator_addresses")
     return isinstance(network, Mapping) and bool(network.get("firewall")) and not is_overridden
 
 
-def _shown(value: object) -> str:
+def _format_input(input_value: object) -> str:
     """Return an input as one short text; a file by its path and digest."""
-    if isinstance(value, Mapping) and {"path", "sha256"} <= value.keys():
-        return f"{value['path']} (SHA-256 {str(value['sha256'])[:12]}…)"
-    return value if isinstance(value, str) else canonical(value).decode()
+    if isinstance(input_value, Mapping) and {"path", "sha256"} <= input_value.keys():
+        return f"{input_value['path']} (SHA-256 {str(input_value['sha256'])[:12]}…)"
+    return input_value if isinstance(input_value, str) else canonical(input_value).decode()
 
 
-def _list(title: str, entries: Sequence[T], line: Callable[[T], str]) -> None:
+def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
     output.say()
-    output.say(output.styled(title, bold=True) + ("" if entries else ": none"))
-    for entry in entries:
-        output.say(f"  {line(entry)}")
+    output.say(output.styled(title, bold=True) + ("" if rows else ": none"))
+    for row in rows:
+        output.say(f"  {format_row(row)}")
 
 
 def key_back(planned: Planned, now_ms: int) -> auto_heal.KeyBack | None:
-    """Return the estimate and the deadline, if databases wait for their key."""
-    found = [finding.to_json() for findings in planned.findings.values() for finding in findings]
+    """Return when the keys will be back and the auto-heal deadline; None if no database waits."""
+    all_findings = [
+        finding.to_json() for findings in planned.findings.values() for finding in findings
+    ]
     plan, is_assumed = planned.plan, planned.clock_begins_now
-    return auto_heal.planned(plan.summary, plan.root.inputs, found, now_ms, is_assumed=is_assumed)
+    return auto_heal.planned(
+        plan.summary, plan.root.inputs, all_findings, now_ms, is_assumed=is_assumed
+    )
 
 
-def _expected(summary: PlanSummary) -> str:
-    rto = summary["objectives"]["rto_ms"]
+def _format_duration_estimate(summary: PlanSummary) -> str:
+    rto_ms = summary["objectives"]["rto_ms"]
     legs = summary["critical_path"]
     longest = max(legs, key=lambda leg: leg["expected_ms"] * leg["times"], default=None)
     parts = [spell_ms(summary["expected_ms"]), f"over {len(legs)} steps in a row"]
     if longest:
-        spelled = spell_ms(longest["expected_ms"])
+        duration = spell_ms(longest["expected_ms"])
         source = f" ({longest['source']})" if longest["source"] else ""
-        parts.append(f"the longest is {longest['step']}, {spelled}{source}")
-    if rto is not None:
-        parts.append(f"objective {spell_ms(rto)}")
+        parts.append(f"the longest is {longest['step']}, {duration}{source}")
+    if rto_ms is not None:
+        parts.append(f"objective {spell_ms(rto_ms)}")
     return ", ".join(parts)
 
 
-def _command(entry: PlannedCommand) -> str:
+def _format_command(planned_command: PlannedCommand) -> str:
     parts = (
-        json.dumps(entry[name], ensure_ascii=False) for name in ("run", "check") if name in entry
+        json.dumps(planned_command[name], ensure_ascii=False)
+        for name in ("run", "check")
+        if name in planned_command
     )
-    return f"{entry['step']}: {'; its check: '.join(parts)}{environment_of(entry)}"
-
-
-def _point(entry: PlannedPoint) -> str:
-    when = f", if {entry['when']}" if entry["when"] else ""
-    title = entry["title"] + (" (changes production)" if PRODUCTION in entry else "")
-    gate = f"after gate {entry['gate']}" if entry["gate"] else "without an approval"
-    return f"{entry['step']}: {title}; {gate}{when}"
-
-
-def _gate(entry: PlannedGate) -> str:
-    roles = f" of {', '.join(entry['roles'])}" if entry["roles"] else ""
-    asked = "1 approval" if entry["approvals"] == 1 else f"{entry['approvals']} approvals"
-    return f"{entry['step']}: {asked}{roles}: {entry['ask']}"
-
-
-def fan_out_line(entry: _FanOutOfStep) -> str:
-    """Describe the child runs of a step: their items, their parallelism and their duration."""
-    items = named(entry["items"]) or "no item"
-    if "found_by" in entry:
-        items = f"whatever {entry['found_by']['step']} finds"
-    takes = f": {spell_ms(entry['expected_ms'])} in all" if entry.get("expected_ms") else ""
-    if takes and (faster := entry.get("faster")):
-        takes += f" ({spell_ms(faster['expected_ms'])} with {faster['parallel']} at once)"
-    fails, first = entry["stop_after_failures"], named(entry.get("first", ()))
-    order = f"; the others begin once {first} is done or refused" if first else ""
-    stops = f"none begins after {fails} failed" if fails < MOST else "one that fails stops no other"
     return (
-        f"{entry['step']}: {entry['runbook']} for {items}{order}; {entry['parallel']} at"
-        f" once{takes}; {stops}"
+        f"{planned_command['step']}: {'; its check: '.join(parts)}{environment_of(planned_command)}"
+    )
+
+
+def _format_point(point: PlannedPoint) -> str:
+    when = f", if {point['when']}" if point["when"] else ""
+    title = point["title"] + (" (changes production)" if PRODUCTION in point else "")
+    gate = f"after gate {point['gate']}" if point["gate"] else "without an approval"
+    return f"{point['step']}: {title}; {gate}{when}"
+
+
+def _format_gate(gate: PlannedGate) -> str:
+    roles = f" of {', '.join(gate['roles'])}" if gate["roles"] else ""
+    approvals = "1 approval" if gate["approvals"] == 1 else f"{gate['approvals']} approvals"
+    return f"{gate['step']}: {approvals}{roles}: {gate['ask']}"
+
+
+def format_fan_out(fan_out: _FanOutOfStep) -> str:
+    """Describe the child runs of a step: their items, their parallelism and their duration."""
+    items = named(fan_out["items"]) or "no item"
+    if "found_by" in fan_out:
+        items = f"whatever {fan_out['found_by']['step']} finds"
+    duration = ""
+    if fan_out.get("expected_ms"):
+        duration = f": {spell_ms(fan_out['expected_ms'])} in all"
+        if faster := fan_out.get("faster"):
+            duration += f" ({spell_ms(faster['expected_ms'])} with {faster['parallel']} at once)"
+    first = named(fan_out.get("first", ()))
+    order = f"; the others begin once {first} is done or refused" if first else ""
+    most_failures = fan_out["stop_after_failures"]
+    if most_failures < MOST:
+        on_failure = f"none begins after {most_failures} failed"
+    else:
+        on_failure = "one that fails stops no other"
+    return (
+        f"{fan_out['step']}: {fan_out['runbook']} for {items}{order}; {fan_out['parallel']} at"
+        f" once{duration}; {on_failure}"
     )

@@ -48,14 +48,18 @@ def exit_code(result: Result, interrupted: int) -> int:
         return result.evidence.code
     if status is RunStatus.ROLLED_BACK:
         return EXIT_OF[StopReason.ROLLED_BACK]
-    if result.stopped is None:
-        return EXIT_OF[StopReason.CANCELLED] if status.is_over else interrupted
-    return interrupted if result.stopped is StopReason.INTERRUPTED else EXIT_OF[result.stopped]
+    if result.stopped is None and status.is_over:
+        return EXIT_OF[StopReason.CANCELLED]
+    if result.stopped is None or result.stopped is StopReason.INTERRUPTED:
+        return interrupted
+    return EXIT_OF[result.stopped]
 
 
 def show_result(store: JournalStore, result: Result, code: int, output_format: str) -> None:
     """Print the run's status or verdict, what is left to do, and the next commands."""
-    view, state, ended = result.view, result.view.root, result.evidence or Ended(code)
+    view = result.view
+    state = view.root
+    ended = result.evidence or Ended(code)
     if output_format == "json":
         inventories = {"inventories": new_inventories(store, view)}
         output.emit("drengine/run-ended/v1", result_json(result, code) | inventories)
@@ -68,15 +72,15 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
     output.say_wrapped(f"  {line}" for line in (*listeners, *result.reasons, *ended.lines()))
     if ended.is_rto_open:
         output.say_wrapped(f"  {line}" for line in ended.unknown)
-    left = in_flight_lines(view) if code in EXIT_CODES.values() else []
+    notices = in_flight_lines(view) if code in EXIT_CODES.values() else []
     if not state.status.is_over:
-        left += [*child_failure_lines(view), *not_begun_lines(view)]
-    left += [*left_out_lines(view), *work_left_lines(view), *inventory_lines(store, view)]
-    left += [*undone_lines(view), *uncounted_lines(view)]
+        notices += [*child_failure_lines(view), *not_begun_lines(view)]
+    notices += [*left_out_lines(view), *work_left_lines(view), *inventory_lines(store, view)]
+    notices += [*undone_lines(view), *uncounted_lines(view)]
     if not state.status.is_over:
-        left += stopped_lines(view, Home.from_environment().clock().now_ms())
-    output.say_wrapped(f"  {highlighted(line)}" for line in left)
-    if not output.is_plain(sys.stdout):  # piped progress has them
+        notices += stopped_lines(view, Home.from_environment().clock().now_ms())
+    output.say_wrapped(f"  {highlighted(line)}" for line in notices)
+    if not output.is_plain(sys.stdout):  # in a pipe, the progress lines have shown these
         output.say_wrapped(against_lines(view, verbose=False))
     output.say_wrapped(needed_lines(view))
     typed = [word for word in typed_words() if word != "--new"]
@@ -87,7 +91,7 @@ def show_result(store: JournalStore, result: Result, code: int, output_format: s
 
 
 def _describe_stop(result: Result) -> str:
-    """Return the word for a run that has no verdict."""
+    """Return one word that says why a run without a verdict has stopped."""
     if result.stopped in (None, StopReason.NEEDS):  # the reasons say what is needed
         return str(result.view.root.status)
     if result.stopped is StopReason.FAILED and is_stopped_by_rejection(result.view):
@@ -97,18 +101,21 @@ def _describe_stop(result: Result) -> str:
 
 def result_json(result: Result, code: int) -> dict[str, Any]:
     """Return a result as `-o json` prints it."""
-    view, state, ended = result.view, result.view.root, result.evidence or Ended(code)
+    view = result.view
+    state = view.root
+    ended = result.evidence or Ended(code)
+    stop_reason = str(result.stopped) if result.stopped else None
     return {
         "run": str(state.run),
         "class": str(state.run_class),
         "lab": view.lab,
-        "rest": str(result.stopped) if result.stopped else None,
+        "rest": stop_reason,
         "status": str(state.status),
         "verdict": ended.verdict or None,
         "outcome": list(ended.outcome),
         **protection_json(view, result.evidence),
         "reasons": list(ended.reasons),
-        "missed": [each.to_json() for each in ended.missed],
+        "missed": [miss.to_json() for miss in ended.missed],
         "waits": waits_json(view),
         "waiting_for": list(result.reasons),
         "head": {"seq": state.head.seq, "sha256": state.head.sha256},

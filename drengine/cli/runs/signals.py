@@ -15,7 +15,9 @@ EXIT_CODES: Final = {signal.SIGINT: 130, signal.SIGTERM: 143}
 
 
 class StopOnSignals(Stop):
-    """Handles signals while the engine drives; before and after, they end the process as usual.
+    """Turns Ctrl-C and SIGTERM into requests to stop while the engine drives a run.
+
+    Before and after that, they end the process as usual.
 
     Attributes:
         exit_code: the code for the first signal.
@@ -50,7 +52,8 @@ class StopOnSignals(Stop):
         if self._had_signal:
             self.request()
             return
-        self._had_signal, self.exit_code = True, code
+        self._had_signal = True
+        self.exit_code = code
         self.request_first()
         output.talk(
             "Stopping: nothing new is started. Press Ctrl-C again to exit at once; both are safe."

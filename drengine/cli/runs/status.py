@@ -81,30 +81,34 @@ def status_command(
     It may be a run of another machine that the kit has a copy of; nothing is imported. The
     current incidents follow, from this home and the kit, and then the last daily check.
     """
-    home, is_text = Home.from_environment(), output_format != "json"
+    home = Home.from_environment()
+    is_text = output_format != "json"
     with ExitStack() as stack:
         store = stack.enter_context(home.open(only_reads=True)) if home.has_runs() else None
         estate = _open_estate(home, store, kit, stack)
         if estate and is_text:
             estate.name_kits()
-        has_own = store is not None and bool(store.roots(routine=False, limit=1))
-        if store and (routine or (every and has_own)):
-            facts = _list(home, store, every=every, routine=routine, is_text=is_text)
-        elif not (every or routine) and (run != LATEST or has_own):
+        has_own_runs = store is not None and bool(store.roots(routine=False, limit=1))
+        wants_list = every or routine
+        # Each `_report_*` function prints the text, if text is wanted, and returns the JSON.
+        if store and (routine or (every and has_own_runs)):
+            facts = _report_runs(home, store, every=every, routine=routine, is_text=is_text)
+        elif not wants_list and (run != LATEST or has_own_runs):
             if store and run == LATEST:
                 run = latest_to_show(store, for_person=is_text).run
-            facts = _one(home, store, estate, run, is_text=is_text, verbose=verbose)
+            facts = _report_run(home, store, estate, run, is_text=is_text, verbose=verbose)
         elif is_text and estate and estate.may_have_incidents():
-            facts = {}
-            _name_open(store.roots(routine=True, only_open=True, limit=1) if store else [])
+            facts = {}  # the incidents of other machines are printed below
+            if store:
+                _warn_of_open_runs(store.roots(routine=True, only_open=True, limit=1))
         elif store and every:
-            facts = _list(home, store, every=every, routine=routine, is_text=is_text)
+            facts = _report_runs(home, store, every=every, routine=routine, is_text=is_text)
         elif store:
-            facts = _only_routine(home, store, is_text=is_text)
+            facts = _report_only_routine(home, store, is_text=is_text)
         else:
-            facts = _empty(home, str(home.folder), is_text=is_text)
+            facts = _report_no_runs(home, str(home.folder), is_text=is_text)
         if store and "run" not in facts:
-            facts |= _unreached(store, "", is_text=is_text)
+            facts |= _report_undelivered(store, "", is_text=is_text)
         if not is_text:
             schema = "drengine/status/v1" if "run" in facts else "drengine/runs/v1"
             return output.emit(schema, facts | (estate.to_json() if estate else _NO_ESTATE))
@@ -116,7 +120,7 @@ def status_command(
 def _open_estate(
     home: Home, store: JournalStore | None, options: KitOptions, stack: ExitStack
 ) -> Estate | None:
-    """Return None if there is neither a kit nor a recovery."""
+    """Start reading the incidents and the last check; None without a kit or a recovery."""
     if not (candidate_kits(home, options) or (store and list_runs(store))):
         return None
     from drengine.cli.runs.status_incidents import Estate  # noqa: PLC0415 - loads cryptography
@@ -124,43 +128,52 @@ def _open_estate(
     return Estate(home, options, stack)
 
 
-def _one(
+def _report_run(
     home: Home,
-    own: JournalStore | None,
+    own_store: JournalStore | None,
     estate: Estate | None,
     run: str,
     *,
     is_text: bool,
     verbose: bool,
 ) -> dict[str, Any]:
-    index = estate.index(is_urgent=is_text and _has_run(own, run)) if estate else None
-    store = index.store if index else own
+    """Print one run and return only its id; for JSON output, print nothing and return its status.
+
+    Raises:
+        InputError: neither the state directory nor a kit has a readable run with that name.
+    """
+    index = estate.index(is_urgent=is_text and _has_run(own_store, run)) if estate else None
+    store = index.store if index else own_store
     if index and estate and not _has_run(store, run):
-        is_unreadable = any(unread.startswith(run) for unread in index.copies.unreadable)
-        if reasons := index.copies.describe_unreadable() if is_unreadable else estate.unknown:
+        if any(unread.startswith(run) for unread in index.copies.unreadable):
+            reasons = index.copies.describe_unreadable()
+        else:
+            reasons = estate.unknown
+        if reasons:
             raise InputError(f"this machine can't read run '{run}' now", hint="\n".join(reasons))
     if store is None:
         raise InputError(
             f"there is no run '{run}' in {home.folder}", hint="DRENGINE_HOME names another home"
         )
-    found, now_ms = find_run(store, run), home.clock().now_ms()
-    is_elsewhere = index is not None and index.is_elsewhere(found)
-    view = index.view(found, home.clock()) if index else read_run(store, found, home.clock())
+    run_id = find_run(store, run)
+    now_ms = home.clock().now_ms()
+    is_elsewhere = index is not None and index.is_elsewhere(run_id)
+    view = index.view(run_id, home.clock()) if index else read_run(store, run_id, home.clock())
     ended = verdict_of(store, view) if view.root.status is RunStatus.FINISHED else None
-    incidents = open_incidents(own, besides=view.root_run) if own else []
+    incidents = open_incidents(own_store, besides=view.root_run) if own_store else []
     hold = hold_of(home, view.root_run)
     if not is_text:
         facts = status_json(store, view, ended, now_ms)
         if is_elsewhere:
             facts["next"] = []  # they work only on the run's own machine
-        held = {"hold": asdict(hold)} if hold else {}
-        return {**facts, **held, "other_open_incidents": [row.run for row in incidents]}
+        hold_json = {"hold": asdict(hold)} if hold else {}
+        return {**facts, **hold_json, "other_open_incidents": [row.run for row in incidents]}
     if is_elsewhere:
-        output.say_wrapped(screen(view, now_ms, _width(), ended=ended, verbose=verbose))
+        output.say_wrapped(screen(view, now_ms, _screen_width(), ended=ended, verbose=verbose))
         output.say_wrapped(["", *(ended.verdict_lines() if ended else ())])
         output.say("This is the kit's signed copy of a run on another machine.")
         return {"run": view.root_run}
-    _show(home, with_kit(store, view), ended, verbose=verbose)
+    _print_run(home, with_kit(store, view), ended, verbose=verbose)
     if estate and not estate.has_read_kits:
         _warn_of_unread_kit(view, "Waiting for the kit.")
     if view.owner:
@@ -169,13 +182,16 @@ def _one(
         text = f"✗ This run is held ({one_line(hold.why)}). Approving it doesn't release it."
         output.say_wrapped([text, ADVICE])
         output.say(command("Next: drengine fleet release {} --reason TEXT", hold.name))
-    _unreached(store, view.root_run, is_text=True)
-    waiting = [row for row in store.roots(routine=True, only_open=True) if row.run != view.root_run]
-    _name_open([*waiting[:1], *incidents])
+    _report_undelivered(store, view.root_run, is_text=True)
+    open_routine_runs = [
+        row for row in store.roots(routine=True, only_open=True) if row.run != view.root_run
+    ]
+    _warn_of_open_runs([*open_routine_runs[:1], *incidents])
     return {"run": view.root_run}
 
 
 def _warn_of_unread_kit(view: RunView, advice: str) -> None:
+    """Warn that a run's result "protected" may be outdated, because the kit wasn't read."""
     if view.protection and view.protection.is_protected:
         text = "⚠ Only this machine's runs were read. A newer run may have another result."
         output.say_wrapped([f"{text} {advice}"])
@@ -187,38 +203,41 @@ def _has_run(store: JournalStore | None, run: str) -> bool:
     return False
 
 
-def _unreached(store: JournalStore, run: str, *, is_text: bool) -> dict[str, Any]:
-    found = [one for one in unreached(store) if not run or one.run in (run, "")]
-    if is_text and found:
-        output.say_wrapped(unreached_lines(found))
-    return {"unreached": [asdict(one) for one in found]} if found else {}
+def _report_undelivered(store: JournalStore, run: str, *, is_text: bool) -> dict[str, Any]:
+    """Report the undelivered notifications of a run and those of no run; all if `run` is empty."""
+    messages = [message for message in unreached(store) if not run or message.run in (run, "")]
+    if is_text and messages:
+        output.say_wrapped(unreached_lines(messages))
+    return {"unreached": [asdict(message) for message in messages]} if messages else {}
 
 
-def _name_open(rows: list[RunRow]) -> None:
+def _warn_of_open_runs(rows: list[RunRow]) -> None:
     for row in rows:
         output.say(
             command("⚠ This {} run is still open: drengine status {}", row.run_class, row.run)
         )
 
 
-def _only_routine(home: Home, store: JournalStore, *, is_text: bool) -> dict[str, Any]:
-    if not (newest := store.roots(routine=True, limit=1)):
-        return _empty(home, store.location, is_text=is_text)
+def _report_only_routine(home: Home, store: JournalStore, *, is_text: bool) -> dict[str, Any]:
+    """Report the newest routine run of a state directory that has no other runs."""
+    newest = store.roots(routine=True, limit=1)
+    if not newest:
+        return _report_no_runs(home, store.location, is_text=is_text)
     if is_text:
         output.say("There is no incident or drill in this home. The newest routine run:")
-        _show_rows(home, store, newest)
-        _name_open(store.roots(routine=True, only_open=True, limit=1))
+        _print_rows(home, store, newest)
+        _warn_of_open_runs(store.roots(routine=True, only_open=True, limit=1))
         output.say(
             command("Next: drengine status {}   # or list all with --routine", newest[0].run)
         )
     return {"home": store.location, "runs": [], "newest_routine": _row_json(newest[0])}
 
 
-def _show(home: Home, view: RunView, ended: Ended | None, *, verbose: bool) -> None:
-    output.say_wrapped(render(view, home.clock().now_ms(), _width(), ended, verbose=verbose))
+def _print_run(home: Home, view: RunView, ended: Ended | None, *, verbose: bool) -> None:
+    output.say_wrapped(render(view, home.clock().now_ms(), _screen_width(), ended, verbose=verbose))
 
 
-def _width() -> int:
+def _screen_width() -> int:
     return _WIDE if output.is_plain(sys.stdout) else shutil.get_terminal_size().columns
 
 
@@ -240,7 +259,7 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
         follower.advance()
         if follower.view.root.status is RunStatus.FINISHED:
             ended = exit_of_evidence(store, follower.view)
-            _show(home, follower.view, ended, verbose=verbose)
+            _print_run(home, follower.view, ended, verbose=verbose)
             if candidate_kits(home, KitOptions()):
                 advice = command("To ask the kit: drengine status {}", follower.view.root_run)
                 _warn_of_unread_kit(follower.view, advice)
@@ -248,15 +267,19 @@ def watch_command(*, run: str, verbose: bool, through_waits: bool, every: float)
         view, clock = with_kit(store, follower.view), home.clock()
         if output.is_plain(sys.stdout):
             output.say_wrapped(screen(view, clock.now_ms(), _WIDE, verbose=verbose))
-            lines = RunLines(view, view.started_ms(), stays=through_waits, verbose=verbose)
-            code = _follow(follower, lines.offer, lines.listen, every, through_waits=through_waits)
+            run_lines = RunLines(view, view.started_ms(), stays=through_waits, verbose=verbose)
+            code = _follow_until_stopped(
+                follower, run_lines.offer, run_lines.listen, every, through_waits=through_waits
+            )
         else:
             with live_board(view, clock, stays=through_waits, verbose=verbose) as live:
-                code = _follow(follower, live.offer, live.show, every, through_waits=through_waits)
-        return _ended(follower, code, verbose=verbose)
+                code = _follow_until_stopped(
+                    follower, live.offer, live.show, every, through_waits=through_waits
+                )
+        return _print_ending(follower, code, verbose=verbose)
 
 
-def _follow(
+def _follow_until_stopped(
     follower: Follower,
     offer: Callable[[], None],
     show: Callable[[RunState, Record], None],
@@ -264,24 +287,34 @@ def _follow(
     *,
     through_waits: bool,
 ) -> int:
-    while (code := _exit_code(follower.view, through_waits=through_waits)) is None:
+    """Pass each new record to `show` until the run stops, and return the exit code.
+
+    Parameters:
+        offer: called before each poll.
+        every: the seconds between two polls of the journal.
+    """
+    while True:
+        code = _exit_code_if_stopped(follower.view, through_waits=through_waits)
+        if code is not None:
+            return code
         offer()
         time.sleep(every)
         for state, record in follower.advance():
             show(state, record)
-    return code
 
 
-def _exit_code(view: RunView, *, through_waits: bool) -> int | None:
+def _exit_code_if_stopped(view: RunView, *, through_waits: bool) -> int | None:
     """Return the exit code of a run that has stopped, None while it continues."""
-    rest = stop_reason_of(view)
-    if rest is None or (through_waits and rest in (StopReason.WAITING, StopReason.PAUSED)):
+    reason = stop_reason_of(view)
+    if reason is None:
         return None
-    return EXIT_OF[rest]
+    if through_waits and reason in (StopReason.WAITING, StopReason.PAUSED):
+        return None
+    return EXIT_OF[reason]
 
 
-def _ended(follower: Follower, code: int, *, verbose: bool) -> int:
-    """Say what comes next; return the code, for a finished run the one that its evidence gives."""
+def _print_ending(follower: Follower, code: int, *, verbose: bool) -> int:
+    """Print the next steps, and return `code`; for a finished run, its evidence's exit code."""
     view = follower.view
     if view.root.status is RunStatus.FINISHED:
         ended = exit_of_evidence(follower.store, view)
@@ -291,7 +324,7 @@ def _ended(follower: Follower, code: int, *, verbose: bool) -> int:
     return code
 
 
-def _empty(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
+def _report_no_runs(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
     if not is_text:
         return {"home": where, "runs": []}
     output.say(f"There is no run in {where} yet; set DRENGINE_HOME to use another home.")
@@ -307,19 +340,20 @@ def _empty(home: Home, where: str, *, is_text: bool) -> dict[str, Any]:
     return {}
 
 
-def _list(
+def _report_runs(
     home: Home, store: JournalStore, *, every: bool, routine: bool, is_text: bool
 ) -> dict[str, Any]:
+    """Report the runs that aren't routine (`every`), the routine runs (`routine`), or both."""
     rows = store.roots(routine=False) if every else []
     rows += store.roots(routine=True) if routine else []
     summary = routine_summary(store)
     if every and not rows and not summary["count"]:
-        return _empty(home, store.location, is_text=is_text)
+        return _report_no_runs(home, store.location, is_text=is_text)
     if is_text:
-        _show_rows(home, store, rows)
+        _print_rows(home, store, rows)
         if routine or summary["count"]:
-            how = "" if routine else " List them: drengine status --routine"
-            output.say(f"Routine runs: {summary['count']}, {len(summary['open'])} open.{how}")
+            hint = "" if routine else " List them: drengine status --routine"
+            output.say(f"Routine runs: {summary['count']}, {len(summary['open'])} open.{hint}")
     return {"home": store.location, "runs": [*map(_row_json, rows)], "routine": summary}
 
 
@@ -334,7 +368,7 @@ def _row_json(row: RunRow) -> dict[str, Any]:
     }
 
 
-def _show_rows(home: Home, store: JournalStore, rows: list[RunRow]) -> None:
+def _print_rows(home: Home, store: JournalStore, rows: list[RunRow]) -> None:
     for row, remarks in remarks_on(store, rows, home.clock()):
         at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(row.created_at_ms / 1000))
         output.say(f"{row.run}  {row.run_class.upper():8}  {row.status:10}  {at}  {row.title}")

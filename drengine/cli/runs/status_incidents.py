@@ -24,10 +24,16 @@ _SECONDS_BEFORE_OWN_RUN: Final = 1.5
 
 
 class Estate:
-    """Reads the kits in the background, so that none can hide a run of this home."""
+    """The incidents and the last check of an estate.
+
+    The kits are read in the background, so that a slow kit can't hide a run of this machine.
+    """
 
     def __init__(self, home: Home, options: KitOptions, stack: ExitStack) -> None:
-        self._home, self._options, self._stack, self._stdout = home, options, stack, sys.stdout
+        self._home = home
+        self._options = options
+        self._stack = stack
+        self._stdout = sys.stdout
         self._index: Index | None = None
         self._reading = DaemonThreads().submit(estate_status.estate_status, home, options)
         kits = list(candidate_kits(home, options).values())
@@ -36,12 +42,12 @@ class Estate:
 
     def name_kits(self) -> None:
         """Print which kits are read, without waiting for them."""
-        for named in candidate_kits(self._home, self._options).values():
+        for kit in candidate_kits(self._home, self._options).values():
             with suppress(DrError):  # the last lines say what is wrong with it
-                output.talk(describe_kit(self._home, named))
+                output.talk(describe_kit(self._home, kit))
 
     def index(self, *, is_urgent: bool = False) -> Index:
-        """Return the index; if `is_urgent` and the kit is slow, that of the home alone."""
+        """Return the index of all runs; if `is_urgent` and a kit is slow, only the local runs."""
         wait([self._reading], _SECONDS_BEFORE_OWN_RUN if is_urgent else None)
         sys.stdout = self._stdout  # a sign-in that hangs in the background has redirected it
         if not self._reading.done():
@@ -62,7 +68,7 @@ class Estate:
         return self._reading.result().unknown
 
     def may_have_incidents(self) -> bool:
-        """Return whether there is an incident to name on any machine, or that is unknown."""
+        """Return whether any machine has an incident, or a kit or journal copy can't be read."""
         index = self.index()
         return bool(index.incidents or index.copies.unreadable or self.unknown)
 
@@ -79,7 +85,8 @@ class Estate:
             has_next = is_shown and not index.is_elsewhere(RunId(shown_run))
             output.say_wrapped(summary.lines(shown_run, has_next=has_next))
         output.say_wrapped([f"⚠ {line}" for line in index.copies.describe_unreadable()])
-        if not (shown or shown_run or index.copies.unreadable or status.unknown) and summaries:
+        has_output = shown or shown_run or index.copies.unreadable or status.unknown
+        if summaries and not has_output:
             output.say("No incident is open. To list the earlier ones: drengine status --all")
         if status.last_check:
             output.say("Last check: " + "\n  ".join(status.last_check))

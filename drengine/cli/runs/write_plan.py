@@ -47,7 +47,9 @@ def write_plan(
     save_plan(planned.plan, out)
     auth, now_ms = sign_in.kind or USUAL_AUTH, home.clock().now_ms()
     if output_format == "json":
-        facts = plan_json(planned, out, auth, now_ms) | ({"proposal": proposal} if proposal else {})
+        facts = plan_json(planned, out, auth, now_ms)
+        if proposal:
+            facts["proposal"] = proposal
         output.emit("drengine/plan-made/v1", facts)
     else:
         show_plan(planned, out, auth, now_ms)
@@ -76,12 +78,10 @@ def typed_request(
     runbook, _ = load_runbook(document)
     inputs = given_inputs(file, pairs, runbook)
     asks = asks and run_class is not RunClass.TABLETOP
-    if (
-        asks
-        and lacks_incident_time(runbook, inputs)
-        and (at := ask_incident(home.clock().now_ms()))
-    ):
-        inputs = with_own_names(runbook, inputs) | {runbook.name_of("incident_at"): at}
+    if asks and lacks_incident_time(runbook, inputs):
+        incident_at = ask_incident(home.clock().now_ms())
+        if incident_at:
+            inputs = with_own_names(runbook, inputs) | {runbook.name_of("incident_at"): incident_at}
     source = name if name in shipped() else document  # a kit may have its own for that name
     return PlanRequest(source, run_class, inputs, find_run=run_to_act_on)
 
@@ -96,7 +96,7 @@ def given_inputs(
     """Return the inputs of a file and of `--input NAME=VALUE`, which override it.
 
     Raises:
-        InputError: one of them has another form.
+        InputError: the file or an argument is malformed.
     """
     return read_inputs(file, named_values("--input", pairs), runbook, warn=warn)
 

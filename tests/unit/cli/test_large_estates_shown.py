@@ -4,35 +4,35 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.cli.evidence.inventory import counted
-from drengine.cli.evidence.report import say_first
-from drengine.cli.runs.show_plan import fan_out_line, locked
+from drengine.cli.evidence.inventory import format_counts
+from drengine.cli.evidence.report import print_first_runs
+from drengine.cli.runs.show_plan import format_fan_out, format_locks
 
 NAMES = [f"sqlmi-{number:03}" for number in range(300)]
 
 
 def test_a_plan_names_the_first_of_many_instances_that_it_locks() -> None:
     targets = [f"/subscriptions/s/resourcegroups/g/managedinstances/{name}" for name in NAMES]
-    told = locked(["hsm:contoso-dr", *targets])
+    told = format_locks(["hsm:contoso-dr", *targets])
     assert told.startswith("contoso-dr, sqlmi-000, ")
     assert told.endswith("sqlmi-008 and 291 more: no other run can change them until this one ends")
-    assert locked([]) == "nothing"
+    assert format_locks([]) == "nothing"
 
 
 def test_a_plan_names_the_first_of_many_child_runs() -> None:
     facts = {"step": "groups", "runbook": "each", "parallel": 4, "stop_after_failures": 1}
-    told = fan_out_line({**facts, "items": NAMES})
+    told = format_fan_out({**facts, "items": NAMES})
     assert "sqlmi-009 and 290 more; 4 at once" in told
-    assert "for no item;" in fan_out_line({**facts, "items": []})
+    assert "for no item;" in format_fan_out({**facts, "items": []})
 
 
 def test_an_inventory_tells_keys_from_their_versions() -> None:
-    told = counted({"keys": 300, "key_versions": 440, "canaries": 1, "backups": 1})
+    told = format_counts({"keys": 300, "key_versions": 440, "canaries": 1, "backups": 1})
     assert told == "300 keys, 440 key versions, 1 canary, 1 backup"
 
 
 def test_verify_has_a_line_for_each_of_the_first_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    say_first(NAMES, "the last records of", "facts.json has them")
+    print_first_runs(NAMES, "the last records of", "facts.json has them")
     *first, last = capsys.readouterr().out.splitlines()
     assert first == [f"  {name}" for name in NAMES[:10]]
     assert last == "  the last records of 290 more runs: facts.json has them"

@@ -16,7 +16,7 @@ import pytest
 from drengine.actions.other_packages import ACTIONS, FACTS, RULES, load_others
 from drengine.actions.registry import CATALOGUE
 from drengine.api import FactSpec
-from drengine.cli.runbooks.explain import _action
+from drengine.cli.runbooks.explain import _print_action
 from drengine.errors import InputError
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -74,7 +74,7 @@ def test_an_action_that_cannot_be_used_is_explained_by_the_reason(monkeypatch):
     broken = replace(CATALOGUE, unusable={"pool.drain": "ours: it needs a `quiet_ms` above 0"})
     monkeypatch.setattr("drengine.actions.registry.CATALOGUE", broken)
     with pytest.raises(InputError, match="cannot be used: ours: it needs a `quiet_ms`"):
-        _action("pool.drain", "text")
+        _print_action("pool.drain", "text")
 
 
 def test_its_own_tests_play_crashes_against_it(python):
