@@ -51,7 +51,7 @@ RECOVER, PREPARE, DECIDE, PROVE, LEARN, LAB = (
 
 COMMANDS: Final[dict[str, Lazy]] = {
     "recover": Lazy("recover.command:recover_command", "Recover from the loss of an HSM.", RECOVER),
-    "plan": Lazy("runs.plan:plan_command", "Read the state in Azure and write a plan.", RECOVER),
+    "plan": Lazy("runs.run:plan_command", "Read the state in Azure and write a plan.", RECOVER),
     "run": Lazy("runs.run:run_command", "Run a plan.", RECOVER),
     "resume": Lazy("runs.run:resume_command", "Resume a run that has stopped.", RECOVER),
     "status": Lazy(
@@ -114,10 +114,10 @@ COMMANDS: Final[dict[str, Lazy]] = {
         "Record the keys of a healthy HSM and who uses them.",
         PREPARE,
     ),
-    "runbooks": Lazy("runbooks.list:runbooks_command", "List runbooks, or show one.", PREPARE),
-    "new": Lazy("runbooks.new:new_command", "Create a runbook from a template.", PREPARE),
-    "validate": Lazy("runbooks.validate:validate_command", "Check runbooks for errors.", PREPARE),
-    "lint": Lazy("runbooks.validate:lint_command", "Suggest improvements to runbooks.", PREPARE),
+    "runbooks": Lazy("runbooks.commands:runbooks_command", "List runbooks, or show one.", PREPARE),
+    "new": Lazy("runbooks.commands:new_command", "Create a runbook from a template.", PREPARE),
+    "validate": Lazy("runbooks.commands:validate_command", "Check runbooks for errors.", PREPARE),
+    "lint": Lazy("runbooks.commands:lint_command", "Suggest improvements to runbooks.", PREPARE),
     "schema": Lazy(
         "schema:schema_command", "Print the JSON Schema of runbooks or of output.", PREPARE
     ),
@@ -419,7 +419,7 @@ def _call(arguments: Sequence[str]) -> Any:
 def _note_refused(arguments: Sequence[str]) -> None:
     """Keep `@latest` from being another plan's run after this line, which began none."""
     from drengine.app.home import Home  # noqa: PLC0415 - only on this path
-    from drengine.cli.runs.latest import note_run  # noqa: PLC0415 - only on this path
+    from drengine.cli.runs.arguments import note_run  # noqa: PLC0415 - only on this path
 
     note_run(Home.from_environment().folder, "", arguments)
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from drengine.cli.runs.latest import note_run
+from drengine.cli.runs.arguments import note_run
 
 OLD, NEW = "r-aaaaaaaaaaaa", "r-bbbbbbbbbbbb"
 CANCEL = ("cancel", "@latest", "--reason", "over")

@@ -15,7 +15,7 @@ from drengine.app.status.notices import in_flight_lines
 from drengine.app.status.view import read_run
 from drengine.cli import output
 from drengine.cli.decisions import approve
-from drengine.cli.runs import show_plan
+from drengine.cli.runs import write_plan
 from drengine.model.findings import block
 from drengine.model.ids import RunId
 from drengine.model.records import RecordType as R
@@ -603,7 +603,7 @@ def test_a_finding_with_lines_of_its_own_stays_on_one_line_and_whole(story, comm
 
 
 def test_what_a_plan_foresees_stays_on_one_line_and_whole(capsys):
-    show_plan._show_findings(
+    write_plan._show_findings(
         {"create-hsm": (block("H06", FORGED, "a\nb"),)}, "would be refused", "✗"
     )
     shown = capsys.readouterr().out.splitlines()

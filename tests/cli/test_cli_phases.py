@@ -20,7 +20,7 @@ from drengine.app.status.view import Follower, read_run
 from drengine.ceremony.documents.spoken import exchange_words
 from drengine.cli.output import say, unstyled, wrapped
 from drengine.cli.progress import PhaseLines, RunLines
-from drengine.cli.runs.show_result import show_result
+from drengine.cli.runs.foreground import show_result
 from drengine.cli.screen import screen
 from drengine.engine.core.commands import StopReason
 from drengine.model.plan import CloudIdentity, Plan, PlanPart

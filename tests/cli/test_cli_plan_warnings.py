@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from drengine.app.library import catalogue
 from drengine.app.plans.make_plan import Planned
-from drengine.cli.runs.show_plan import plan_warnings
+from drengine.cli.runs.write_plan import plan_warnings
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.runbook import RunClass
 from drengine.runbook.loader import load_planned

@@ -20,7 +20,7 @@ from drengine.cli import main
 from drengine.cli.ceremony.combine import joined_text
 from drengine.cli.lab.drill_screen import DrillScreen
 from drengine.cli.main import COMMANDS, cli
-from drengine.cli.runs.show_plan import next_command as after_plan
+from drengine.cli.runs.write_plan import next_command as after_plan
 from drengine.drills.drill import DrillResult
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import digest

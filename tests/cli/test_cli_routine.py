@@ -9,7 +9,7 @@ import pytest
 from drengine.app.check import estate_status
 from drengine.app.library import Library, catalogue, shipped
 from drengine.app.plans.routine import check_class
-from drengine.cli.runs import latest
+from drengine.cli.runs import arguments
 from drengine.errors import InputError
 from drengine.model.runbook import RunClass
 
@@ -21,16 +21,16 @@ def night(story, home, monkeypatch):
     """Start an incident in the terminal `operator`, and then a check."""
 
     def enter(terminal):
-        monkeypatch.setattr(latest, "_terminal_id", lambda: terminal)
+        monkeypatch.setattr(arguments, "_terminal_id", lambda: terminal)
 
     def start(run_class, *, by="cron", then="operator", ends=True):
         enter("operator")
         store = story(INCIDENT, run_class="incident", ago_ms=90_000).asks().store
-        latest.note_run(home, INCIDENT, ["run"])
+        arguments.note_run(home, INCIDENT, ["run"])
         enter(by)
         if run_class != "refused":
             story(CHECK, run_class=run_class, actions={"late": "readiness.check"})
-        latest.note_run(home, CHECK, ["run"], is_scheduled=True)
+        arguments.note_run(home, CHECK, ["run"], is_scheduled=True)
         if ends and store.exists(CHECK):
             store.set_status(lease := store.acquire(CHECK, "test"), "finished", None)
             store.release(lease)
@@ -49,13 +49,13 @@ def test_the_operator_sees_and_resumes_the_incident_after_a_check(
 ):
     store = night(run_class, by=by, then=then)
     assert INCIDENT in command("status").out
-    assert latest.latest_to_act_on(store, resumes=True).run == INCIDENT
+    assert arguments.latest_to_act_on(store, resumes=True).run == INCIDENT
 
 
 @pytest.mark.parametrize("resumes", [True, False])
 def test_a_script_keeps_its_own_check_as_latest(night, command, resumes):
     store = night("drill", then="cron")
-    assert latest.latest_to_act_on(store, resumes=resumes).run == CHECK
+    assert arguments.latest_to_act_on(store, resumes=resumes).run == CHECK
     shown = command("status", "-o", "json").document
     assert (shown["run"], shown["other_open_incidents"]) == (CHECK, [INCIDENT])
 
@@ -74,7 +74,7 @@ def test_the_script_of_a_refused_check_cannot_cancel_the_incident(night, command
 
 
 def test_an_open_routine_run_does_not_concern_another_terminal(night):
-    assert latest.latest_to_act_on(night("routine", then="new", ends=False)).run == INCIDENT
+    assert arguments.latest_to_act_on(night("routine", then="new", ends=False)).run == INCIDENT
 
 
 def test_routine_runs_are_counted_and_listed_only_on_request(night, command):

@@ -9,7 +9,7 @@ import pytest
 from drengine.app.runs.drive import Result
 from drengine.app.status.notices import in_flight_lines, undone_lines
 from drengine.app.status.view import read_run
-from drengine.cli.runs.show_result import result_json
+from drengine.cli.runs.foreground import result_json
 from drengine.evidence.facts import collect
 from drengine.evidence.report import outcome
 from drengine.model.facts import ObjectiveFacts

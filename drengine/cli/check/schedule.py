@@ -102,15 +102,15 @@ def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
 
 def _refresh(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: bool) -> int:
     from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
-    from drengine.cli.runs import foreground, show_result, signals  # noqa: PLC0415 - as above
+    from drengine.cli.runs import foreground  # noqa: PLC0415 - as above
     from drengine.cli.terminal import Terminal  # noqa: PLC0415 - as above
 
-    home, stop = foreground.home_for_driving(), signals.StopOnSignals()
+    home, stop = foreground.home_for_driving(), foreground.StopOnSignals()
     kit = replace(kit, home=home, reporter=Terminal(home, quiet=output_format == "json"))
     if (result := refresh_standby(kit, sign_in, stop, if_due=if_due)) is None:
         line = "✓ No refresh is due: the standby has every key version that was found in use."
         return output.result(output_format, "drengine/refresh-due/v1", {"due": False}, line)
-    code = show_result.exit_code(result, stop.exit_code)
+    code = foreground.exit_code(result, stop.exit_code)
     with home.open(only_reads=True) as store:
-        show_result.show_result(store, result, code, output_format)
+        foreground.show_result(store, result, code, output_format)
     return code

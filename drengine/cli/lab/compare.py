@@ -73,9 +73,10 @@ def compare_command(
     lab_settings = settings_of(settings)
     recorded = _read_recordings(folder)
     try:
-        lab_recordings = (
-            _read_recordings(other) if other else _record_lab(recorded, estate, lab_settings)
-        )
+        if other:
+            lab_recordings = _read_recordings(other)
+        else:
+            lab_recordings = _record_lab(recorded, estate, lab_settings)
         comparison = compare(
             [file.answers for file in recorded], [file.answers for file in lab_recordings]
         )

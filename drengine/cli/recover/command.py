@@ -19,8 +19,15 @@ from drengine.app.sign_in import SignIn
 from drengine.cli.kit.options import passphrase_option
 from drengine.cli.recover.what_if import show_forecast
 from drengine.cli.runs.kit_access import kit_access
-from drengine.cli.runs.plan import CLASS_HELP, CLASSES, inputs_option, planning_options
-from drengine.cli.runs.run import copying_options, notify_option, starting_options
+from drengine.cli.runs.run import (
+    CLASS_HELP,
+    CLASSES,
+    copying_options,
+    inputs_option,
+    notify_option,
+    planning_options,
+    starting_options,
+)
 from drengine.cli.terminal import Terminal
 from drengine.errors import DrError, UsageError
 from drengine.model.addresses import hsm_name

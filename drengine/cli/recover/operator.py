@@ -1,9 +1,13 @@
-"""Ask and print for a `recover` that plans, starts and continues runs."""
+"""Ask and print for `recover` while it plans, starts and continues runs.
+
+`app.incident.session` calls `TerminalOperator`, and `app.recover` calls `TerminalQuestions`.
+"""
 
 from __future__ import annotations
 
 import signal
 import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -17,6 +21,7 @@ from drengine.app.kit.kit import Kit
 from drengine.app.plans.make_plan import Planned, make_plan
 from drengine.app.recover.find_ways import RecoverRequest, Situation, find_ways
 from drengine.app.recover.plan_request import Recovery, plan_request
+from drengine.app.recover.questions import CheckInputs
 from drengine.app.runs.drive import Result, drive
 from drengine.app.runs.options import KitAccess, Outputs, Start
 from drengine.app.sign_in import USUAL_AUTH, SignIn
@@ -24,21 +29,27 @@ from drengine.app.status.result import exit_of_evidence
 from drengine.app.status.view import read_run
 from drengine.cli import output, streams
 from drengine.cli.decisions.resolve import ask_for_outcomes
-from drengine.cli.recover import brief, show
-from drengine.cli.recover.questions import TerminalQuestions
-from drengine.cli.runs.arguments import run_to_act_on
+from drengine.cli.recover import show
+from drengine.cli.runs.arguments import note_run, run_to_act_on
+from drengine.cli.runs.foreground import StopOnSignals, exit_code, result_json, show_result
 from drengine.cli.runs.kit_journals import confirm_take_over
-from drengine.cli.runs.latest import note_run
-from drengine.cli.runs.show_plan import next_command, plan_warnings, show_plan
-from drengine.cli.runs.show_result import exit_code, result_json, show_result
-from drengine.cli.runs.signals import StopOnSignals
-from drengine.cli.runs.write_plan import save_plan, write_plan
+from drengine.cli.runs.write_plan import (
+    ask_incident,
+    next_command,
+    plan_warnings,
+    save_plan,
+    show_plan,
+    write_plan,
+)
 from drengine.cli.terminal import Terminal, typed_words
 from drengine.engine.core.commands import StopReason
-from drengine.errors import GuardError
+from drengine.errors import GuardError, InputError
+from drengine.model.cloud import HsmResource
+from drengine.model.findings import named
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
 from drengine.shell import command
+from drengine.text import one_line, unquoted
 
 _NEW_HINT = "To compare the ways regardless of that run, add --new."
 
@@ -105,7 +116,7 @@ class TerminalOperator:
         if self.is_text and in_full:
             show.show_situation(situation)
         elif self.is_text:
-            brief.show_loss(situation)
+            show.show_loss(situation)
         with show.naming_other_ways(situation, is_needed=not in_full):
             recovery = plan_request(self.home, situation, self.sign_in, questions, terminal)
         if self.is_text and in_full:
@@ -128,12 +139,12 @@ class TerminalOperator:
         now_ms = self.home.clock().now_ms()
         if self.verbose:
             show_plan(planned, self.out, self.sign_in.kind or USUAL_AUTH, now_ms)
-        brief.show_option(situation, planned, has_own_approvers=self.start.approvers is not None)
+        show.show_option(situation, planned, has_own_approvers=self.start.approvers is not None)
         if not self.verbose:
-            brief.show_risks(situation, planned, now_ms)
+            show.show_risks(situation, planned, now_ms)
             # A log has no limit of lines, and no one there can ask for the details.
-            brief.show_checks(planned, recovery.warnings, now_ms, in_full=not sys.stdout.isatty())
-        brief.show_other_options(situation)
+            show.show_checks(planned, recovery.warnings, now_ms, in_full=not sys.stdout.isatty())
+        show.show_other_options(situation)
 
     def _save_without_starting(self, planned: Planned) -> None:
         save_plan(planned.plan, self.out)
@@ -162,7 +173,7 @@ class TerminalOperator:
         while answer == "d":
             show.show_situation(situation)
             show.show_inputs(recovery)
-            brief.say(plan_warnings(planned, self.home.clock().now_ms(), in_full=True))
+            show.say(plan_warnings(planned, self.home.clock().now_ms(), in_full=True))
             answer = _ask_choice(question, *choices)
         if answer in ("y", "yes", planned_number):
             return planned.plan
@@ -179,8 +190,8 @@ class TerminalOperator:
         if self.is_text:
             in_full = self.verbose or not sys.stdout.isatty()
             if in_full:
-                brief.say([f"Next run: {planned.plan.summary['title']}."])
-            brief.show_checks(planned, (), self.home.clock().now_ms(), in_full=in_full)
+                show.say([f"Next run: {planned.plan.summary['title']}."])
+            show.show_checks(planned, (), self.home.clock().now_ms(), in_full=in_full)
 
     def agrees(self, question: str, *, unattended: bool) -> bool:
         """Ask a question whose default is no. `unattended` is the answer if no one is asked."""
@@ -256,7 +267,7 @@ class TerminalOperator:
         signal.signal(signal.SIGHUP, lambda *_: None)
         # The result is shown after the last run, which can be days away. Applications can't wait.
         if self.is_text and result.evidence:
-            brief.say(f"⚠ {line}" for line in result.evidence.listeners)
+            show.say(f"⚠ {line}" for line in result.evidence.listeners)
         return result
 
     def show_end(self, session: Session, *, has_failed: bool = False) -> int:
@@ -282,7 +293,7 @@ class TerminalOperator:
         result = Result(view, None, (), ended)
         report = final_report(self.home, session.request.kit, recovery, session.reporter)
         if self.is_text:
-            brief.show_end(session, result, report, verbose=self.verbose, has_failed=has_failed)
+            show.show_end(session, result, report, verbose=self.verbose, has_failed=has_failed)
         else:
             bundles = {run: path and str(path) for run, path in session.bundles.items()}
             document = result_json(result, ended.code) | {"evidence": bundles}
@@ -300,3 +311,141 @@ def _ask_choice(question: str, *choices: str) -> str:
         if answer in ("", *choices):
             return answer
         output.talk(f"✗ Type one of: {', '.join(choices)}")
+
+
+@dataclass(frozen=True, slots=True)
+class TerminalQuestions:
+    """Implements `app.recover.questions.Questions` with prompts on standard error.
+
+    Attributes:
+        can_ask: a user is at the terminal.
+        is_text: the output is text, not JSON.
+    """
+
+    can_ask: bool
+    is_text: bool = True
+
+    @staticmethod
+    def for_format(output_format: str) -> TerminalQuestions:
+        """Return the questions for this process; with JSON output, nothing is asked."""
+        is_text = output_format != "json"
+        return TerminalQuestions(is_text and sys.stdin.isatty() and sys.stderr.isatty(), is_text)
+
+    def which_hsm(self, candidates: Mapping[str, str]) -> str:
+        """Ask which HSM to recover; empty if no one can be asked.
+
+        Parameters:
+            candidates: for each HSM's name, why it may be the lost one.
+        """
+        if not self.can_ask:
+            return ""
+        names = list(candidates)
+        for name, why in candidates.items():
+            output.talk(f"  {name}: {why}")
+        by_lower_case = {name.lower(): name for name in names}
+        while True:
+            typed: str = click.prompt("Which HSM is meant?", default=names[0], err=True)
+            chosen_hsm = by_lower_case.get(typed.strip().lower())
+            if chosen_hsm is not None:
+                return chosen_hsm
+            output.talk(f"✗ It is none of these: {', '.join(names)}")
+
+    def is_permanently_lost(self, hsm: HsmResource) -> bool:
+        """Ask whether to write off an HSM that Azure lists but that does not respond."""
+        return self.can_ask and click.confirm(
+            f"Azure lists {hsm.name} in {hsm.location}, and it does not answer. Is that region lost"
+            " for good, or not waited for?",
+            default=False,
+            err=True,
+        )
+
+    def is_one_region_lost(self, hsm: HsmResource, region: str, *, is_known_silent: bool) -> bool:
+        """Ask whether a region is lost, although the HSM responds from its other region."""
+        if is_known_silent:
+            observation = f"but not in {region}"
+        else:
+            observation = f"but this machine can't tell whether it does in {region}"
+        return self.can_ask and click.confirm(
+            f"{hsm.name} answers, {observation}. Is that region lost for good, or not waited for?",
+            default=False,
+            err=True,
+        )
+
+    def is_region_lost_unseen(self, hsm: HsmResource, region: str) -> bool:
+        """Ask whether a region is lost, if this machine reaches the HSM in neither region."""
+        return self.can_ask and click.confirm(
+            f"{hsm.name} does not answer this machine. One of its two regions is {region}. Is that"
+            " region lost for good, or not waited for?",
+            default=False,
+            err=True,
+        )
+
+    def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
+        """Ask whether to write off the instances in the HSM's region, too."""
+        return self.can_ask and click.confirm(
+            f"Are its instances in {region} lost, too ({named(instances)})? Then their failover"
+            " groups leave it; otherwise the run waits for them",
+            default=False,
+            err=True,
+        )
+
+    def incident_time(self, now_ms: int, hsm: str, state: str) -> str:
+        """Show the diagnosis, and ask when the loss began; empty if unknown."""
+        if not self.can_ask:
+            return ""
+        if output.is_news(hsm):
+            output.say_wrapped([one_line(f"{hsm} {state}. Azure doesn't show when.")], err=True)
+        return ask_incident(now_ms)
+
+    def documents_path(self, hsm: str, domain_files: Sequence[str]) -> Path | None:
+        """Ask for the HSM's security-domain file or its folder; None if unknown."""
+        question = f"Which folder has the security-domain file of {hsm}, and its inventory if any?"
+        if domain_files and self.can_ask:
+            output.talk(f"These are security-domain files: {', '.join(domain_files)}")
+            question = f"Which file is that of {hsm}?"
+        while self.can_ask:
+            typed: str = click.prompt(
+                f"{question} Press Enter if unknown", default="", show_default=False, err=True
+            )
+            if not typed.strip():
+                return None
+            path = Path(unquoted(typed)).expanduser()
+            if path.exists():
+                return path
+            output.talk(f"✗ There is no {path}")
+        return None
+
+    def input_value(self, name: str, description: str, check: CheckInputs) -> str:
+        """Ask for an input until it is valid; empty if unknown."""
+        while self.can_ask:
+            question = f"{name}: {description}"
+            typed: str = click.prompt(question, default="", show_default=False, err=True)
+            answer = unquoted(typed)
+            if not answer:
+                break
+            try:
+                check({name: answer})
+            except InputError as error:
+                output.talk(f"✗ {error.message}")
+            else:
+                return answer
+        return ""
+
+    def accepts_shipped(self, why: str) -> bool:
+        """Ask whether to use the shipped runbook."""
+        if self.can_ask:
+            output.talk(f"✗ {why}")
+        question = (
+            "Use the runbook that comes with drengine, without your steps, roles and defaults?"
+        )
+        return self.can_ask and click.confirm(question, default=False, err=True)
+
+    def reject_domain_file(self, path: Path) -> None:
+        """Report that a file is not a security-domain file."""
+        output.talk(f"✗ {path} is not a security-domain file")
+
+    def report_unusable(self, files: Sequence[str]) -> bool:
+        """List damaged files unless the output is JSON, and return whether they were listed."""
+        if self.is_text:
+            output.talk(f"⚠ Not usable: {named(list(files))}")
+        return self.is_text

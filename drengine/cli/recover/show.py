@@ -1,25 +1,48 @@
-"""Show what `recover` found, as text or as JSON."""
+"""Print the loss, the recovery options and the result of `recover`.
+
+A person at a terminal gets a summary of a few lines; the full comparison is text or JSON.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
+from itertools import chain
+from pathlib import Path
 from typing import Any, Final
 
+from drengine.app.home import bundle_folder
+from drengine.app.incident.session import Session
+from drengine.app.incident.tasks import describe_open_tasks
+from drengine.app.plans.earlier_inventory import inventory_before_loss
+from drengine.app.plans.make_plan import Planned
 from drengine.app.recover.choice import rank_options
 from drengine.app.recover.compare import Outcome, UserSearch
 from drengine.app.recover.find_ways import Situation
+from drengine.app.recover.lost_region import RegionLoss
+from drengine.app.recover.people import needs_second_person, people_for
 from drengine.app.recover.plan_request import Recovery
 from drengine.app.recover.ways import PROTECT, TAKE_OVER
+from drengine.app.runs.drive import Result
+from drengine.app.status.auto_heal import deadline_line
+from drengine.app.status.brief import some_of
+from drengine.app.status.protection import Protection
+from drengine.app.status.result import Ended
 from drengine.cli import output
+from drengine.cli.runs.write_plan import key_back, plan_warnings, show_commands
+from drengine.cli.terminal import typed_words
 from drengine.errors import DrError
+from drengine.model.consumers import SQL_SERVER
 from drengine.model.findings import counted, named
+from drengine.model.follow_up import ACCEPT_MISSING
 from drengine.model.ids import is_same_id
 from drengine.model.key_users import with_remedy
 from drengine.model.people_times import ASSUMPTION
 from drengine.model.times import instant_ms, utc_seconds
-from drengine.text import one_line
+from drengine.rules.sql import INACCESSIBLE
+from drengine.shell import command
+from drengine.text import one_line, shorten
 
 _GAPS_SHOWN: Final = 10
 
@@ -29,6 +52,265 @@ _HEALS: Final = {
     "perhaps": "perhaps in time for auto-heal",
     "no": "too late for auto-heal",
 }
+
+_SECOND_PERSON: Final = "a second admitted person (no operator's key is here)"
+_LEAVE_INSTANCES: Final = "Don't restart, scale or fail over the instances."
+_PAUSE_PIPELINES: Final = "Pause Terraform and Bicep pipelines."
+_OLD_NAME: Final = (
+    "⚠ Keep the old name only if these people are ready:"
+    " the empty HSM can start the auto-heal clock."
+)
+_TASK_WIDTH: Final = 85
+
+
+# The summary, for a person at a terminal
+
+
+def say(lines: Iterable[str]) -> None:
+    """Print lines, except the warnings that this command has already printed."""
+    output.say_wrapped(
+        line for line in map(one_line, lines) if not output.is_repeated_warning(line)
+    )
+
+
+def continue_command() -> str:
+    """Return the command that continues this recovery."""
+    return command("drengine {}", [word for word in typed_words() if word != "--new"])
+
+
+def show_loss(situation: Situation) -> None:
+    """Print what happened to the HSM and when, and what the operator must not do."""
+    proposal = situation.proposal
+    lost = proposal.lost
+    banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
+    diagnosis = f"{lost.name} {one_line(lost.state)}. " if output.is_news(lost.name) else ""
+    source = proposal.sources.get("incident_at", "your input")
+    _, source_in_azure = lost.began
+    since = f"Lost since {proposal.began}"
+    if not proposal.began:
+        since = "The time of the loss is unknown, so the RTO counts from now"
+    elif source != source_in_azure:  # a time that doesn't come from Azure is shown with its source
+        since += f": {source}"
+    output.say_wrapped([f"{banner}  {diagnosis}{since}."])
+    advice = _PAUSE_PIPELINES
+    if situation.users.instances or situation.users.gaps:
+        advice = f"{_LEAVE_INSTANCES} {advice}"
+    say([advice, *loss_warnings(situation)])
+    ways = (outcome.way for outcome in situation.outcomes)
+    say(f"⚠ Not checked: {way.title}: {way.why_not}" for way in ways if not way.is_checked)
+
+
+def show_option(situation: Situation, planned: Planned, *, has_own_approvers: bool) -> None:
+    """Print the planned option: its time, its people, and what can't be undone.
+
+    Parameters:
+        has_own_approvers: --approvers replaces the kit's people.
+    """
+    outcome = situation.possible[situation.number - 1]
+    way = outcome.way
+    target = planned.plan.root.inputs.get("target_hsm")
+    title = _option_title(situation.number, outcome)
+    if target and str(target) not in title:
+        title += f" ({target})"
+    people = people_for(situation, way, planned.plan)
+    if people and not has_own_approvers and needs_second_person(situation, way):
+        people.append(_SECOND_PERSON)
+    needs = f" Needs {', '.join(people)}." if people else ""
+    takes = f"Takes {outcome.range_text}"
+    if situation.users.found:
+        takes += f" for {counted(situation.users.found, 'known consumer')}"
+    if situation.users.gaps:
+        more = "more" if situation.users.found else "consumers"
+        takes += f" (there may be {more}: see --verbose)"
+    say([f"{title}.", f"{takes}.{needs}", _format_irreversible(planned)])
+
+
+def show_risks(situation: Situation, planned: Planned, now_ms: int) -> None:
+    """Print the auto-heal deadline, and who may stay without a key with the planned option."""
+    lost = situation.proposal.lost
+    doubts = [*way_doubts(situation.expected)]
+    if situation.is_region_lost and lost.live:
+        doubts += RegionLoss(lost.live.location, lost.local_instances).describe()
+    say([*_deadline_lines(situation, planned, now_ms), *(f"⚠ {doubt}" for doubt in doubts)])
+
+
+def _may_have_waiting_databases(situation: Situation) -> bool:
+    """Return whether a database may be waiting for the key that the planned option restores."""
+    if situation.chosen.only_fails_over:
+        return False  # the HSM has served all the time
+    has_server = any(consumer.type == SQL_SERVER for consumer in situation.consumers)
+    return has_server or bool(situation.users.instances or situation.users.gaps)
+
+
+def _deadline_lines(situation: Situation, planned: Planned, now_ms: int) -> list[str]:
+    """Return the lines about the auto-heal deadline; none if no database can be waiting."""
+    way, lost = situation.chosen, situation.proposal.lost
+    estimate = key_back(planned, now_ms)
+    findings: Any = chain(*planned.findings.values())
+    databases = {
+        name for finding in findings for name in (finding.facts or {}).get(INACCESSIBLE, ())
+    }
+    if not (databases or _may_have_waiting_databases(situation)):
+        return []
+    lines = [deadline_line(estimate, now_ms)] if estimate else []
+    if not estimate or lost.is_unresponsive:
+        lines.append("The auto-heal deadline is 30 min after a database becomes inaccessible.")
+    if databases:  # their deadline has begun, so the old name adds no risk
+        lines.insert(0, f"Inaccessible now: {some_of(sorted(databases))}.")
+    elif way.rebuilds and way.keeps_name:
+        lines.append(_OLD_NAME)
+    return lines
+
+
+def _option_title(number: int, outcome: Outcome) -> str:
+    return f"Option {number}: {outcome.way.title[:1].upper()}{outcome.way.title[1:]}"
+
+
+def _format_irreversible(planned: Planned) -> str:
+    """Return the plan's points of no return, and any new warnings about creating an HSM."""
+    points = planned.plan.summary["points_of_no_return"]
+    titles = dict.fromkeys(point["title"] for point in points)
+    steps = (
+        f"Can't be undone: {'; '.join(titles)}." if titles else "No step is a point of no return."
+    )
+    new_hsm_warnings = (
+        output.brief_text(finding.to_json())
+        for finding in chain(*planned.warnings.values())
+        if finding.rule == "new-hsm"
+    )
+    return " ".join((steps, *filter(None, new_hsm_warnings)))
+
+
+def show_other_options(situation: Situation) -> None:
+    """Print a line for each option that isn't planned. Choosing one shows it in full."""
+    for number, outcome in enumerate(situation.possible, 1):
+        if number != situation.number:
+            risk = "; not every consumer gets its key" if outcome.at_risk.stranded else ""
+            say([f"{_option_title(number, outcome)} ({outcome.range_text}{risk})."])
+
+
+def show_checks(planned: Planned, warnings: Iterable[str], now_ms: int, *, in_full: bool) -> None:
+    """Print a plan's warnings, failed checks, unsigned values and commands."""
+    say(f"⚠ {warning}" for warning in warnings)
+    say(plan_warnings(planned, now_ms, in_full=in_full))
+    show_commands(planned.plan)
+
+
+def show_end(
+    session: Session,
+    recovery: Result,
+    report: Path | None = None,
+    *,
+    verbose: bool,
+    has_failed: bool = False,
+) -> None:
+    """Print the result of a finished recovery, its open tasks, its report, and what to do next.
+
+    Parameters:
+        has_failed: an error follows, which says what to do next.
+    """
+    view = recovery.view
+    protection = view.protection
+    unsigned = protection.unsigned if protection else None
+    output.say()
+    if ended := recovery.evidence:
+        banner = output.banner(str(view.root.run_class), lab=view.lab)
+        output.say(f"{banner}  {'; '.join(filter(None, (ended.headline, ended.caveat)))}")
+        lines = _result_lines(session, ended, verbose=verbose)
+        # The last lines say how to get the signature.
+        output.say_wrapped(
+            one_line(line) for line in lines if not (unsigned and line.endswith(unsigned.command))
+        )
+    if tasks := view.open_tasks:
+        output.say(describe_open_tasks(tasks))
+    shown_tasks = tasks if verbose else tasks[:1]  # the first task is the most urgent
+    for task in shown_tasks:
+        text = task.text if verbose else shorten(one_line(task.text), _TASK_WIDTH)
+        output.say(f"  ○ {task.id} {text}")
+    show_bundles(session, offers_sealing=unsigned is None)
+    if report:
+        output.say(f"Report: {report}")
+    if protection and not protection.is_protected and not has_failed:
+        for line in next_steps(session, protection):
+            output.say(line)
+
+
+def _result_lines(session: Session, ended: Ended, *, verbose: bool) -> Iterator[str]:
+    """Yield the estate's present state, and then the other results of the recovery run itself."""
+    if ended.lasting is not None and not verbose:
+        ended = ended._replace(outcome=(), reasons=(), results=(*ended.results, *ended.lasting))
+    yield from ended.results
+    for run, verdict in session.late_verdicts().items():
+        yield f"Result for the instances found later: {verdict} (run {run})."
+    yield from ended.unknown
+    recovery_lines = ended._replace(results=(), is_followed_up=False).lines()
+    earlier = [line for line in recovery_lines if line not in ended.results]
+    if earlier and ended.outcome and ended.is_followed_up:  # the follow-up may have changed these
+        yield "Before the follow-up run:"
+    yield from earlier
+
+
+def next_steps(session: Session, protection: Protection) -> list[str]:
+    """Return what to do about an estate that isn't protected."""
+    again = continue_command()
+    kit = session.request.kit
+    if protection.unsigned:
+        return [
+            f"Next: {protection.unsigned.command}",
+            f"Then, to seal the evidence and continue: {again}",
+        ]
+    comparison = next(
+        (missing for missing in protection.missing if missing.is_whole_comparison), None
+    )
+    if comparison is None:
+        return [f"Next: {again}   # at a terminal, once what is missing is in place"]
+    with session.home.open(only_reads=True) as store:
+        if kit and inventory_before_loss(kit, store, protection.recovery):
+            return [f"Next: {again}   # at a terminal, to compare with the kit's inventory"]
+    accept_command = command("drengine {}", _arguments_accepting(comparison.id))
+    condition = "after you have compared the estate with your own records; an approver must agree"
+    with_file = f"If you have an inventory from before the loss: {protection.command}"
+    lines = [f"{with_file} --input inventory=FILE"]
+    if kit and kit.problem:
+        lines.append(f"Without any inventory: {accept_command}   # {condition}")
+        return [*lines, f"Next: {again}   # at a terminal, once the kit with its inventory is back"]
+    return [*lines, f"Next: {accept_command}   # {condition}"]
+
+
+def _arguments_accepting(item_id: str) -> list[str]:
+    """Return the arguments of this command, with one more id in the input `accept_missing`."""
+    words = [word for word in typed_words() if word != "--new"]
+    for index, word in enumerate(words):
+        if word.removeprefix("--input=").startswith(f"{ACCEPT_MISSING}="):
+            words[index] = f"{word},{item_id}"
+            return words
+    return [*words, "--input", f"{ACCEPT_MISSING}={item_id}"]
+
+
+def show_bundles(session: Session, *, offers_sealing: bool = True) -> None:
+    """Print whether the evidence of the runs is sealed, or what is wrong with it.
+
+    Parameters:
+        offers_sealing: False while no operator has signed the journal; a seal wouldn't verify.
+    """
+    if verified := [run for run, folder in session.bundles.items() if folder]:
+        output.say(f"Sealed and verified: the evidence of {counted(len(verified), 'run')}.")
+    for run in session.bundles:
+        if run in verified:
+            continue
+        folder = bundle_folder(session.home.folder, run)
+        if folder.exists() and not session.request.kit:
+            output.say(command("To verify the evidence: drengine verify {} --trust FOLDER", folder))
+        elif folder.exists():
+            reasons = command("For the reasons: drengine verify {}", folder)
+            output.say(f"✗ The evidence of {run} failed verification. {reasons}")
+        elif offers_sealing:
+            key = [] if session.request.kit else ["--key", "FILE"]
+            arguments = [run, *key, "--out", str(folder)]
+            output.say(command("To seal the evidence: drengine evidence seal {}", arguments))
+
+
+# The full comparison, for --verbose, scripts and JSON
 
 
 def proposal_json(situation: Situation, recovery: Recovery) -> dict[str, Any]:

@@ -1,33 +1,63 @@
-"""Drive a run in this process, for `run` and `resume`.
+"""Drive a run in this process, and show how it ended.
 
 This adds to `app.runs.drive` what only a terminal has: `@latest`, signals, output and exit codes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+import signal
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from drengine.app.home import Home
 from drengine.app.kit.options import KitOptions
+from drengine.app.kit.run_view import with_kit
 from drengine.app.plans.routine import is_scheduled_plan
 from drengine.app.runs.create import read_plan_file
-from drengine.app.runs.drive import drive
+from drengine.app.runs.drive import Result, drive
 from drengine.app.runs.options import Outputs, Start
+from drengine.app.runs.stop import Stop
 from drengine.app.sign_in import SignIn
+from drengine.app.status.auto_heal import stopped_lines
+from drengine.app.status.needed import operator_commands
+from drengine.app.status.next_commands import is_stopped_by_rejection, next_commands
+from drengine.app.status.notes import (
+    inventory_lines,
+    lost_listener_lines,
+    new_inventories,
+    work_left_lines,
+)
+from drengine.app.status.notices import (
+    child_failure_lines,
+    in_flight_lines,
+    left_out_lines,
+    not_begun_lines,
+    noted_json,
+    uncounted_lines,
+    undone_lines,
+)
+from drengine.app.status.result import EXIT_OF, Ended, protection_json
 from drengine.app.status.view import read_run
+from drengine.app.status.waits import waits_json
 from drengine.azure.ports import AuthKind
-from drengine.cli.runs.arguments import run_to_act_on
+from drengine.cli import output
+from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
-from drengine.cli.runs.latest import note_run
-from drengine.cli.runs.show_result import exit_code, show_result
-from drengine.cli.runs.signals import StopOnSignals
+from drengine.cli.screen import against_lines, highlighted, needed_lines
 from drengine.cli.terminal import Terminal, typed_words
+from drengine.engine.core.commands import StopReason
 from drengine.errors import DrError
+from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
+from drengine.model.run import RunStatus
+
+_SIGNAL_EXIT_CODES: Final = {signal.SIGINT: 130, signal.SIGTERM: 143}
 
 
 def start_plan(path: Path, start: Start, **options: Any) -> int:
@@ -104,3 +134,148 @@ def _drive(
     with home.open(only_reads=True) as store:
         show_result(store, result, code, output_format)
     return code
+
+
+class StopOnSignals(Stop):
+    """Turns Ctrl-C and SIGTERM into requests to stop while the engine drives a run.
+
+    Before and after that, they end the process as usual.
+
+    Attributes:
+        exit_code: the code for the first signal.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.exit_code = _SIGNAL_EXIT_CODES[signal.SIGINT]
+        self._had_signal = False
+
+    @contextmanager
+    def while_driving(self, stopping: asyncio.Event, work: asyncio.Future[Any]) -> Iterator[None]:
+        """Install the signal handlers while the block runs; this needs the main thread."""
+        loop = asyncio.get_running_loop()
+        for number, code in _SIGNAL_EXIT_CODES.items():
+            loop.add_signal_handler(number, self._on_signal, code)
+        # A broken connection or a closed window doesn't mean that a recovery should stop.
+        loop.add_signal_handler(signal.SIGHUP, int)
+        try:
+            with super().while_driving(stopping, work):
+                yield
+        finally:
+            for number in (*_SIGNAL_EXIT_CODES, signal.SIGHUP):
+                loop.remove_signal_handler(number)
+
+    def request_first(self) -> None:
+        """Request a clean stop, unless one was requested before."""
+        if not self.is_requested:
+            self.request()
+
+    def _on_signal(self, code: int) -> None:
+        if self._had_signal:
+            self.request()
+            return
+        self._had_signal = True
+        self.exit_code = code
+        self.request_first()
+        output.talk(
+            "Stopping: nothing new is started. Press Ctrl-C again to exit at once; both are safe."
+        )
+
+
+@contextmanager
+def stop_in_worker() -> Iterator[Stop]:
+    """Yield the `Stop` for one turn of a worker's process, which ignores SIGINT when idle."""
+    stop = StopOnSignals()
+    signal.signal(signal.SIGINT, lambda *_: stop.request_first())  # during the sign-in
+    try:
+        yield stop
+    finally:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # as Celery had it
+
+
+def exit_code(result: Result, interrupted: int) -> int:
+    """Return the exit code of a result.
+
+    Parameters:
+        interrupted: the code for a run that a signal has stopped.
+    """
+    status = result.view.root.status
+    if result.evidence is not None:
+        return result.evidence.code
+    if status is RunStatus.ROLLED_BACK:
+        return EXIT_OF[StopReason.ROLLED_BACK]
+    if result.stopped is None and status.is_over:
+        return EXIT_OF[StopReason.CANCELLED]
+    if result.stopped is None or result.stopped is StopReason.INTERRUPTED:
+        return interrupted
+    return EXIT_OF[result.stopped]
+
+
+def show_result(store: JournalStore, result: Result, code: int, output_format: str) -> None:
+    """Print the run's status or verdict, what is left to do, and the next commands."""
+    view = result.view
+    state = view.root
+    ended = result.evidence or Ended(code)
+    if output_format == "json":
+        inventories = {"inventories": new_inventories(store, view)}
+        output.emit("drengine/run-ended/v1", result_json(result, code) | inventories)
+        return
+    view = with_kit(store, view)
+    banner = output.banner(str(state.run_class), lab=view.lab)
+    output.say()
+    output.say(f"{banner}  {state.run}  {ended.headline or _describe_stop(result)}")
+    listeners = () if ended.listeners else lost_listener_lines(view)
+    output.say_wrapped(f"  {line}" for line in (*listeners, *result.reasons, *ended.lines()))
+    if ended.is_rto_open:
+        output.say_wrapped(f"  {line}" for line in ended.unknown)
+    notices = in_flight_lines(view) if code in _SIGNAL_EXIT_CODES.values() else []
+    if not state.status.is_over:
+        notices += [*child_failure_lines(view), *not_begun_lines(view)]
+    notices += [*left_out_lines(view), *work_left_lines(view), *inventory_lines(store, view)]
+    notices += [*undone_lines(view), *uncounted_lines(view)]
+    if not state.status.is_over:
+        notices += stopped_lines(view, Home.from_environment().clock().now_ms())
+    output.say_wrapped(f"  {highlighted(line)}" for line in notices)
+    if not output.is_plain(sys.stdout):  # in a pipe, the progress lines have shown these
+        output.say_wrapped(against_lines(view, verbose=False))
+    output.say_wrapped(needed_lines(view))
+    typed = [word for word in typed_words() if word != "--new"]
+    started_by = ["drengine", *typed] if typed[:1] == ["recover"] else []
+    for position, text in enumerate(operator_commands(view, started_by)):
+        label = "     " if started_by and position else "Next:"  # `recover` ends with one list
+        output.say(f"{label} {text}")
+
+
+def _describe_stop(result: Result) -> str:
+    """Return one word that says why a run without a verdict has stopped."""
+    if result.stopped in (None, StopReason.NEEDS):  # the reasons say what is needed
+        return str(result.view.root.status)
+    if result.stopped is StopReason.FAILED and is_stopped_by_rejection(result.view):
+        return "rejected"
+    return str(result.stopped)
+
+
+def result_json(result: Result, code: int) -> dict[str, Any]:
+    """Return a result as `-o json` prints it."""
+    view = result.view
+    state = view.root
+    ended = result.evidence or Ended(code)
+    stop_reason = str(result.stopped) if result.stopped else None
+    return {
+        "run": str(state.run),
+        "class": str(state.run_class),
+        "lab": view.lab,
+        "rest": stop_reason,
+        "status": str(state.status),
+        "verdict": ended.verdict or None,
+        "outcome": list(ended.outcome),
+        **protection_json(view, result.evidence),
+        "reasons": list(ended.reasons),
+        "missed": [miss.to_json() for miss in ended.missed],
+        "waits": waits_json(view),
+        "waiting_for": list(result.reasons),
+        "head": {"seq": state.head.seq, "sha256": state.head.sha256},
+        "exit_code": code,
+        **noted_json(view),
+        "next": [str(step) for step in next_commands(view)],
+    }

@@ -35,8 +35,7 @@ def kit_access(
         return signers[identity.key.keyid]
 
     def create_key(previous: Identity | None, name: str, why: str) -> Identity | None:
-        from drengine.cli.kit.new_key import offer_new_key  # noqa: PLC0415 - as above
-        from drengine.cli.kit.person import Person  # noqa: PLC0415 - as above
+        from drengine.cli.kit.person import Person, offer_new_key  # noqa: PLC0415 - as above
 
         person = Person(home, passphrase)
         identity = offer_new_key(person, previous, name, why, asks=can_ask(output_format))

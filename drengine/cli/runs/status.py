@@ -32,8 +32,7 @@ from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import record_answers_option
 from drengine.cli.progress import RunLines, live_board
-from drengine.cli.runs.arguments import run_or_latest
-from drengine.cli.runs.latest import latest_to_show
+from drengine.cli.runs.arguments import latest_to_show, run_or_latest
 from drengine.cli.screen import ending, in_red, render, screen
 from drengine.engine.core.commands import StopReason
 from drengine.errors import InputError

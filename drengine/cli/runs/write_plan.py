@@ -1,33 +1,71 @@
-"""Turn the arguments of `plan` and `recover` into a plan file, and show the plan."""
+"""Turn the arguments of `plan` and `recover` into a plan file, and show it as text or JSON."""
 
 from __future__ import annotations
 
+import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
+from typing import Any, Final, TypeVar
 
 import click
 
+from drengine.app.connect import other_subscriptions
+from drengine.app.decisions.prose.context import environment_of
+from drengine.app.decisions.prose.request import describe_finding, names_in
 from drengine.app.home import Home
 from drengine.app.library import find_document, shipped
-from drengine.app.plans.incident import typed_incident, with_utc_date
+from drengine.app.plans.incident import passed_ms, typed_incident, with_utc_date
 from drengine.app.plans.inputs_file import read_inputs
-from drengine.app.plans.make_plan import PlanRequest, lacks_incident_time, load_runbook, make_plan
+from drengine.app.plans.make_plan import (
+    Planned,
+    PlanRequest,
+    lacks_incident_time,
+    load_runbook,
+    make_plan,
+)
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import USUAL_AUTH, SignIn
+from drengine.app.status import auto_heal
+from drengine.azure.auth import AuthKind
 from drengine.cli import output
 from drengine.cli.options import named_values
 from drengine.cli.runs.arguments import run_to_act_on
-from drengine.cli.runs.show_plan import plan_json, show_plan
 from drengine.cli.terminal import Terminal
 from drengine.errors import InputError
 from drengine.files import replace_file
 from drengine.model.canonical import Json, JsonObject, canonical
+from drengine.model.findings import Finding, Findings, Refusal, named
+from drengine.model.follow_up import ACCEPT_MISSING, with_item_id
+from drengine.model.known import KIT
+from drengine.model.marks import marks_in, summarize_marks
 from drengine.model.plan import Plan
-from drengine.model.runbook import Runbook, RunClass
+from drengine.model.plan_summary import (
+    PlannedCommand,
+    PlannedFanOut,
+    PlannedGate,
+    PlannedPoint,
+    PlanSummary,
+)
+from drengine.model.runbook import MOST, InputType, Runbook, RunClass
 from drengine.model.times import utc_seconds
+from drengine.rules.consumers import NEW_ADDRESS
+from drengine.rules.sql import KEEP_CACHED_KEY
+from drengine.runbook.durations import format_duration
 from drengine.runbook.inputs import with_own_names
+from drengine.runbook.production import PRODUCTION, production_warning
+from drengine.runbook.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
+from drengine.shell import command
+from drengine.text import one_line, shorten, spell_ms
+
+_SUMMARIZED: Final = {"name-available", NEW_ADDRESS, "pipelines", "stopped"}
+"""The rules whose warnings the summary of `recover` already covers, with the HSM's name, the
+consumers at risk and what not to do. That summary also covers the auto-heal deadline, and shortens
+the warnings that have the fact `BRIEF`."""
+
+T = TypeVar("T")
 
 
 def write_plan(
@@ -119,3 +157,318 @@ def ask_incident(now_ms: int) -> str:
             return typed_incident(with_utc_date(typed, now_ms), now_ms)
         except InputError as error:
             output.talk(f"✗ {error.message}")
+
+
+class _FanOutOfStep(PlannedFanOut):
+    step: str
+
+
+def plan_json(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> dict[str, Any]:
+    """Return the JSON output for a plan that was written to `out`."""
+    plan = planned.plan
+    estimate = key_back(planned, now_ms)
+    return {
+        "plan": str(out),
+        "digest": plan.digest,
+        "run": str(plan.run_id),
+        "class": str(plan.run_class),
+        "lab": plan.cloud.lab,
+        "cloud": plan.cloud.to_json(),
+        "claims": planned.targets,
+        "summary": json.loads(canonical(plan.summary)),
+        "refused_now": _findings_json(planned.blocking),
+        "warned_now": _findings_json(planned.warnings),
+        "auto_heal": estimate.to_json() if estimate else None,
+        "next": next_command(plan, out, planned.blocking, auth),
+        "clock_begins_now": planned.clock_begins_now,
+    }
+
+
+def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
+    """Print a plan that was written to `out`, and the command that runs it."""
+    plan = planned.plan
+    summary = plan.summary
+    cloud = plan.cloud
+    say = output.say
+    say(output.banner(str(plan.run_class), lab=cloud.lab) + f"  {summary['title']}")
+    if warning := production_warning(summary, is_lab=cloud.lab):
+        say(f"⚠ {warning} Use --class tabletop to change nothing.")
+    say()
+    for name in ("reference", "purpose"):
+        if text := summary.get(name):
+            say(f"{name.capitalize():10}{text}")
+    say(f"Plan      {out}")
+    say(f"Digest    {plan.digest}")
+    say(f"Run       {plan.run_id}   (the only run of this plan)")
+    others = other_subscriptions(plan.root.inputs, cloud.subscription)
+    subscriptions = " and ".join((cloud.subscription, *others))
+    say(f"Acts in   {cloud.name}, subscription {subscriptions}, as {cloud.principal}")
+    say(f"Locks     {format_locks(planned.targets)}")
+    backup = plan.root.discovery.get("backup")
+    if isinstance(backup, Mapping):
+        say(f"Backup    {backup.get('folder')}")
+    say(f"Expected  {_format_duration_estimate(summary)}")
+    for line in auto_heal.heal_lines(key_back(planned, now_ms)):
+        say(line)
+    for line in _time_warnings(planned, now_ms):
+        say(line)
+    _print_section(
+        "Inputs", list(_format_inputs(plan, planned.runbook)), lambda line: shorten(line, 320)
+    )
+    _show_changes(plan)
+    _print_section("Points of no return", summary["points_of_no_return"], _format_point)
+    _print_section("Gates", summary["gates"], _format_gate)
+    _print_section(
+        "Deliveries",
+        summary["deliveries"],
+        lambda delivery: f"{delivery['step']}: {delivery['ask']}",
+    )
+    show_commands(plan)
+    fan_outs: list[_FanOutOfStep] = [
+        {"step": step, **facts} for step, facts in summary["foreach"].items()
+    ]
+    _print_section("Child runs", fan_outs, format_fan_out)
+    _print_section("Warnings", summary["warnings"], str)
+    _print_section("Not signed by an owner", [mark.sentence for mark in marks_in(summary)], str)
+    refused = planned.blocking
+    _show_findings(refused, "would be refused now", "✗")
+    _show_findings(planned.warnings, "would begin with warnings", "⚠")
+    _show_findings({"Before": planned.reminders}, "you approve", "○")
+    say()
+    if refused:
+        say("This plan can't succeed until each ✗ is fixed: a run sends nothing for these steps.")
+        say("If an input is wrong, plan again.")
+    say(f"Next: {next_command(plan, out, refused, auth)}")
+
+
+def show_commands(plan: Plan) -> None:
+    """Print the commands that a plan runs, if it has any."""
+    commands = plan.summary.get("commands")
+    if commands:
+        _print_section("Commands on this host", commands, _format_command)
+
+
+def plan_warnings(planned: Planned, now_ms: int, *, in_full: bool) -> Iterator[str]:
+    """Yield the warnings about a plan, and then its failed checks, without rule ids.
+
+    Parameters:
+        in_full: include what the summary of `recover` says in fewer words.
+    """
+    summary = planned.plan.summary
+    if warning := production_warning(summary, is_lab=planned.plan.cloud.lab):
+        yield f"⚠ {warning} Use --class tabletop to change nothing."
+    yield from _time_warnings(planned, now_ms, in_full=in_full)
+    for warning in summary["warnings"]:
+        if in_full or not warning.endswith((FOR_PEOPLE, NO_CHILD_RUN, SIMULATED)):
+            yield f"⚠ {warning}"
+    yield from (f"⚠ {line}" for line in summarize_marks(marks_in(summary)))
+    findings_by_mark = {
+        "○": planned.reminders,
+        "⚠": chain(*planned.warnings.values()),
+        "✗": chain(*planned.blocking.values()),
+    }
+    names = names_in([planned.plan.root.inputs, planned.plan.root.discovery])
+    for mark, findings in findings_by_mark.items():
+        texts = (
+            _format_finding(finding) if in_full else _format_finding_briefly(finding, names)
+            for finding in findings
+        )
+        # Several steps may have the same check.
+        yield from (f"{mark} {text}" for text in dict.fromkeys(texts) if text)
+
+
+def _format_finding(finding: Finding) -> str:
+    return f"{finding.message.rstrip('.')}. {finding.advice}".rstrip()
+
+
+def _format_finding_briefly(finding: Finding, names: set[str]) -> str:
+    """Format a finding for the summary of `recover`; empty if the summary already covers it."""
+    if finding.holds and finding.refusal is not Refusal.CERTAIN:
+        if finding.rule in _SUMMARIZED or finding.advice.endswith(KEEP_CACHED_KEY):
+            return ""
+        brief = output.brief_text(finding.to_json())
+        if brief is not None:
+            return brief
+    return describe_finding(finding.to_json(), names).rstrip()
+
+
+def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> Iterator[str]:
+    if planned.clock_begins_now and in_full:
+        yield _clock_warning(planned.plan)
+    if late_ms := passed_ms(planned.plan, now_ms):
+        rto_ms = planned.plan.summary["objectives"]["rto_ms"]
+        assert rto_ms is not None  # noqa: S101 - without an RTO, none has passed
+        rto, late = spell_ms(rto_ms), spell_ms(late_ms)
+        yield f"⚠ The objective of {rto} was missed {late} ago: is the input incident_at correct?"
+
+
+def _show_changes(plan: Plan) -> None:
+    changes = plan.root.discovery.get("changes")
+    if isinstance(changes, Mapping) and "by_run" in changes:
+        _print_section(
+            "Settings and resources to restore",
+            changes["by_run"],
+            lambda change: with_item_id(change["what"], change),
+        )
+        if changes["by_run"]:
+            output.say(f"  To leave one out, plan again with --input {ACCEPT_MISSING}=ID.")
+
+
+def _clock_warning(plan: Plan) -> str:
+    return (
+        f"⚠ RTO clock begins now, {plan.root.inputs['incident_at']}: no time was given for the"
+        " incident, so the report cannot show the objective as met. Make a new plan with --input"
+        " incident_at=UTC, or record the time before the run is sealed:"
+        f" {command('drengine incident-time {} UTC', plan.run_id)}"
+    )
+
+
+def format_locks(targets: list[str]) -> str:
+    """Return the names of the resources that the run locks; only the first few of many."""
+    names = named([target.rpartition("/")[2].rpartition(":")[2] for target in targets])
+    return f"{names}: no other run can change them until this one ends" if names else "nothing"
+
+
+def _findings_json(findings: Mapping[str, Findings]) -> dict[str, list[dict[str, object]]]:
+    return {
+        step: [finding.to_json() for finding in step_findings]
+        for step, step_findings in findings.items()
+    }
+
+
+def _show_findings(findings: Mapping[str, Findings], heading: str, mark: str) -> None:
+    """Print a section for each step, without the warnings that were printed before."""
+    for step, step_findings in findings.items():
+        lines = (
+            one_line(f"{mark} {finding.rule}: {finding.message.rstrip('.')}. {finding.advice}")
+            for finding in step_findings
+        )
+        if new_lines := [line for line in lines if not output.is_repeated_warning(line)]:
+            _print_section(f"{step} {heading}", new_lines, str)
+
+
+def next_command(
+    plan: Plan, out: Path, refused: Mapping[str, Findings], auth: AuthKind = USUAL_AUTH
+) -> str:
+    """Return the command that runs a plan, or that plans again with corrected inputs."""
+    advice = (finding.advice for findings in refused.values() for finding in findings)
+    if any(text.startswith(("Plan again", "Correct the")) for text in advice):
+        again = "drengine plan {} --class {} --inputs FILE --out {}   # with corrected inputs"
+        runbook = "RUNBOOK" if "origin" in plan.summary else plan.root.runbook_name
+        return command(again, runbook, plan.run_class, out)
+    command_line = command("drengine run {}", out)
+    if auth != USUAL_AUTH:
+        command_line += command(" --auth {}", auth)
+    if plan.run_class is RunClass.INCIDENT and KIT not in plan.summary:
+        command_line += " --copy-to FOLDER --approvers TRUST"
+    if refused:
+        command_line += "   # after you correct this, or with another plan"
+    return command_line
+
+
+def _format_inputs(plan: Plan, runbook: Runbook) -> Iterator[str]:
+    """Yield one line for each input that is not empty."""
+    for name, spec in runbook.inputs.items():
+        input_value = plan.root.inputs[name]
+        if input_value in (None, "", [], {}):
+            continue
+        if name == "public_access" and input_value and _keeps_firewall(plan):
+            text = "only as the source's firewall allows"
+        elif spec.type is InputType.DURATION and isinstance(input_value, int):
+            text = format_duration(input_value)
+        else:
+            text = _format_input(input_value)
+        yield f"{name}: {text}"
+
+
+def _keeps_firewall(plan: Plan) -> bool:
+    """Return whether the source HSM has a firewall, and no input overrides its rules."""
+    network, inputs = plan.root.discovery.get("network"), plan.root.inputs
+    is_overridden = inputs.get("allow_all_networks") or inputs.get("operator_addresses")
+    return isinstance(network, Mapping) and bool(network.get("firewall")) and not is_overridden
+
+
+def _format_input(input_value: object) -> str:
+    """Return an input as one short text; a file by its path and digest."""
+    if isinstance(input_value, Mapping) and {"path", "sha256"} <= input_value.keys():
+        return f"{input_value['path']} (SHA-256 {str(input_value['sha256'])[:12]}…)"
+    return input_value if isinstance(input_value, str) else canonical(input_value).decode()
+
+
+def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
+    output.say()
+    output.say(output.styled(title, bold=True) + ("" if rows else ": none"))
+    for row in rows:
+        output.say(f"  {format_row(row)}")
+
+
+def key_back(planned: Planned, now_ms: int) -> auto_heal.KeyBack | None:
+    """Return when the keys will be back and the auto-heal deadline; None if no database waits."""
+    all_findings = [
+        finding.to_json() for findings in planned.findings.values() for finding in findings
+    ]
+    plan, is_assumed = planned.plan, planned.clock_begins_now
+    return auto_heal.planned(
+        plan.summary, plan.root.inputs, all_findings, now_ms, is_assumed=is_assumed
+    )
+
+
+def _format_duration_estimate(summary: PlanSummary) -> str:
+    rto_ms = summary["objectives"]["rto_ms"]
+    legs = summary["critical_path"]
+    longest = max(legs, key=lambda leg: leg["expected_ms"] * leg["times"], default=None)
+    parts = [spell_ms(summary["expected_ms"]), f"over {len(legs)} steps in a row"]
+    if longest:
+        duration = spell_ms(longest["expected_ms"])
+        source = f" ({longest['source']})" if longest["source"] else ""
+        parts.append(f"the longest is {longest['step']}, {duration}{source}")
+    if rto_ms is not None:
+        parts.append(f"objective {spell_ms(rto_ms)}")
+    return ", ".join(parts)
+
+
+def _format_command(planned_command: PlannedCommand) -> str:
+    parts = (
+        json.dumps(planned_command[name], ensure_ascii=False)
+        for name in ("run", "check")
+        if name in planned_command
+    )
+    return (
+        f"{planned_command['step']}: {'; its check: '.join(parts)}{environment_of(planned_command)}"
+    )
+
+
+def _format_point(point: PlannedPoint) -> str:
+    when = f", if {point['when']}" if point["when"] else ""
+    title = point["title"] + (" (changes production)" if PRODUCTION in point else "")
+    gate = f"after gate {point['gate']}" if point["gate"] else "without an approval"
+    return f"{point['step']}: {title}; {gate}{when}"
+
+
+def _format_gate(gate: PlannedGate) -> str:
+    roles = f" of {', '.join(gate['roles'])}" if gate["roles"] else ""
+    approvals = "1 approval" if gate["approvals"] == 1 else f"{gate['approvals']} approvals"
+    return f"{gate['step']}: {approvals}{roles}: {gate['ask']}"
+
+
+def format_fan_out(fan_out: _FanOutOfStep) -> str:
+    """Describe the child runs of a step: their items, their parallelism and their duration."""
+    items = named(fan_out["items"]) or "no item"
+    if "found_by" in fan_out:
+        items = f"whatever {fan_out['found_by']['step']} finds"
+    duration = ""
+    if fan_out.get("expected_ms"):
+        duration = f": {spell_ms(fan_out['expected_ms'])} in all"
+        if faster := fan_out.get("faster"):
+            duration += f" ({spell_ms(faster['expected_ms'])} with {faster['parallel']} at once)"
+    first = named(fan_out.get("first", ()))
+    order = f"; the others begin once {first} is done or refused" if first else ""
+    most_failures = fan_out["stop_after_failures"]
+    if most_failures < MOST:
+        on_failure = f"none begins after {most_failures} failed"
+    else:
+        on_failure = "one that fails stops no other"
+    return (
+        f"{fan_out['step']}: {fan_out['runbook']} for {items}{order}; {fan_out['parallel']} at"
+        f" once{duration}; {on_failure}"
+    )

@@ -6,7 +6,7 @@ import pytest
 
 from drengine.cli.evidence.inventory import format_counts
 from drengine.cli.evidence.report import print_first_runs
-from drengine.cli.runs.show_plan import format_fan_out, format_locks
+from drengine.cli.runs.write_plan import format_fan_out, format_locks
 
 NAMES = [f"sqlmi-{number:03}" for number in range(300)]
 

@@ -25,7 +25,7 @@ from drengine.app.status.unsigned_journal import note_signature
 from drengine.app.status.view import Follower, read_run
 from drengine.cli.kit.person import Person
 from drengine.cli.main import run
-from drengine.cli.recover import brief
+from drengine.cli.recover import show
 from drengine.evidence.corrective_actions_store import change_task
 from drengine.evidence.report.outcome import outcome_lines
 from drengine.evidence.report.render import render_executive, render_html, render_markdown
@@ -584,7 +584,7 @@ def end_of_recover(estate, recovery, capsys, kit=None):
         late_verdicts=dict,
     )
     result = Result(view, None, (), exit_of_evidence(estate.store, view))
-    brief.show_end(session, result, verbose=False)
+    show.show_end(session, result, verbose=False)
     return capsys.readouterr().out
 
 
@@ -608,7 +608,7 @@ def test_a_deputy_is_told_once_how_to_get_the_signature_and_not_to_seal(estate, 
 def test_without_any_inventory_the_next_step_is_to_accept_a_comparison_by_hand(
     estate, capsys, monkeypatch, typed, printed
 ):
-    monkeypatch.setattr(brief, "typed_words", typed.split)
+    monkeypatch.setattr(show, "typed_words", typed.split)
     recovery = estate.recover()
     estate.follow_up(recovery, {**LOCK, "kind": "inventory", "id": "inventory-1"})
     *_, with_file, last = end_of_recover(estate, recovery, capsys).splitlines()

@@ -14,7 +14,7 @@ from drengine.app.home import Home
 from drengine.app.library import Document
 from drengine.app.plans.make_plan import PlanRequest, load_runbook, make_plan
 from drengine.app.sign_in import SignIn
-from drengine.cli.runs.show_plan import USUAL_AUTH, show_plan
+from drengine.cli.runs.write_plan import USUAL_AUTH, show_plan
 from drengine.model.findings import warnings_of
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass

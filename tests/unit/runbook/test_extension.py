@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from drengine.app import library
 from drengine.app.library import Document, Library, catalogue, find_document, shipped
-from drengine.cli.runbooks.new import new_command
+from drengine.cli.runbooks.commands import new_command
 from drengine.errors import InputError
 from drengine.model.runbook import Runbook
 from drengine.runbook.child import load_child

@@ -19,7 +19,7 @@ from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.ways import REBUILD, TAKE_OVER, UNDELETE, AzureState
 from drengine.app.sign_in import SignIn
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import DrError
 from drengine.kit.records import sign_record
 from drengine.model.cloud import DeletedHsm

@@ -21,7 +21,7 @@ from drengine.app.recover.plan_request import plan_request
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.ways import REBUILD, AzureState
 from drengine.app.sign_in import SignIn
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError
 from drengine.model.cloud import DeletedHsm
 from drengine.model.known import known_in, parties_among

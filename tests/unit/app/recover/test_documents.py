@@ -13,7 +13,7 @@ from drengine.app.recover.documents import Documents, Domain, choose_domain
 from drengine.app.recover.fill import (
     report_unusable,
 )
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError
 
 CONTAINER = "https://backups.blob.core.windows.net/hsm"

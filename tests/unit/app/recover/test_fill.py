@@ -21,7 +21,7 @@ from drengine.app.recover.fill import (
 from drengine.app.recover.read_azure import RestoreOptions
 from drengine.app.recover.ways import LostHsm
 from drengine.app.status.recoveries import Kind, KnownRun
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import InputError
 from drengine.model.cloud import HsmDeletion
 from drengine.model.ids import RunId

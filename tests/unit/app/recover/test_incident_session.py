@@ -14,7 +14,7 @@ from drengine.app.recover.next_action import Health
 from drengine.app.recover.ways import AzureState
 from drengine.app.reporter import SILENT
 from drengine.app.status.recoveries import Kind, KnownRun
-from drengine.cli.recover.brief import show_bundles
+from drengine.cli.recover.show import show_bundles
 from drengine.errors import GuardError, InputError
 from drengine.model.cloud import Consumer
 from drengine.model.consumers import DISK_SET, MANAGED_INSTANCE

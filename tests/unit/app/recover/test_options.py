@@ -26,7 +26,7 @@ from drengine.app.recover.stranded import Stranded
 from drengine.app.recover.ways import REBUILD, TAKE_OVER, AzureState, LostHsm, Way
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.errors import GuardError
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, HsmDeletion

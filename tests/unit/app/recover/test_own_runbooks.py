@@ -32,7 +32,7 @@ from drengine.app.recover.ways import (
 )
 from drengine.app.reporter import SILENT
 from drengine.app.sign_in import SignIn
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.drills import own_runbooks
 from drengine.errors import DrError, InputError, UsageError
 from drengine.evidence.facts.purpose import Purpose, purpose_of

@@ -14,8 +14,8 @@ from drengine.app.recover.compare import Loss
 from drengine.app.status.events import Event, in_short
 from drengine.app.status.result import Ended
 from drengine.cli import progress
-from drengine.cli.recover import brief
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover import show
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.model.findings import block, warn
 from drengine.model.marks import Mark, MarkKind
 from drengine.model.outcome import KeyCount
@@ -48,13 +48,13 @@ def test_only_warnings_that_the_summary_covers_wait_for_the_details(capsys):
         blocking=(block("name-available", "the name is taken"),),
         unsigned=[Mark(MarkKind.EDIT, "rto", "9h").to_json()],
     )
-    brief.show_checks(planned, (), 0, in_full=False)
+    show.show_checks(planned, (), 0, in_full=False)
     assert capsys.readouterr().out.splitlines() == [
         "⚠ UNSIGNED edit of drengine.yaml: rto: 9h",
         "⚠ The restore locks you out.",
         "✗ The name is taken.",
     ]
-    brief.show_checks(planned, (), 0, in_full=True)
+    show.show_checks(planned, (), 0, in_full=True)
     assert capsys.readouterr().out.splitlines() == [
         "⚠ dev is stopped.",
         "⚠ the restore locks you out.",
@@ -67,17 +67,17 @@ def test_a_policy_is_said_once_with_what_cannot_be_undone_and_in_full_in_the_det
 ):
     policy = warn("new-hsm", "a policy requires it: /policies/p", brief="A policy requires it.")
     planned = plan_with(warnings=(policy,), points_of_no_return=[{"title": "Create it"}])
-    brief.show_option(purged([FILES]), planned, has_own_approvers=True)
-    brief.show_checks(planned, (), 0, in_full=False)
+    show.show_option(purged([FILES]), planned, has_own_approvers=True)
+    show.show_checks(planned, (), 0, in_full=False)
     last_line = capsys.readouterr().out.splitlines()[-1]
     assert last_line == "Can't be undone: Create it. A policy requires it."
-    brief.show_checks(planned, (), 0, in_full=True)
+    show.show_checks(planned, (), 0, in_full=True)
     assert capsys.readouterr().out == "⚠ a policy requires it: /policies/p.\n"
 
 
 def test_a_failed_check_is_never_shortened(capsys):
     planned = plan_with(blocking=(block("reseed", "a lock refuses it", brief=""),))
-    brief.show_checks(planned, (), 0, in_full=False)
+    show.show_checks(planned, (), 0, in_full=False)
     assert capsys.readouterr().out == "✗ A lock refuses it.\n"
 
 
@@ -111,7 +111,7 @@ def test_a_step_warns_once_and_only_of_what_no_other_line_says(
 def test_the_old_name_is_a_risk_only_until_databases_are_inaccessible(purged, capsys, facts, shown):
     planned = plan_with()
     planned.findings = {"declare": (warn("T02", "the deadline", **facts),)}
-    brief.show_risks(purged([SHOP], is_attended=True), planned, 0)
+    show.show_risks(purged([SHOP], is_attended=True), planned, 0)
     screen = capsys.readouterr().out
     assert shown in screen
     assert ("old name" in screen) is not bool(facts)
@@ -131,8 +131,8 @@ def test_the_deadline_and_the_instances_are_mentioned_only_if_there_may_be_any(
 ):
     situation, planned = purged([consumer], is_attended=True), plan_with()
     situation, planned.findings = replace(situation, users=replace(situation.users, **search)), {}
-    brief.show_loss(situation)
-    brief.show_risks(situation, planned, 0)
+    show.show_loss(situation)
+    show.show_risks(situation, planned, 0)
     screen = capsys.readouterr().out
     assert ("auto-heal" in screen, "the instances" in screen) == (has_deadline, has_instances)
     assert "Pause Terraform" in screen
@@ -144,8 +144,8 @@ def test_an_option_names_the_instances_of_a_lost_region_and_counts_no_zero(purge
     situation.proposal.lost = replace(
         situation.proposal.lost, live=Mock(location="westeurope"), local_instances=("alone",)
     )
-    brief.show_option(situation, planned, has_own_approvers=True)
-    brief.show_risks(situation, planned, 0)
+    show.show_option(situation, planned, has_own_approvers=True)
+    show.show_risks(situation, planned, 0)
     screen = capsys.readouterr().out
     assert f"Takes {situation.expected.range_text}." in screen
     assert "⚠ Managed instances in westeurope: alone." in screen
@@ -182,13 +182,13 @@ def test_a_step_that_the_run_can_skip_does_not_ask_for_a_resume(is_optional):
 def test_a_gap_says_how_to_see_what_settles_it(purged, capsys):
     situation = purged([FILES])
     situation = replace(situation, users=replace(situation.users, gaps=("a list was refused",)))
-    brief.show_option(situation, plan_with(points_of_no_return=[]), has_own_approvers=True)
+    show.show_option(situation, plan_with(points_of_no_return=[]), has_own_approvers=True)
     screen = " ".join(capsys.readouterr().out.split())
     assert "(there may be more: see --verbose)" in screen
 
 
 def test_another_option_has_one_line_that_says_if_it_leaves_a_consumer_behind(purged, capsys):
-    brief.show_other_options(purged([FILES]))
+    show.show_other_options(purged([FILES]))
     (line,) = capsys.readouterr().out.splitlines()
     assert line.startswith("Option 2: Rebuild it from its backup, under a new name (")
     assert line.endswith("; not every consumer gets its key).")
@@ -196,7 +196,7 @@ def test_another_option_has_one_line_that_says_if_it_leaves_a_consumer_behind(pu
 
 @pytest.mark.parametrize("inputs", [{}, {"incident_at": "2026-01-01T00:00:00Z"}])
 def test_a_stated_time_of_the_loss_is_shown_as_stated(purged, capsys, inputs):
-    brief.show_loss(purged([FILES], inputs=inputs))
+    show.show_loss(purged([FILES], inputs=inputs))
     assert ("your input" in capsys.readouterr().out) is bool(inputs)
 
 
@@ -206,7 +206,7 @@ def test_the_diagnosis_comes_before_the_question_for_the_time_and_only_once(
     situation = purged([FILES])
     monkeypatch.setattr("sys.stdin", io.StringIO())
     TerminalQuestions(can_ask=True).incident_time(0, "prod", situation.proposal.lost.state)
-    brief.show_loss(situation)
+    show.show_loss(situation)
     shown = capsys.readouterr()
     assert shown.err.startswith("prod was deleted")
     assert "was deleted" not in shown.out

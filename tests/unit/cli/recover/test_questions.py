@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from drengine.app.recover.check_inputs import check_region
 from drengine.app.recover.ways import AzureState
-from drengine.cli.recover.questions import TerminalQuestions
+from drengine.cli.recover.operator import TerminalQuestions
 from drengine.model.plan import CloudIdentity
 
 

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from drengine.cli.runs.signals import StopOnSignals, stop_in_worker
+from drengine.cli.runs.foreground import StopOnSignals, stop_in_worker
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 

@@ -1,0 +1,250 @@
+"""List, create and check runbooks without Azure: `drengine runbooks`, `new`, `validate`, `lint`."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import textwrap
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import click
+
+from drengine import __version__
+from drengine.app.home import Home
+from drengine.cli import output
+from drengine.errors import InputError, RunbookError
+from drengine.files import require_new, write_new
+from drengine.installation import template_folder
+from drengine.model.canonical import sha256_hex
+from drengine.model.ids import STEP_ID
+from drengine.shell import command
+from drengine.text import one_line
+
+_runbooks_argument = click.argument("files", nargs=-1, required=True, metavar="RUNBOOK...")
+
+
+@click.command("runbooks")
+@click.argument("runbook", required=False)
+@click.option(
+    "-o",
+    "--output",
+    "output_format",
+    type=click.Choice(["text", "json", "markdown", "mermaid"]),
+    default="text",
+    show_default=True,
+    help="The format of the result. markdown and mermaid need a RUNBOOK.",
+)
+def runbooks_command(*, runbook: str | None, output_format: str) -> int:
+    """List all runbooks by situation, or show one in words.
+
+    The list has the shipped runbooks and those in the current folder. RUNBOOK is a name or a file.
+    It is shown for review: who decides, what can't be undone, and every phase, step and check,
+    including those of its children. The ids in brackets are those that an extension can name. No
+    inputs and no sign-in are needed.
+
+    'drengine explain NAME' prints the page of a shipped one. 'drengine new NAME' writes one of
+    your own.
+
+    \b
+    Examples:
+      drengine runbooks mhsm-full-recovery
+      drengine runbooks our-recovery.yaml -o markdown > review.md
+    """
+    if runbook is not None:
+        return _print_runbook(runbook.strip(), output_format)
+    if output_format not in ("text", "json"):
+        raise click.UsageError(f"-o {output_format} shows one runbook: give its name or file.")
+    from drengine.app.runbooks.listing import runbooks_in  # noqa: PLC0415 - loads the document model
+
+    runbooks = runbooks_in(Path.cwd())
+    if output_format == "json":
+        return output.emit(
+            "drengine/runbooks/v1",
+            {"runbooks": [asdict(listed_runbook) for listed_runbook in runbooks]},
+        )
+    width = max(len(listed_runbook.runbook) for listed_runbook in runbooks)
+    for shipped in (True, False):
+        rows = [listed_runbook for listed_runbook in runbooks if listed_runbook.shipped is shipped]
+        if rows and not shipped:
+            output.say()
+            output.say(output.styled("In this folder", bold=True))
+        for listed_runbook in rows:
+            error = f": {listed_runbook.error}" if listed_runbook.error else ""
+            output.say(
+                f"{listed_runbook.runbook:{width}}  {one_line(listed_runbook.situation + error)}"
+            )
+    output.talk("\nNext: " + command("drengine runbooks NAME   # its steps, approvals and checks"))
+    return 0
+
+
+def _print_runbook(runbook: str, output_format: str) -> int:
+    from drengine.app.runbooks import show  # noqa: PLC0415 - loads the actions
+
+    description = show.description_of(runbook)
+    if output_format == "json":
+        return output.emit("drengine/runbook-description/v1", asdict(description))
+    if output_format != "text":
+        render = show.markdown if output_format == "markdown" else show.mermaid
+        output.say("\n".join(render(description)))
+        return 0
+    width = min(shutil.get_terminal_size((100, 24)).columns, 100)
+    wrapper = textwrap.TextWrapper(width, break_long_words=False, break_on_hyphens=False)
+    for index, (depth, text) in enumerate(show.outline(description)):
+        wrapper.initial_indent = ("", "  ", "      ", "        - ")[depth]
+        wrapper.subsequent_indent = ("", "    ", "        ", "          ")[depth]
+        if index and not depth:
+            output.say()
+        output.say(output.styled(wrapper.fill(text), bold=not depth))
+    output.talk(
+        "\nNext: " + command("drengine runbooks {} -o markdown   # a page to share", runbook)
+    )
+    return 0
+
+
+@click.command("new")
+@click.argument("name", required=False)
+@click.option("--extends", metavar="RUNBOOK", help="Add your steps to this shipped runbook.")
+@click.option("--from", "source", metavar="RUNBOOK", help="Copy this shipped runbook.")
+@output.output_option
+def new_command(
+    *, name: str | None, extends: str | None, source: str | None, output_format: str
+) -> int:
+    """Write NAME.yaml, a commented runbook to change, into the current folder.
+
+    It is valid as it is, and no file is written over. It needs no code: people decide, bring
+    files and notes, and commands run. With --extends, it adds steps to a shipped runbook and gets
+    that runbook's later fixes. With --from, it is a full copy, which doesn't.
+
+    \b
+      drengine new move-dns
+      drengine new our-recovery --extends mhsm-full-recovery
+    """
+    if extends and source:
+        raise click.UsageError("Give either --extends or --from.")
+    if name is None and not extends:
+        raise click.UsageError("Missing argument 'NAME'.")
+    if name is None:
+        name = f"our-{str(extends).removeprefix('mhsm-')}"
+    if not STEP_ID.fullmatch(name):
+        raise InputError(
+            f"{name[:64]!r} cannot be the name of a runbook: lower-case letters, digits and"
+            " hyphens, a letter first; nothing was written",
+            hint="drengine new move-dns",
+        )
+    path = Path(f"{name}.yaml")
+    require_new(path, "the runbook", option="name")
+    text = _extension_text(name, extends) if extends else _template_or_copy(name, source)
+    write_new(path, text.encode(), "the runbook", mode=0o644)
+    next_command = command("drengine validate {}", path)
+    if output_format == "json":
+        return output.emit("drengine/new-runbook/v1", {"file": str(path), "next": next_command})
+    output.say(f"✓ {path}")
+    output.say(f"Next: {next_command}   # after you changed it")
+    return 0
+
+
+def _extension_text(name: str, extends: str) -> str:
+    """Return the text of a new runbook that adds steps to the shipped runbook `extends`."""
+    from drengine.app.library import Library, catalogue  # noqa: PLC0415 - loads the document model
+
+    last_step = [step for step in Library(catalogue()).shipped(extends).steps if not step.clean_up][
+        -1
+    ]
+    text = (template_folder() / "extension.yaml").read_text("utf-8")
+    place = last_step.phase or last_step.id
+    return text.replace("NAME", name).replace("BASE", extends).replace("PLACE", place)
+
+
+def _template_or_copy(name: str, source: str | None) -> str:
+    """Return the text of a new runbook: a copy of the shipped `source`, or else the template."""
+    if source is None:
+        text = (template_folder() / "runbook.yaml").read_text("utf-8")
+        return text.replace("NAME.yaml", f"{name}.yaml").replace("name: NAME", f"name: {name}")
+    from drengine.app.library import find_shipped  # noqa: PLC0415 - loads the document model
+
+    text = find_shipped(source).text.decode()
+    digest = sha256_hex(text.encode())[:16]
+    header = (
+        f"# A copy of {source} of drengine {__version__} (digest {digest}).\n"
+        "# Later versions do not change it. Keep the line above: `drengine lint` reads it.\n"
+        "# drengine explain runbooks   the manual of this format\n"
+    )
+    return header + re.sub(r"^name: .*$", f"name: {name}", text, count=1, flags=re.MULTILINE)
+
+
+def _error_json(error: RunbookError) -> dict[str, Any]:
+    return {
+        "file": error.file,
+        "line": error.line,
+        "column": error.column,
+        "message": error.message,
+        "hint": error.hint,
+    }
+
+
+@click.command("validate")
+@_runbooks_argument
+@click.option(
+    "--approvers",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Also check that people in this trust folder can pass each gate.",
+)
+@click.option("--drill", is_flag=True, help="Also check that a drill would clean up.")
+@output.output_option
+def validate_command(
+    *, files: tuple[str, ...], approvers: Path | None, drill: bool, output_format: str
+) -> int:
+    """Check each RUNBOOK (a file or the name of a shipped one) and list all errors.
+
+    Exits with 0 if all are valid, otherwise with 3. Every error is shown with file, line and
+    column, also those of the runbooks that it runs as children. It needs no inputs and no
+    sign-in.
+    """
+    from drengine.app.runbooks.validate import validate  # noqa: PLC0415 - loads the document model
+
+    home = Home.from_environment()
+    problems: list[RunbookError] = []
+    valid_files: list[str] = []
+    for runbook in files:
+        file, errors = validate(home, runbook, approvers, drill=drill)
+        problems += errors
+        if not errors:
+            valid_files.append(file)
+    if output_format == "json":
+        document = {"good": valid_files, "problems": [_error_json(error) for error in problems]}
+        output.emit("drengine/validation/v1", document)
+        return RunbookError.exit_code if problems else 0
+    for file in valid_files:
+        output.say(f"✓ {file}")
+    for error in problems:
+        output.say(f"✗ {error.message}" + (f" ({error.hint})" if error.hint else ""))
+    return RunbookError.exit_code if problems else 0
+
+
+@click.command("lint")
+@_runbooks_argument
+@click.option("--strict", is_flag=True, help="Exit with 3 if there is advice.")
+@output.output_option
+def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) -> int:
+    """Advise how to improve each RUNBOOK: durations, gates, unused inputs, outdated copies."""
+    from drengine.app.library import Library, catalogue, find_document, shipped  # noqa: PLC0415 - loads the document model
+    from drengine.runbook.lint import lint  # noqa: PLC0415 - as above
+
+    library = Library(catalogue())
+    advice_by_file = {}
+    for name in files:
+        document = find_document(name)
+        runbook = library.load(document)
+        original = library.shipped(runbook.origin) if runbook.origin in shipped() else None
+        advice_by_file[document.file] = [
+            str(suggestion) for suggestion in lint(runbook, catalogue(), original)
+        ]
+    if output_format == "json":
+        output.emit("drengine/lint/v1", {"advice": advice_by_file})
+    else:
+        for file, advice in advice_by_file.items():
+            for line in advice or [f"✓ {file}: no advice"]:
+                output.say(line)
+    return RunbookError.exit_code if strict and any(advice_by_file.values()) else 0
