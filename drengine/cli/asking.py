@@ -14,7 +14,10 @@ T = TypeVar("T")
 
 
 def repeat_until_valid(attempt: Callable[[], T], mistake: type[DrError] = DrError) -> T:
-    """Return the first result of `attempt`, which must ask the person each time. Ctrl+C ends it."""
+    """Call `attempt` until it doesn't raise `mistake`, and return its result.
+
+    `attempt` must prompt the user each time. Only Ctrl+C ends the loop early.
+    """
     while True:
         try:
             return attempt()
@@ -23,7 +26,7 @@ def repeat_until_valid(attempt: Callable[[], T], mistake: type[DrError] = DrErro
 
 
 def show_mistake(error: DrError) -> None:
-    """Show why a question is asked again."""
+    """Print an error and its hint to stderr, before a question is asked again."""
     hints = (f"  {line}" for line in error.hint.splitlines())
     output.say_wrapped([f"✗ {error.message}", *hints], err=True)
 
@@ -34,12 +37,17 @@ def ask(
     default: str | None = None,
     mistake: type[DrError] = DrError,
 ) -> T:
-    """Ask until `read` accepts the answer. Without a default, an empty answer is asked again."""
-    shown = None if default is None else output.shown(default)
+    """Prompt until `read` accepts the answer, and return what `read` returns.
+
+    Without a default, an empty answer repeats the prompt.
+    """
+    printable_default = None if default is None else output.shown(default)
 
     def attempt() -> T:
         while True:
-            answer = click.prompt(question, shown, show_default=bool(shown), err=True).strip()
+            answer = click.prompt(
+                question, printable_default, show_default=bool(printable_default), err=True
+            ).strip()
             if answer or default is not None:
                 return read(answer)
 
@@ -47,16 +55,19 @@ def ask(
 
 
 def read_or_ask(
-    given: str,
+    option_text: str,
     question: str,
     read: Callable[[str], T],
     *,
     can_ask: bool,
     mistake: type[DrError] = DrError,
 ) -> T:
-    """Read the value of an option. If it is wrong and a person is there, ask for it."""
+    """Parse the text of an option with `read`. If it is invalid, prompt for another.
+
+    Without `can_ask`, the error of `read` is raised instead.
+    """
     try:
-        return read(given)
+        return read(option_text)
     except mistake as error:
         if not can_ask:
             raise

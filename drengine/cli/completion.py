@@ -23,8 +23,8 @@ def completion_command(*, shell: str) -> int:
 
     from drengine.cli.main import cli  # noqa: PLC0415 - it imports this module by name
 
-    found = get_completion_class(shell)
-    if found is None:
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
         raise click.UsageError(f"no completion for {shell}")
-    output.say(found(cli, {}, "drengine", "_DRENGINE_COMPLETE").source())
+    output.say(completion_class(cli, {}, "drengine", "_DRENGINE_COMPLETE").source())
     return 0

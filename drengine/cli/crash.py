@@ -1,7 +1,7 @@
 """Write an unexpected error to a file that only its owner can read, without secrets.
 
-The file is in the home folder or in the one that `DRENGINE_CRASHES` names, because a lab's home
-may be deleted after a drill.
+The file is in the state directory. `DRENGINE_CRASHES` can name another folder, because a lab's
+state directory may be deleted after a drill.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from drengine.azure.proxy import without_proxy_password
 from drengine.errors import DrError, InternalError
 from drengine.system import FOLDER_MODE, IS_WINDOWS, create_file, user_id
 
-_FOLDER: Final = "DRENGINE_CRASHES"
+_FOLDER_VARIABLE: Final = "DRENGINE_CRASHES"
 _SECRETS: Final = (
     re.compile(r"(?i)(\bsig=)[^&\s'\"]+"),
     re.compile(r"(?i)(bearer\s+)[A-Za-z0-9._~+/=-]+"),
@@ -33,7 +33,7 @@ _SECRETS: Final = (
 
 
 def redact(text: str) -> str:
-    """Return `text` without what looks like a secret."""
+    """Return `text` with everything that looks like a secret masked."""
     text = without_proxy_password(text)
     for pattern in _SECRETS:
         text = pattern.sub(r"\1•••", text)
@@ -41,31 +41,31 @@ def redact(text: str) -> str:
 
 
 def record_crash(error: BaseException) -> InternalError:
-    """Write the traceback into a file and return the error that names it."""
-    text = "".join(traceback.format_exception(error))
-    head = (
+    """Write the traceback to a file, and return an error whose message names that file."""
+    trace = "".join(traceback.format_exception(error))
+    header = (
         f"drengine {__version__}, Python {platform.python_version()}, {platform.system()} "
         f"{platform.release()}\n"
         f"{time.strftime('%Y-%m-%dT%H:%M:%SZ', time.gmtime())}\n"
         f"command: {redact(' '.join(sys.argv[:3]))}\n\n"
     )
-    place = _write(head + redact(text))
+    location = _write_crash_file(header + redact(trace))
     return InternalError(
         f"a bug in drengine: {type(error).__name__}. The journal stays valid. The traceback is in"
-        f" {place}",
+        f" {location}",
         hint="Send that file with a bug report. 'drengine status' shows the state of the run.",
     )
 
 
 @contextmanager
 def crashes_in(folder: Path) -> Iterator[None]:
-    """Have what crashes meanwhile, here or in a process started here, reported in `folder`.
+    """Write crash files to `folder` while the block runs, also those of child processes.
 
     Raises:
-        InternalError: it crashed here.
+        InternalError: the block raised an unexpected exception.
     """
-    before = os.environ.get(_FOLDER)
-    os.environ[_FOLDER] = str(folder)
+    previous_folder = os.environ.get(_FOLDER_VARIABLE)
+    os.environ[_FOLDER_VARIABLE] = str(folder)
     try:
         yield
     except (DrError, BrokenPipeError):
@@ -73,14 +73,15 @@ def crashes_in(folder: Path) -> Iterator[None]:
     except Exception as error:
         raise record_crash(error) from error
     finally:
-        del os.environ[_FOLDER]
-        if before is not None:
-            os.environ[_FOLDER] = before
+        del os.environ[_FOLDER_VARIABLE]
+        if previous_folder is not None:
+            os.environ[_FOLDER_VARIABLE] = previous_folder
 
 
-def _write(text: str) -> str:
+def _write_crash_file(text: str) -> str:
+    """Write to the first folder that works. Return the path, or words that say why none did."""
     name = f"crash-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{os.getpid()}.txt"
-    for folder in _folders():
+    for folder in _candidate_folders():
         try:
             folder.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
             descriptor = create_file(folder / name)
@@ -88,17 +89,17 @@ def _write(text: str) -> str:
                 stream.write(text)
         except OSError:
             with suppress(OSError):
-                (folder / name).unlink()  # there was no room for what it should hold
+                (folder / name).unlink()  # a full disk leaves an incomplete file
             continue
         return str(folder / name)
     return "no file, because neither the home nor a temporary folder can be written"
 
 
-def _folders() -> list[Path]:
-    from drengine.app.home import Home  # noqa: PLC0415 - after a crash, the least
+def _candidate_folders() -> list[Path]:
+    from drengine.app.home import Home  # noqa: PLC0415 - load little until a crash is written
 
-    named = os.environ.get(_FOLDER)
-    folder = Path(named) if named else Home.from_environment().folder / "crashes"
-    # `tempfile` would want to write there first, and fail where all disks are full.
+    configured = os.environ.get(_FOLDER_VARIABLE)
+    folder = Path(configured) if configured else Home.from_environment().folder / "crashes"
+    # `tempfile` first writes a test file, so it fails if all disks are full.
     temporary = os.environ.get("TEMP" if IS_WINDOWS else "TMPDIR") or "/tmp"  # noqa: S108
     return [folder, Path(temporary) / f"drengine-{user_id()}"]

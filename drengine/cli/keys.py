@@ -1,4 +1,4 @@
-"""Make signing keys, and keep the trust folder that says whose they are: `drengine key`."""
+"""Create signing keys, and edit the trust folder that names their owners: `drengine key`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from drengine.app.keys import TrustedKey
     from drengine.trust.enroll import Entry
 
-_file = click.Path(path_type=Path, dir_okay=False)
+_FILE = click.Path(path_type=Path, dir_okay=False)
 
 
 @click.group("key")
@@ -30,7 +30,7 @@ def key() -> None:
 
 
 @key.command("init")
-@click.argument("path", type=_file)
+@click.argument("path", type=_FILE)
 @click.option(
     "--passphrase",
     metavar="REF",
@@ -64,31 +64,31 @@ def init_command(*, path: Path, passphrase: str | None, output_format: str) -> i
 
 
 @key.command("show", short_help="Show the public key of a key file.")
-@click.argument("path", type=_file)
+@click.argument("path", type=_FILE)
 @output.output_option
 def show_command(*, path: Path, output_format: str) -> int:
     """Show the public key at PATH, which is a key file or a public key."""
     from drengine.app.keys import public_key_of  # noqa: PLC0415 - loads cryptography
 
-    found = public_key_of(path)
+    public_key = public_key_of(path)
     if output_format == "json":
-        facts = {"kind": found.kind, "keyid": found.keyid, "public": found.text}
+        facts = {"kind": public_key.kind, "keyid": public_key.keyid, "public": public_key.text}
         return output.emit("drengine/key/v1", facts)
-    output.say(found.text.rstrip())
-    output.say(f"Kind  {found.kind}")
-    output.say(f"Id    {found.keyid}")
-    if found.code:
-        output.say(f"Code  {found.code}")
+    output.say(public_key.text.rstrip())
+    output.say(f"Kind  {public_key.kind}")
+    output.say(f"Id    {public_key.keyid}")
+    if public_key.code:
+        output.say(f"Code  {public_key.code}")
     return 0
 
 
 @key.command("trust", short_help="Add a key to a trust folder.")
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @click.argument("name")
-@click.option("--public", type=_file, help="Public key, SSH key or certificate.")
+@click.option("--public", type=_FILE, help="Public key, SSH key or certificate.")
 @click.option(
     "--passkey",
-    type=_file,
+    type=_FILE,
     help="The passkey's file, which its owner saved from the page. First compare its code with the"
     " owner by telephone.",
 )
@@ -142,22 +142,29 @@ def trust_command(
     if removed is not None:
         if any((public, passkey, roles, dropped, accounts, until, revoked)):
             raise click.UsageError("With --remove you can only give --sealer.")
-        return _remove(folder, name, removed, output_format, sealer=sealer)
+        return _remove_key(folder, name, removed, output_format, sealer=sealer)
     from drengine.app.keys import existing_key, read_public_key, trust_key  # noqa: PLC0415 - loads cryptography
     from drengine.trust.enroll import Entry  # noqa: PLC0415 - as above
 
     if public and passkey:
         raise click.UsageError("Give either --public or --passkey.")
-    if path := public or passkey:
-        found = read_public_key(path, must_be_passkey=passkey is not None)
-    elif not (roles or dropped or accounts) or sealer or until or revoked:
+    key_file = public or passkey
+    changes_person = roles or dropped or accounts
+    needs_key_file = sealer or until or revoked
+    if key_file:
+        public_key = read_public_key(key_file, must_be_passkey=passkey is not None)
+    elif needs_key_file or not changes_person:
         raise click.UsageError("Give --public FILE, --passkey FILE, or --remove KEYID.")
-    elif known := existing_key(folder, name):
-        found = known
+    elif enrolled_key := existing_key(folder, name):
+        public_key = enrolled_key
     else:
         raise click.UsageError(f"{name} has no key in {folder} yet: give --public FILE, too.")
     entry = Entry(
-        *(name, found.kind, found.text, roles, accounts),
+        name,
+        public_key.kind,
+        public_key.text,
+        roles,
+        accounts,
         sealer=sealer,
         revoked=revoked or "",
         dropped=dropped,
@@ -165,10 +172,16 @@ def trust_command(
     )
     trusted = trust_key(folder, entry, Terminal(Home.from_environment()))
     if output_format == "json":
-        facts = {"folder": str(folder), "name": name, "kind": found.kind, "keyid": found.keyid}
-        facts |= {"synced": found.synced} if found.synced else {}
-        roles_now = list(trusted.roles)
-        return output.emit("drengine/trusted/v1", {**facts, "sealer": sealer, "roles": roles_now})
+        facts = {
+            "folder": str(folder),
+            "name": name,
+            "kind": public_key.kind,
+            "keyid": public_key.keyid,
+        }
+        if public_key.synced:
+            facts["synced"] = public_key.synced
+        all_roles = list(trusted.roles)
+        return output.emit("drengine/trusted/v1", {**facts, "sealer": sealer, "roles": all_roles})
     _print_trusted(folder, entry, trusted)
     return 0
 
@@ -180,21 +193,24 @@ def _print_trusted(folder: Path, entry: Entry, trusted: TrustedKey) -> None:
             f"✓ {folder}: {name}: {keyid} is REVOKED: it is not valid from {entry.revoked} on"
         )
     else:
-        does = "seals with" if entry.sealer else "approves with"
+        purpose = "seals with" if entry.sealer else "approves with"
         until = f" until {entry.until}" if entry.until else ""
-        output.say(f"✓ {folder}: {name} {does} {keyid}{until}")
+        output.say(f"✓ {folder}: {name} {purpose} {keyid}{until}")
     if not entry.sealer:
-        none = "none: gates that ask for a role do not accept this person"
-        output.say(f"  Roles   {', '.join(trusted.roles) or none}")
+        no_roles = "none: gates that ask for a role do not accept this person"
+        output.say(f"  Roles   {', '.join(trusted.roles) or no_roles}")
         _print_passkey(folder, trusted)
     elif trusted.approver:
         output.say(f"  It approves, too, as {trusted.approver}")
-        remove = command("drengine key trust {} {} --remove {}", folder, trusted.approver, keyid)
-        output.say(f"Next: {remove}   # if it shall seal only")
+        remove_command = command(
+            "drengine key trust {} {} --remove {}", folder, trusted.approver, keyid
+        )
+        output.say(f"Next: {remove_command}   # if it shall seal only")
 
 
 def _print_passkey(folder: Path, trusted: TrustedKey) -> None:
-    if not (code := trusted.key.code):
+    code = trusted.key.code
+    if not code:  # only a passkey has one
         return
     output.say(f"  Code    {code}: the owner must see the same one on the page that made it")
     if synced := trusted.key.synced:
@@ -202,22 +218,26 @@ def _print_passkey(folder: Path, trusted: TrustedKey) -> None:
     if trusted.addresses:
         output.say(f"  Pages   {', '.join(trusted.addresses)}")
         return
-    follow = command("drengine key trust-address {} https://NAME", folder)
-    output.say(f"Next: {follow}   # no passkey counts until the address of the page is listed")
+    next_command = command("drengine key trust-address {} https://NAME", folder)
+    output.say(
+        f"Next: {next_command}   # no passkey counts until the address of the page is listed"
+    )
 
 
-def _remove(folder: Path, name: str, keyid: str, output_format: str, *, sealer: bool) -> int:
+def _remove_key(folder: Path, name: str, keyid: str, output_format: str, *, sealer: bool) -> int:
     from drengine.app.keys import remove_key  # noqa: PLC0415 - loads cryptography
 
-    whole = remove_key(Home.from_environment(), folder, name, keyid, sealer=sealer)
+    full_keyid = remove_key(Home.from_environment(), folder, name, keyid, sealer=sealer)
     if output_format == "json":
-        facts = {"folder": str(folder), "name": name, "keyid": whole, "removed": True}
+        facts = {"folder": str(folder), "name": name, "keyid": full_keyid, "removed": True}
         return output.emit("drengine/trusted/v1", {**facts, "sealer": sealer} if sealer else facts)
     if sealer:
-        output.say(f"✓ {folder}: {whole} can no longer seal")
+        output.say(f"✓ {folder}: {full_keyid} can no longer seal")
         output.say("  Bundles that it sealed can no longer be verified with this folder")
         return 0
-    output.say(f"✓ {folder}: the key {whole} of {name} was removed; no run in this home used it")
+    output.say(
+        f"✓ {folder}: the key {full_keyid} of {name} was removed; no run in this home used it"
+    )
     output.say(
         command("Next: drengine key trust {} NAME --public FILE   # under the right name", folder)
     )
@@ -242,15 +262,15 @@ def trust_address_command(*, folder: Path, address: str, removes: bool, output_f
     from drengine.trust.enroll import list_address  # noqa: PLC0415 - with an address only
     from drengine.trust.passkeys import is_for_practice  # noqa: PLC0415 - as above
 
-    listed = list_address(folder, address, remove=removes)
+    listed_address = list_address(folder, address, remove=removes)
     if output_format == "json":
-        facts = {"folder": str(folder), "address": listed, "removed": removes}
+        facts = {"folder": str(folder), "address": listed_address, "removed": removes}
         return output.emit("drengine/trusted-address/v1", facts)
     if removes:
-        output.say(f"✓ {folder}: what passkeys sign on {listed} is no longer accepted")
+        output.say(f"✓ {folder}: what passkeys sign on {listed_address} is no longer accepted")
         return 0
-    where = ", in drills and labs only" if is_for_practice(listed) else ""
-    output.say(f"✓ {folder}: what passkeys sign on {listed} is accepted{where}")
+    restriction = ", in drills and labs only" if is_for_practice(listed_address) else ""
+    output.say(f"✓ {folder}: what passkeys sign on {listed_address} is accepted{restriction}")
     return 0
 
 
@@ -258,7 +278,7 @@ def trust_address_command(*, folder: Path, address: str, removes: bool, output_f
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @click.option(
     "--root",
-    type=_file,
+    type=_FILE,
     required=True,
     help="The authority's root certificate in PEM; the file can contain several.",
 )
@@ -278,14 +298,17 @@ def trust_tsa_command(*, folder: Path, root: Path, output_format: str) -> int:
     """
     from drengine.app.keys import trust_time_stamp_roots  # noqa: PLC0415 - loads cryptography
 
-    fresh = trust_time_stamp_roots(folder, root)
+    new_roots = trust_time_stamp_roots(folder, root)
     if output_format == "json":
-        facts = {"folder": str(folder), "entered": [each.to_json() for each in fresh]}
+        facts = {
+            "folder": str(folder),
+            "entered": [certificate.to_json() for certificate in new_roots],
+        }
         return output.emit("drengine/trusted-tsa/v1", facts)
-    for each in fresh:
-        shown = each.to_json()
-        output.say(f"✓ {folder}: time stamps issued under {shown['subject']} are accepted")
-        output.say(f"  SHA-256 {shown['sha256']}, until {shown['not_after']}")
-    if not fresh:
+    for certificate in new_roots:
+        fields = certificate.to_json()
+        output.say(f"✓ {folder}: time stamps issued under {fields['subject']} are accepted")
+        output.say(f"  SHA-256 {fields['sha256']}, until {fields['not_after']}")
+    if not new_roots:
         output.say(f"✓ {folder}: already had all certificates of {root}; nothing was changed")
     return 0

@@ -28,12 +28,18 @@ if TYPE_CHECKING:
 
 INTERRUPTED: Final = 130
 ENDED_BY_SIGNAL: Final = (INTERRUPTED, 143)
-_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 USAGE: Final = 2
 
 
 class Lazy(NamedTuple):
-    """Where a subcommand is and what a listing says of it."""
+    """A subcommand that is imported only when it is called.
+
+    Attributes:
+        place: `module:attribute`, with the module relative to `drengine.cli`.
+        help: the summary in a list of commands.
+        section: the heading under which the command is listed.
+    """
 
     place: str
     help: str
@@ -171,27 +177,29 @@ ON_WINDOWS: Final[Mapping[str, tuple[str, ...]]] = {
     "key": ("init", "show"),
     "evidence": ("check",),
 }
-"""The commands that work on Windows and, if only some of their subcommands do, those."""
+"""The commands that work on Windows, each with the subcommands that do; empty means all."""
 
 SHOWS_ALL: Final = "drengine.help_all"
 
 
-class WholeCommands(click.HelpFormatter):
-    """Break no line of a help text inside a quoted command: it is there to be copied."""
+class CommandKeepingFormatter(click.HelpFormatter):
+    """A help formatter that never wraps inside a quoted command, so that it can be copied."""
 
     def write(self, string: str) -> None:
-        """Write a text that has its line breaks."""
-        super().write(string.translate(_LOOSENED))
+        """Write text that is already wrapped, with ordinary spaces and hyphens restored."""
+        super().write(string.translate(_FROM_NON_BREAKING))
 
     def write_text(self, text: str) -> None:
-        """Write a paragraph."""
-        super().write_text(_QUOTED.sub(lambda found: found[0].translate(_TIED), text))
+        """Wrap and write a paragraph, with non-breaking characters in its quoted commands."""
+        super().write_text(
+            _QUOTED_COMMAND.sub(lambda quoted: quoted[0].translate(_TO_NON_BREAKING), text)
+        )
 
 
-_QUOTED: Final = re.compile(r"'drengine [^']*'")
-_TIED: Final = str.maketrans(" -", "\u00a0\u2011")
-_LOOSENED: Final = str.maketrans("\u00a0\u2011", " -")
-click.Context.formatter_class = WholeCommands
+_QUOTED_COMMAND: Final = re.compile(r"'drengine [^']*'")
+_TO_NON_BREAKING: Final = str.maketrans(" -", "\u00a0\u2011")
+_FROM_NON_BREAKING: Final = str.maketrans("\u00a0\u2011", " -")
+click.Context.formatter_class = CommandKeepingFormatter
 
 
 class LazyGroup(click.Group):
@@ -200,34 +208,34 @@ class LazyGroup(click.Group):
     table: ClassVar[Mapping[str, Lazy]] = COMMANDS
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Name the subcommands, in the order of the table."""
+        """Return the names of the subcommands, in the order of the table."""
         del ctx
         return list(self.table)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import one subcommand."""
+        """Import and return a subcommand; None if the table doesn't have it."""
         del ctx
-        found = self.table.get(cmd_name)
-        if found is None:
+        lazy = self.table.get(cmd_name)
+        if lazy is None:
             return None
-        module, _, name = found.place.partition(":")
+        module, _, name = lazy.place.partition(":")
         command: click.Command = getattr(import_module(f"drengine.cli.{module}"), name)
         return command
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find a subcommand, or say which ones are meant."""
+        """Find a subcommand. For an unknown name, fail and suggest the closest one."""
         if args[0] not in self.table and not args[0].startswith("-"):
             import difflib  # noqa: PLC0415 - only for a name that does not exist
 
-            near = difflib.get_close_matches(args[0], self.table, n=1)
-            meant = f" Did you mean '{near[0]}'?" if near else ""
-            ctx.fail(f"No such command '{args[0]}'.{meant}")
+            close_names = difflib.get_close_matches(args[0], self.table, n=1)
+            suggestion = f" Did you mean '{close_names[0]}'?" if close_names else ""
+            ctx.fail(f"No such command '{args[0]}'.{suggestion}")
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the listing from the table alone."""
+        """List the subcommands from the table, without importing them."""
         del ctx
         for section in dict.fromkeys(lazy.section for lazy in self.table.values()):
             rows = [(name, row.help) for name, row in self.table.items() if row.section == section]
@@ -235,12 +243,12 @@ class LazyGroup(click.Group):
                 formatter.write_dl(rows)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Complete a subcommand's name from the table alone."""
+        """Complete a subcommand's name from the table, without importing any subcommand."""
         from click.shell_completion import CompletionItem  # noqa: PLC0415 - only to complete
 
         names = [name for name in self.table if name.startswith(incomplete)]
-        items = [CompletionItem(name, help=self.table[name].help) for name in names]
-        return [*items, *click.Command.shell_complete(self, ctx, incomplete)]
+        completions = [CompletionItem(name, help=self.table[name].help) for name in names]
+        return [*completions, *click.Command.shell_complete(self, ctx, incomplete)]
 
 
 class MainGroup(LazyGroup):
@@ -250,20 +258,29 @@ class MainGroup(LazyGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find a command. On Windows, refuse one that needs Linux before it is imported."""
-        if system.IS_WINDOWS and (name := args[0]) in self.table:
-            if name not in ON_WINDOWS:
-                raise _needs_linux(name)
-            if ON_WINDOWS[name] and args[1:] and args[1] not in ON_WINDOWS[name]:
-                group = self.get_command(ctx, name)
-                if isinstance(group, click.Group) and args[1] in group.commands:
-                    raise _needs_linux(f"{name} {args[1]}")
+        if system.IS_WINDOWS and args[0] in self.table:
+            self._require_works_on_windows(ctx, args)
         return super().resolve_command(ctx, args)
 
+    def _require_works_on_windows(self, ctx: click.Context, args: list[str]) -> None:
+        name = args[0]
+        if name not in ON_WINDOWS:
+            raise _needs_linux_error(name)
+        supported_subcommands = ON_WINDOWS[name]
+        if not supported_subcommands or len(args) == 1 or args[1] in supported_subcommands:
+            return
+        group = self.get_command(ctx, name)
+        if isinstance(group, click.Group) and args[1] in group.commands:
+            raise _needs_linux_error(f"{name} {args[1]}")
+
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """On Windows, list what works there."""
+        """On Windows, list the commands that work there."""
         del ctx
         if system.IS_WINDOWS:
-            names = (f"{name} {'|'.join(only)}".strip() for name, only in ON_WINDOWS.items())
+            names = (
+                f"{name} {'|'.join(subcommands)}".strip()
+                for name, subcommands in ON_WINDOWS.items()
+            )
             with formatter.section("On Windows"):
                 formatter.write_text(f"{', '.join(names)}. The other commands need Linux.")
 
@@ -277,11 +294,11 @@ class MainGroup(LazyGroup):
                 formatter.write_dl([(f"{name:8}", self.table[name].help) for name in names])
 
 
-def _needs_linux(name: str) -> UsageError:
+def _needs_linux_error(name: str) -> UsageError:
     return UsageError(f"'drengine {name}' needs Linux: run it on a Linux machine or in WSL 2")
 
 
-def _help_all(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
+def _print_all_commands(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
     if is_given and not ctx.resilient_parsing:
         ctx.meta[SHOWS_ALL] = True
         click.echo(ctx.get_help())
@@ -298,7 +315,7 @@ def _help_all(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
     is_flag=True,
     is_eager=True,
     expose_value=False,
-    callback=_help_all,
+    callback=_print_all_commands,
     help="List all commands and exit.",
 )
 def cli() -> None:
@@ -313,18 +330,18 @@ def cli() -> None:
 def main() -> None:
     """Run the command line of this process and exit."""
     system.prepare_process()
-    gc.set_threshold(200_000, 20, 20)  # modules stay: to look through them again and again is slow
+    gc.set_threshold(200_000, 20, 20)  # modules are never freed, and scanning them often is slow
     streams.prepare()
     code = run(sys.argv[1:])
     streams.finish(soon=code in ENDED_BY_SIGNAL)
     error = streams.lost()
-    if error is not None and error.errno in _NO_ROOM and _acts(sys.argv[1]):
+    if error is not None and error.errno in _DISK_FULL and _changes_state(sys.argv[1]):
         output.talk(
             f"⚠ Some lines are missing from standard output: {error.strerror}. The exit code"
             f" {code} is correct."
         )
         streams.finish(soon=True)
-    gc.freeze()  # the system takes all memory back: nothing has to be looked through before
+    gc.freeze()  # skip the last garbage collection: the operating system frees all memory
     sys.exit(code)
 
 
@@ -334,14 +351,14 @@ def run(arguments: Sequence[str]) -> int:
         arguments = arguments[: arguments.index("#")]
     output.prepare_streams()
     output.forget()
-    if arguments and _acts(arguments[0]):
+    if arguments and _changes_state(arguments[0]):
         streams.go_on()
     as_json = _wants_json(arguments)
     try:
         _refuse_placeholders(arguments)
-        result = _call(arguments)
+        exit_code = _call_command(arguments)
     except click.exceptions.Abort as error:
-        # Click makes one of any Ctrl-C, too: only at a question nothing was decided yet.
+        # Click also turns Ctrl-C into Abort. Only at a prompt is it certain that nothing was sent.
         at_question = error.__cause__ is None and _sends_decision(arguments)
         output.talk("Interrupted; no decision was sent." if at_question else "Interrupted.")
         return INTERRUPTED
@@ -350,27 +367,27 @@ def run(arguments: Sequence[str]) -> int:
         return INTERRUPTED
     except click.ClickException as error:
         if arguments and arguments[0] == "run":
-            _note_refused(arguments)
-        return _usage(error, as_json=as_json)
+            _note_refused_run(arguments)
+        return _show_usage_error(error, as_json=as_json)
     except DrError as error:
         output.show_error(error, as_json=as_json)
         return error.exit_code
     except BrokenPipeError:
-        return 0  # the reader went away; that is no fault
-    except Exception as error:  # noqa: BLE001 - the one place where the unexpected ends
+        return 0  # the reader has closed the pipe, which is not an error
+    except Exception as error:  # noqa: BLE001 - the one handler for unexpected errors
         from drengine.cli.crash import record_crash  # noqa: PLC0415 - only when all else failed
 
         output.show_error(record_crash(error), as_json=as_json)
         return 1
     finally:
         name_kit_in_plans("")
-    return result if isinstance(result, int) else 0
+    return exit_code if isinstance(exit_code, int) else 0
 
 
 def _refuse_placeholders(arguments: Sequence[str]) -> None:
-    """Refuse a pasted command that still has the word in place of a name or reason.
+    """Refuse a pasted command that still has a placeholder instead of a name or reason.
 
-    The evidence would contain it for ever.
+    The evidence would contain the placeholder permanently.
     """
     for option, word in pairwise(arguments):
         if _PLACEHOLDERS.get(option) == word:
@@ -381,21 +398,25 @@ _PLACEHOLDERS: Final = {"--as": "NAME", "--reason": "TEXT"}
 
 
 def _sends_decision(arguments: Sequence[str]) -> bool:
-    listed = COMMANDS.get(arguments[0]) if arguments else None
-    return listed is not None and listed.section == DECIDE
+    lazy = COMMANDS.get(arguments[0]) if arguments else None
+    return lazy is not None and lazy.section == DECIDE
 
 
-def _acts(name: str) -> bool:
-    """Whether a command does more than to print: then no one who reads it may end it."""
-    found = COMMANDS.get(name)
-    return name in ("run", "resume", "drill") or (found is not None and found.section == DECIDE)
+def _changes_state(name: str) -> bool:
+    """Return whether a command changes something, so that a closed stdout must not stop it."""
+    return name in ("run", "resume", "drill") or _sends_decision([name])
 
 
-def _call(arguments: Sequence[str]) -> Any:
-    """Call the command of a command line; only its first error ends it."""
+def _call_command(arguments: Sequence[str]) -> Any:
+    """Call the command and flush stdout. After a first error, stream errors are ignored.
+
+    Raises:
+        BrokenPipeError: the reader of stdout has closed the pipe.
+        InputFileError: stdout can't be written for another reason, such as a full disk.
+    """
     arguments = with_home_expanded(arguments)
     try:
-        result = cli.main(
+        exit_code = cli.main(
             list(arguments), prog_name="drengine", standalone_mode=False, obj=list(arguments)
         )
         sys.stdout.flush()
@@ -409,22 +430,23 @@ def _call(arguments: Sequence[str]) -> Any:
         ) from None
     except BaseException as error:
         streams.go_on()
-        # click exits with 1 where the reader went away.
-        if isinstance(error, SystemExit) and isinstance(lost := streams.lost(), BrokenPipeError):
-            raise lost from None
+        if isinstance(error, SystemExit):  # click exits with 1 if the reader has closed the pipe
+            stdout_error = streams.lost()
+            if isinstance(stdout_error, BrokenPipeError):
+                raise stdout_error from None
         raise
-    return result
+    return exit_code
 
 
-def _note_refused(arguments: Sequence[str]) -> None:
-    """Keep `@latest` from being another plan's run after this line, which began none."""
+def _note_refused_run(arguments: Sequence[str]) -> None:
+    """Record that `run` started nothing, so that `@latest` doesn't select an earlier run."""
     from drengine.app.home import Home  # noqa: PLC0415 - only on this path
     from drengine.cli.runs.arguments import note_run  # noqa: PLC0415 - only on this path
 
     note_run(Home.from_environment().folder, "", arguments)
 
 
-def _usage(error: click.ClickException, *, as_json: bool) -> int:
+def _show_usage_error(error: click.ClickException, *, as_json: bool) -> int:
     if as_json:
         output.show_error(UsageError(error.format_message()), as_json=True)
     else:
@@ -433,11 +455,11 @@ def _usage(error: click.ClickException, *, as_json: bool) -> int:
 
 
 def _wants_json(arguments: Sequence[str]) -> bool:
-    """Whether the line asks for JSON: an error must keep to it even where parsing failed."""
-    joined = {"-ojson", "-o=json", "--output=json"}
-    pairs = pairwise(arguments)
-    return bool(joined & set(arguments)) or any(
-        name in ("-o", "--output") and value == "json" for name, value in pairs
+    """Return whether the arguments ask for JSON, which also applies to errors in parsing them."""
+    if {"-ojson", "-o=json", "--output=json"} & set(arguments):
+        return True
+    return any(
+        option in ("-o", "--output") and word == "json" for option, word in pairwise(arguments)
     )
 
 

@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from drengine.app.record_answers import RecordedCommand
 
 
-def options(*wanted: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Put several options on a command, in the order in which they are shown."""
+def options(*decorators: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Combine option decorators into one. Help lists the options in the order given."""
 
-    def put(command: Any) -> Any:
-        for option in reversed(wanted):
+    def decorate(command: Any) -> Any:
+        for option in reversed(decorators):
             command = option(command)
         return command
 
-    return put
+    return decorate
 
 
 _auth_option = click.option(
@@ -77,7 +77,7 @@ def _current_command(home: Home) -> RecordedCommand:
     from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
 
     context = click.get_current_context()
-    values = context.params
+    parameters = context.params
     flags = [
         option.opts[0]
         for option in context.command.params
@@ -85,11 +85,12 @@ def _current_command(home: Home) -> RecordedCommand:
         and context.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE
     ]
     has_kit = False
-    if "kit" in values and not values.get("no_kit"):
+    if "kit" in parameters and not parameters.get("no_kit"):
         uses_joined = context.command.name not in ("plan", "run")
         has_kit = bool(
             candidate_kits(
-                home, KitOptions(values.get("config"), values["kit"], uses_joined=uses_joined)
+                home,
+                KitOptions(parameters.get("config"), parameters["kit"], uses_joined=uses_joined),
             )
         )
     return RecordedCommand(context.command_path.partition(" ")[2], tuple(flags), has_kit)
@@ -108,10 +109,10 @@ test_every_option = click.option(
 
 
 def option_ms(option: str, text: str) -> int:
-    """Return the milliseconds that an option's duration, such as `8h`, means.
+    """Parse an option's duration, such as `8h`, and return it in milliseconds.
 
     Raises:
-        InputError: it is not a duration.
+        InputError: the text is not a duration.
     """
     from drengine.runbook.durations import parse_duration  # noqa: PLC0415 - on this path only
 
@@ -122,15 +123,15 @@ def option_ms(option: str, text: str) -> int:
 
 
 def named_values(option: str, pairs: Iterable[str]) -> dict[str, str]:
-    """Return the values that an option's NAME=VALUE arguments give, by name.
+    """Parse the NAME=VALUE arguments of an option into a dictionary.
 
     Raises:
         InputError: an argument has another form.
     """
-    found = {}
+    values_by_name = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not equals or not name.strip():
             raise InputError(f"{option} {pair!r} is not NAME=VALUE")
-        found[name.strip()] = value
-    return found
+        values_by_name[name.strip()] = value
+    return values_by_name

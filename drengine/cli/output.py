@@ -26,7 +26,7 @@ from drengine.shell import command
 from drengine.system import IS_WINDOWS
 
 _ESCAPE: Final = f"\ufdd0{os.urandom(8).hex()}"
-"""Stands for the escape character in styled text until it is printed; no one can guess it."""
+"""Replaces the escape character in styled text until it is printed. Outside text can't guess it."""
 
 _ASCII: Final = str.maketrans(
     {
@@ -55,7 +55,7 @@ _ASCII: Final = str.maketrans(
         "\u2019": "'",
     }
 )
-_PROBE: Final = "✓✗●⏸⏳⚠·…→▓░"
+_SAMPLE_SYMBOLS: Final = "✓✗●⏸⏳⚠·…→▓░"
 
 _REMINDER_SECONDS: Final = 24 * 3600
 """A command that runs for days, such as a worker, repeats a warning after this time."""
@@ -85,14 +85,14 @@ _QUOTED_COMMAND: Final = re.compile(
 
 
 def prepare_streams() -> None:
-    """Let no character that a stream cannot encode end the program."""
+    """Make stdout and stderr replace characters that they can't encode, instead of raising."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="replace")
 
 
 def is_plain(stream: TextIO) -> bool:
-    """Whether the stream gets plain lines: no colour, no redrawing."""
+    """Return whether a stream should get plain lines, without colour or redrawing."""
     environ = os.environ
     if environ.get("NO_COLOR") or environ.get("CI") or environ.get("TERM") == "dumb":
         return True
@@ -100,36 +100,39 @@ def is_plain(stream: TextIO) -> bool:
 
 
 def fitted(text: str, stream: TextIO) -> str:
-    """Return `text` with symbols that the stream can show."""
+    """Return `text` with ASCII in place of its symbols if the stream can't encode them."""
     try:
-        _PROBE.encode(stream.encoding or "ascii")
+        _SAMPLE_SYMBOLS.encode(stream.encoding or "ascii")
     except (UnicodeEncodeError, LookupError):
         return text.translate(_ASCII)
     return text
 
 
 def styled(text: str, **style: Any) -> str:
-    """Return `text` with a colour or weight, for `say`, `talk` and the live board."""
+    """Return `text` with a colour or weight, to be printed with this module's functions."""
     return click.style(visible(text), **style).replace("\x1b", _ESCAPE)
 
 
 def unstyled(text: str) -> str:
-    """Return a text as it was before `styled`."""
+    """Return `text` without colours and weights."""
     return click.unstyle(text.replace(_ESCAPE, "\x1b"))
 
 
 def shown(text: str) -> str:
-    """Return what a terminal may get of `text`: no control characters but those of `styled`."""
+    """Return `text` ready to print: control characters are spelled out, except for styles.
+
+    Commands in the text get their prefix, such as that of a lab.
+    """
     return visible(prefixed(text)).replace(_ESCAPE, "\x1b")
 
 
 def say(text: str = "") -> None:
-    """Print a line of the result."""
+    """Print a line of the result to stdout."""
     _print(text, err=False)
 
 
 def _print(text: str, *, err: bool) -> None:
-    """Print a warning as prose, and anything else as it is: it may be a table, or a file."""
+    """Wrap a warning at words. Print other text unchanged, because it may be a table or file."""
     if unstyled(text).lstrip().startswith("⚠"):
         say_wrapped([text], err=err)
     else:
@@ -138,16 +141,18 @@ def _print(text: str, *, err: bool) -> None:
 
 def _echo(text: str, *, err: bool) -> None:
     stream = sys.stderr if err else sys.stdout
-    # A live screen replaces the stream, to print above itself. By default click writes past that
-    # stand-in, and the next frame then erases the line.
-    real = getattr(stream, "rich_proxied_file", stream)
-    file, colour = None if real is stream else stream, not is_plain(real)
-    click.echo(fitted(shown(text), real), file, err=err, color=colour)
+    # A live screen replaces the stream with a proxy that prints above the screen. By default click
+    # bypasses the proxy, and the next frame then erases the line.
+    real_stream = getattr(stream, "rich_proxied_file", stream)
+    proxy = None if real_stream is stream else stream
+    has_colour = not is_plain(real_stream)
+    click.echo(fitted(shown(text), real_stream), proxy, err=err, color=has_colour)
 
 
 def wrapped(line: str, width: int) -> list[str]:
     """Break a line at words. A command stays on one line, so that it can be copied."""
-    if len(plain := unstyled(line)) <= width:
+    plain = unstyled(line)
+    if len(plain) <= width:
         return [line]
     indent = " " * max(len(plain) - len(plain.lstrip()), 2)
     first, *parts = _unbreakable_parts(line)
@@ -185,17 +190,17 @@ def _unbreakable_parts(line: str) -> list[str]:
 
 
 def say_wrapped(lines: Iterable[str], *, err: bool = False) -> None:
-    """Print lines of the result, or others with `err`, broken at words on a terminal."""
+    """Print lines to stdout, or to stderr with `err`. On a terminal, wrap them at words."""
     stream = sys.stderr if err else sys.stdout
     is_terminal = getattr(stream, "rich_proxied_file", stream).isatty()
     width = shutil.get_terminal_size().columns if is_terminal else sys.maxsize
     for text in lines:
-        whole = prefixed(text).split("\n")  # a lab's prefix counts towards the width
-        _echo("\n".join(part for line in whole for part in wrapped(line, width)), err=err)
+        long_lines = prefixed(text).split("\n")  # a lab's prefix counts towards the width
+        _echo("\n".join(part for line in long_lines for part in wrapped(line, width)), err=err)
 
 
 def is_news(subject: str) -> bool:
-    """Return whether this command has yet to report a subject; it then counts as reported."""
+    """Return whether this command has not reported a subject yet, and mark it as reported."""
     now = time.monotonic()
     if subject in _reported_at and now - _reported_at[subject] < _REMINDER_SECONDS:
         return False
@@ -204,26 +209,29 @@ def is_news(subject: str) -> bool:
 
 
 def is_repeated_warning(text: str) -> bool:
-    """Return whether a text begins with ⚠, and this command has already printed it.
+    """Return whether a text is a warning (⚠) that this command has already printed.
 
-    An error (✗) is never a repetition, because it answers a new attempt.
+    A new warning is marked as printed. An error (✗) never counts as repeated, because it is the
+    result of a new attempt.
     """
     return text.startswith("⚠") and not is_news(text.rstrip("."))
 
 
 def brief_text(finding: Mapping[str, Any]) -> str | None:
-    """Return the short form of a warning, if it has one. It is empty once it has been returned."""
+    """Return the short form of a warning; None if it has none, and "" if it was returned before."""
     brief: str | None = finding.get("facts", {}).get(BRIEF)
-    return "" if brief and not is_news(brief) else brief
+    if brief and not is_news(brief):
+        return ""
+    return brief
 
 
 def forget() -> None:
-    """Let everything be reported again: a new command begins, or a problem has ended."""
+    """Forget which subjects were reported, because a command begins or a problem has ended."""
     _reported_at.clear()
 
 
 def talk(text: str = "") -> None:
-    """Print a line that is not the result."""
+    """Print a line that is not part of the result to stderr."""
     _print(text, err=True)
 
 
@@ -234,9 +242,9 @@ def emit(schema: str, document: Mapping[str, Any]) -> int:
     Characters that would act on a terminal are escaped in it.
     """
     # PowerShell decodes a pipe with the console's code page, which only ASCII survives.
-    whole = {"schema": schema, **prefixed_json(document)}
-    text = json.dumps(whole, indent=2, ensure_ascii=IS_WINDOWS)
-    click.echo(INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", text))
+    with_schema = {"schema": schema, **prefixed_json(document)}
+    text = json.dumps(with_schema, indent=2, ensure_ascii=IS_WINDOWS)
+    click.echo(INVISIBLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text))
     return 0
 
 
@@ -251,7 +259,7 @@ def result(output_format: str, schema: str, document: Mapping[str, Any], *lines:
 
 
 def show_error(error: DrError, *, as_json: bool) -> None:
-    """Print an error: what, why, and what to do next."""
+    """Print an error's message, hint and code to stderr, or the error as JSON to stdout."""
     if as_json:
         emit("drengine/error/v1", error.to_json())
         return
@@ -270,7 +278,7 @@ _CLASS_COLOURS: Final = {
 
 
 def banner(run_class: str, *, lab: bool) -> str:
-    """Return the words that are on every screen: what the run is for, and LAB in a lab."""
+    """Return the label that every screen shows: the run's class, and LAB in a lab."""
     colour = _CLASS_COLOURS.get(run_class, "white")
-    words = styled(f" {run_class.upper()} ", bg=colour, fg="white", bold=True)
-    return words + styled(" LAB ", bg="yellow", fg="black", bold=True) if lab else words
+    label = styled(f" {run_class.upper()} ", bg=colour, fg="white", bold=True)
+    return label + styled(" LAB ", bg="yellow", fg="black", bold=True) if lab else label

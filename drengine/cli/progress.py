@@ -45,12 +45,12 @@ if TYPE_CHECKING:
     from drengine.engine.environment import Listener
 
 
-_ASKS: Final = (R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.RUN_WAITING)
+_REQUESTS_TO_PEOPLE: Final = (R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.RUN_WAITING)
 
-_IN_THE_RESULT: Final = {"protected", "seeding", "users"}
+_RULES_IN_RESULT: Final = {"protected", "seeding", "users"}
 """The rules whose warnings the result of `recover` shows, or its follow-up run settles."""
 
-_LOST_GROUP: Final = "T02"
+_LOST_GROUP_RULE: Final = "T02"
 """The rule with which a step warns that Azure has removed a failover group."""
 
 
@@ -58,77 +58,81 @@ class Lines(Events):
     """Prints one line for each event, for pipes, CI and screen readers."""
 
     def listen(self, state: RunState, record: Record) -> None:
-        """Print a line where the record says something to a person."""
+        """Print a line for a record, if it is an event that people should see."""
         self.show(state, record, self.event(state, record))
 
     def show(self, state: RunState, record: Record, event: Event | None) -> None:
         """Print an event, if there is one."""
         if event is not None:
-            self._say(state, record, f"{event.symbol} {event.name}: {event.text}")
+            self._print_line(state, record, f"{event.symbol} {event.name}: {event.text}")
 
-    def _say(self, state: RunState, record: Record, text: str) -> None:
+    def _print_line(self, state: RunState, record: Record, text: str) -> None:
         label = output.banner(str(state.run_class), lab=bool(state.first_record["cloud"]["lab"]))
-        at = clock_ms(record.at_ms - (self._since_ms or 0))
-        output.say(f"{label} {at} {one_line(text)}")
+        elapsed = clock_ms(record.at_ms - (self._since_ms or 0))
+        output.say(f"{label} {elapsed} {one_line(text)}")
 
 
 class RunLines(Lines):
-    """Prints the events that a person cares about, the deadline, and who is needed.
+    """Prints the important events, the auto-heal deadline, and who is needed.
 
     Parameters:
-        view: the caller keeps it up to date.
-        stays: as for `Live`.
+        view: the state of the run, which the caller keeps up to date.
+        stays: the command keeps running while the run waits, so it prints the next commands.
     """
 
     def __init__(self, view: RunView, since_ms: int | None, *, stays: bool, verbose: bool) -> None:
         super().__init__(since_ms, limits_of(view.plan))
-        self._view, self._stays, self._verbose = view, stays, verbose
-        self._said: list[str] = []
+        self._view = view
+        self._stays = stays
+        self._verbose = verbose
+        self._printed_texts: list[str] = []
 
     def show(self, state: RunState, record: Record, event: Event | None) -> None:
         """Print an event, and what people have to do because of it."""
         view = self._view
-        super().show(
-            state, record, event if self._verbose else event and in_short(view, record, event)
-        )
+        if event and not self._verbose:
+            event = in_short(view, record, event)
+        super().show(state, record, event)
         if record.type is R.RUN_OPENED and record.run == view.root_run:
             for line in heal_lines(expected(view, record.at_ms), with_people=False):
-                self._say(state, record, line)
+                self._print_line(state, record, line)
             if not view.inbox:  # otherwise the answers are about to be read
                 self.offer()
-        elif record.type in _ASKS:
+        elif record.type in _REQUESTS_TO_PEOPLE:
             self.offer()
 
     def offer(self) -> None:
-        """Print who is needed and how, unless that was printed before."""
-        found = ["\n".join(need) for need in needs(self._view)]
-        found += _commands(self._view, verbose=self._verbose) if self._stays else ()
-        output.say_wrapped(text for text in found if text not in self._said)
-        self._said = found
+        """Print who is needed and what they can run, except for texts that were just printed."""
+        texts = ["\n".join(need) for need in needs(self._view)]
+        if self._stays:
+            texts += _awaited_commands(self._view, verbose=self._verbose)
+        output.say_wrapped(text for text in texts if text not in self._printed_texts)
+        self._printed_texts = texts
 
 
 class PhaseLines(RunLines):
     """Prints each phase, wait and problem once, for `recover` at a terminal that can't redraw."""
 
-    _phases: frozenset[str] = frozenset()
+    _announced_phases: frozenset[str] = frozenset()
 
     def show(self, state: RunState, record: Record, event: Event | None) -> None:
         """Print the phases that have begun, and whatever needs attention."""
         view = self._view
         for phase in phases_of(view):
-            if phase.state in ("running", "waiting") and phase.id not in self._phases:
-                self._phases |= {phase.id}
-                self._say(state, record, f"● {phase.title}")
+            if phase.state in ("running", "waiting") and phase.id not in self._announced_phases:
+                self._announced_phases |= {phase.id}
+                self._print_line(state, record, f"● {phase.title}")
         _show_step_warnings(view, state, record, is_brief=True)
-        if record.type in _ASKS:
+        if record.type in _REQUESTS_TO_PEOPLE:
             output.say_wrapped(filter(output.is_news, against_lines(view, verbose=False)))
             self.offer()
         elif record.type is R.RUN_OPENED and self._is_resumed():
             super().show(state, record, None)  # a new run's deadline was shown before its start
         elif record.type is R.GATE_REJECTED:  # the result says what to do
             title = view.title(state, str(record.body["step"]))
-            name, reason = record.actor.removeprefix("approver:"), record.body.get("reason")
-            self._say(
+            name = record.actor.removeprefix("approver:")
+            reason = record.body.get("reason")
+            self._print_line(
                 state, record, f"✗ {title}: rejected by {name}: {reason or 'no reason given'}"
             )
         elif record.type is R.RUN_STOPPED and record.run == view.root_run:
@@ -148,41 +152,48 @@ def _show_step_warnings(view: RunView, state: RunState, record: Record, *, is_br
     for finding in record.body.get("findings", ()):
         if finding["severity"] != "warn":
             continue
-        if is_brief and (lines := _in_short(view, finding)) is not None:
-            output.say_wrapped(one_line(f"⚠ {line}") for line in lines)
+        brief_lines = _brief_warning_lines(view, finding) if is_brief else None
+        if brief_lines is not None:
+            output.say_wrapped(one_line(f"⚠ {line}") for line in brief_lines)
         elif output.is_news(finding["message"]):
             output.say(one_line(f"⚠ {title}: {finding['message']}"))
 
 
-def _in_short(view: RunView, finding: Mapping[str, Any]) -> list[str] | None:
-    """Return what `recover` prints in place of a step's warning; None to print the warning."""
+def _brief_warning_lines(view: RunView, finding: Mapping[str, Any]) -> list[str] | None:
+    """Return the lines that `recover` prints instead of a step's warning.
+
+    An empty list hides the warning. None means that it is printed in full.
+    """
     rule = finding["rule"]
-    if rule == _LOST_GROUP:
+    if rule == _LOST_GROUP_RULE:
         listeners = lost_listener_lines(view)
         return [line for line in listeners if not output.is_repeated_warning(f"⚠ {line}")]
     is_unread = rule == UNREAD and SUBJECT in finding.get("facts", {})
     is_follow_up = RECOVERY in view.root.first_record["inputs"]
-    if rule in _IN_THE_RESULT or (is_unread and not is_follow_up):  # which reads it again
+    if rule in _RULES_IN_RESULT:
         return []
-    if (brief := output.brief_text(finding)) is None:
+    if is_unread and not is_follow_up:  # the follow-up run reads the subject again
+        return []
+    brief = output.brief_text(finding)
+    if brief is None:
         return None
     return [brief] if brief else []
 
 
-def _commands(view: RunView, *, verbose: bool) -> list[str]:
+def _awaited_commands(view: RunView, *, verbose: bool) -> list[str]:
     """Return the commands that a run waits for, even while other steps are running."""
-    waits = view.root.status in (RunStatus.WAITING, RunStatus.PAUSED)
-    if waits or any(view.asks(*each) for each in view.requests):
+    is_waiting = view.root.status in (RunStatus.WAITING, RunStatus.PAUSED)
+    if is_waiting or any(view.asks(run, step) for run, step in view.requests):
         return next_lines(view, verbose=verbose, is_watching=True)
     return []
 
 
 class Live:
-    """The board, redrawn on a terminal.
+    """The board of a run, redrawn on a terminal.
 
     Parameters:
-        stays: whether it continues while the run waits for people; it then says what they can do.
-        is_brief: as for `Terminal`.
+        stays: the command keeps running while the run waits, so it prints the next commands.
+        is_brief: the command prints a result afterwards, so the board doesn't repeat it.
     """
 
     def __init__(
@@ -190,41 +201,43 @@ class Live:
     ) -> None:
         self._view = view
         self._clock = clock
-        self._stays, self._verbose, self._is_brief = stays, verbose, is_brief
-        self._offered: list[str] = []
-        self._stream = sys.stdout  # rich puts a stand-in there while it draws
+        self._stays = stays
+        self._verbose = verbose
+        self._is_brief = is_brief
+        self._printed_commands: list[str] = []
+        self._stream = sys.stdout  # rich replaces sys.stdout with a proxy while it draws
         self.is_over = False  # the caller prints the next commands; the last frame does not
 
     def listen(self, state: RunState, record: Record) -> None:
-        """Note the record; the screen redraws by itself."""
+        """Add a record to the view. The board is redrawn by a timer."""
         self._view.owner = "this process"
         self._view.take(state, record)
         self.show(state, record)
 
     def show(self, state: RunState, record: Record) -> None:
-        """Print above the board what it has no place for: a finished step's warnings, commands."""
+        """Print a finished step's warnings and the next commands above the board."""
         _show_step_warnings(self._view, state, record, is_brief=self._is_brief)
         self.offer()
 
     def offer(self) -> None:
-        """Print the commands that a run waits for above the board, where each line stays whole."""
+        """Print the commands that the run waits for above the board, where they aren't wrapped."""
         if self._stays and self._view.root_run in self._view.states:
-            commands = _commands(self._view, verbose=self._verbose)
-            output.say_wrapped(commands if commands != self._offered else ())
-            self._offered = commands
+            commands = _awaited_commands(self._view, verbose=self._verbose)
+            output.say_wrapped(commands if commands != self._printed_commands else ())
+            self._printed_commands = commands
 
     def __rich__(self) -> Text:
         """Return the screen as it is now."""
         from rich.text import Text  # noqa: PLC0415 - only on a terminal
 
         try:
-            lines = self._lines()
-        except Exception as error:  # noqa: BLE001 - what cannot be drawn must not stop a recovery
+            lines = self._board_lines()
+        except Exception as error:  # noqa: BLE001 - a display error must not stop a recovery
             lines = [f"The screen cannot be drawn ({error!r}); see 'drengine status'."]
         text = output.fitted(output.shown("\n".join(lines)), self._stream)
         return Text.from_ansi(text, no_wrap=False, overflow="fold")
 
-    def _lines(self) -> list[str]:
+    def _board_lines(self) -> list[str]:
         if self._view.root_run not in self._view.states:
             return ["…"]
         columns, rows = shutil.get_terminal_size()
@@ -232,7 +245,7 @@ class Live:
         height = None if self.is_over else rows - 1
         lines = screen(self._view, now_ms, columns, height, verbose=self._verbose)
         if self._is_brief and self._view.root.status is RunStatus.FINISHED:
-            del lines[1]  # the state and the time, which the result has
+            del lines[1]  # the status and the time, which the result shows
             return list(filter(None, lines))
         return lines
 
@@ -241,28 +254,32 @@ class Live:
 def progress_for(
     home: Home, plan: Plan, view: RunView | None, *, stays: bool, verbose: bool, is_brief: bool
 ) -> Iterator[Listener]:
-    """Return how this process shows a run: as a board, or as lines."""
+    """Yield a listener that shows a run: as a live board on a terminal, otherwise as lines."""
     is_brief = is_brief and not verbose and sys.stdout.isatty()  # a log has every step
     since_ms = view.started_ms() if view else instant_ms(plan.root.inputs.get("incident_at"))
-    shown = view or RunView(plan.run_id)
-    shown.take_plan(plan)
+    live_view = view or RunView(plan.run_id)
+    live_view.take_plan(plan)
 
     def listen(show: Listener, state: RunState, record: Record) -> None:
-        shown.owner = "this process"
-        shown.take(state, record)
+        live_view.owner = "this process"
+        live_view.take(state, record)
         may_have_new_people = record.type is R.RUN_OPENED or is_version_note(record)
-        if may_have_new_people and state is shown.root and "approvers" in state.first_record:
+        if may_have_new_people and state is live_view.root and "approvers" in state.first_record:
             with suppress(DrError), home.open() as store:
-                shown.take_people(store)
-                with_kit(store, shown)
+                live_view.take_people(store)
+                with_kit(store, live_view)
         with suppress(*UNREADABLE):
             show(state, record)
 
     if output.is_plain(sys.stdout):
-        printer = PhaseLines if is_brief else RunLines
-        yield partial(listen, printer(shown, since_ms, stays=stays, verbose=verbose).listen)
+        printer_class = PhaseLines if is_brief else RunLines
+        yield partial(
+            listen, printer_class(live_view, since_ms, stays=stays, verbose=verbose).listen
+        )
         return
-    with live_board(shown, home.clock(), stays=stays, verbose=verbose, is_brief=is_brief) as live:
+    with live_board(
+        live_view, home.clock(), stays=stays, verbose=verbose, is_brief=is_brief
+    ) as live:
         yield partial(listen, live.show)
 
 

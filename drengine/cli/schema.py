@@ -29,7 +29,9 @@ def schema_command(name: str) -> int:
     from drengine.app.output_schemas import output_schema  # noqa: PLC0415 - loads pydantic
     from drengine.runbook.schema import json_schema  # noqa: PLC0415 - as above
 
-    is_file = name in ("runbook", "extension")
-    schema = json_schema(extension=name == "extension") if is_file else output_schema(name)
+    if name in ("runbook", "extension"):
+        schema = json_schema(extension=name == "extension")
+    else:
+        schema = output_schema(name)
     click.echo(json.dumps(schema, indent=2))
     return 0

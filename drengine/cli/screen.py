@@ -6,6 +6,7 @@ on one line, so that it can't imitate a line of drengine.
 
 from __future__ import annotations
 
+import math
 import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -54,12 +55,13 @@ def render(
 ) -> list[str]:
     """Return the whole screen with the verdict, if there is one, and the next commands."""
     lines = screen(view, now_ms, width, ended=ended, verbose=verbose)
-    return [*lines, "", *(ended.verdict_lines() if ended else ()), *ending(view, verbose=verbose)]
+    verdict = ended.verdict_lines() if ended else ()
+    return [*lines, "", *verdict, *ending(view, verbose=verbose)]
 
 
 def ending(view: RunView, *, verbose: bool) -> list[str]:
     """Return the lines below the board: why steps are stuck, in full, and what comes next."""
-    has_verdict = view.root.status.is_over  # which names the lost listeners itself
+    has_verdict = view.root.status.is_over  # the verdict already names the lost listeners
     return [
         *(() if has_verdict else lost_listener_lines(view)),
         *_stuck_lines(view),
@@ -73,13 +75,17 @@ def ending(view: RunView, *, verbose: bool) -> list[str]:
 
 
 def needed_lines(view: RunView) -> list[str]:
-    """Return who is needed and how."""
+    """Return the lines that say who is needed and for what, with their headings in yellow."""
     lines = (line for need in needs(view) for line in need)
     return [styled(line, fg="yellow", bold=True) if line[0] == "⏸" else line for line in lines]
 
 
 def next_lines(view: RunView, *, verbose: bool, is_watching: bool = False) -> list[str]:
-    """Return the next commands; `verbose` includes those that work without the kit."""
+    """Return a `Next:` line for each command that continues the run.
+
+    `verbose` includes the commands that work without the kit. With `is_watching`, a lone
+    suggestion to watch the run is left out.
+    """
     commands = next_commands(view) if verbose else operator_commands(view)
     if is_watching and commands == [watch_command(view)]:
         return []
@@ -100,101 +106,124 @@ def screen(
     *,
     verbose: bool = False,
 ) -> list[str]:
-    """Return the header and a line for each phase; for each step if `verbose`, or without a plan.
+    """Return the header and the board of a run.
+
+    The board has a row for each phase. With `verbose`, or without a plan, it has one for each step.
 
     Parameters:
         width: in columns.
-        height: the lines of a live screen, which ends with who is needed. Rows give way to that.
+        height: the number of lines of a live screen, which ends with who is needed. Rows of the
+            board are folded or left out to make room for that.
     """
-    back = heal_lines(expected(view, now_ms), with_people=verbose)
-    head = [*_header(view, now_ms, ended), *in_red(copy_lines(view.root, now_ms)), *back, ""]
+    deadline = heal_lines(expected(view, now_ms), with_people=verbose)
+    header = [
+        *_header_lines(view, now_ms, ended),
+        *in_red(copy_lines(view.root, now_ms)),
+        *deadline,
+        "",
+    ]
     by_step = verbose or view.runbook(view.root) is None
-    lines = list(board(view, now_ms) if by_step else phase_board(view, now_ms))
-    foot: list[str] = []
+    rows = list(board(view, now_ms) if by_step else phase_board(view, now_ms))
+
+    footer: list[str] = []
     if height is not None:
-        foot = ["", *needed_lines(view), *map(highlighted, uncounted_lines(view))]
-        foot += against_lines(view, verbose=verbose)
-        head, foot = ([part for one in of for part in wrapped(one, width)] for of in (head, foot))
-        used = sum(max(-(-len(prefixed(unstyled(one))) // width), 1) for one in head + foot)
-        lines = folded(lines, room := max(height - used, 1))
-        if len(lines) > room:
-            more = f"({len(lines) - room + 1} more)"
-            lines[room - 1 :] = [Line(0, more, "…", "", "", "", "see drengine status")]
-    names = min(max((len(line.name) for line in lines if not line.depth), default=0), width // 2)
-    rows = [_text(line, width) if by_step else _phase_text(line, names, width) for line in lines]
-    return head + rows + foot
+        footer = ["", *needed_lines(view), *map(highlighted, uncounted_lines(view))]
+        footer += against_lines(view, verbose=verbose)
+        header = [part for line in header for part in wrapped(line, width)]
+        footer = [part for line in footer for part in wrapped(line, width)]
+        used_height = sum(_height_on_terminal(line, width) for line in header + footer)
+        max_rows = max(height - used_height, 1)
+        rows = fold_rows(rows, max_rows)
+        if len(rows) > max_rows:
+            more = f"({len(rows) - max_rows + 1} more)"
+            rows[max_rows - 1 :] = [Line(0, more, "…", "", "", "", "see drengine status")]
+
+    if by_step:
+        body = [_step_row(row, width) for row in rows]
+    else:
+        longest_name = max((len(row.name) for row in rows if not row.depth), default=0)
+        name_width = min(longest_name, width // 2)
+        body = [_phase_row(row, name_width, width) for row in rows]
+    return header + body + footer
 
 
-def _phase_text(line: Line, name_width: int, width: int) -> str:
+def _height_on_terminal(line: str, width: int) -> int:
+    """Return how many lines a terminal of this width needs for `line`."""
+    return max(math.ceil(len(prefixed(unstyled(line))) / width), 1)
+
+
+def _phase_row(line: Line, name_width: int, width: int) -> str:
     symbol = styled(line.symbol, fg=line.colour or None)
     if line.depth:
         text = ": ".join(filter(None, (line.name, line.word, line.note)))
-        return f"   {symbol} {_cut(text, width - 5)}"
-    name = _cut(line.name, name_width).ljust(name_width)
-    return f" {symbol} {name} {line.took:>7}  {_cut(line.note, width - name_width - 13)}".rstrip()
+        return f"   {symbol} {_shorten_at_word(text, width - 5)}"
+    name = _shorten_at_word(line.name, name_width).ljust(name_width)
+    note = _shorten_at_word(line.note, width - name_width - 13)
+    return f" {symbol} {name} {line.took:>7}  {note}".rstrip()
 
 
-def _cut(text: str, width: int) -> str:
+def _shorten_at_word(text: str, width: int) -> str:
     return textwrap.shorten(text, max(width, 1), placeholder="…", break_on_hyphens=False)
 
 
-def folded(lines: list[Line], most: int) -> list[Line]:
-    """Return at most so many lines where it can be: what is done, then what is to come, as one.
+def fold_rows(rows: list[Line], max_rows: int) -> list[Line]:
+    """Shorten a board that has more than `max_rows` rows, as far as possible.
 
-    What is under way, waits or went wrong keeps its line whatever the height.
+    First the finished rows are replaced with one summary row, then the rows that are still to come.
+    A row that is running, waiting or failed always stays.
     """
     for symbols, word in (("✓○", "done"), ("·", "to come")):
-        alike = [place for place, line in enumerate(lines) if line.symbol in symbols]
-        if len(lines) > most and len(alike) > 1:
-            one = Line(0, f"({len(alike)} {word})", symbols[0], "", "", "", "")
-            kept = [line for line in lines if line.symbol not in symbols]
-            lines = [*kept[: alike[0]], one, *kept[alike[0] :]]
-    return lines
+        positions = [position for position, row in enumerate(rows) if row.symbol in symbols]
+        if len(rows) > max_rows and len(positions) > 1:
+            summary = Line(0, f"({len(positions)} {word})", symbols[0], "", "", "", "")
+            kept = [row for row in rows if row.symbol not in symbols]
+            rows = [*kept[: positions[0]], summary, *kept[positions[0] :]]
+    return rows
 
 
-def _header(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str]:
+def _header_lines(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str, str]:
     state = view.root
     symbol, word, colour = run_word(view, ended)
     if symbol == "✓" and ended is None:  # the verdict is still to come, and may be a bad one
         symbol, word, colour = "●", "all steps have ended", "cyan"
-    end = state.finished_ms or now_ms
-    elapsed = end - view.started_ms()
-    words = banner(str(state.run_class), lab=view.lab)
+    end_ms = state.finished_ms or now_ms
+    elapsed_ms = end_ms - view.started_ms()
+    label = banner(str(state.run_class), lab=view.lab)
     virtual = " virtual" if view.lab else ""
-    parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed)}{virtual}"]
+    parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed_ms)}{virtual}"]
     if state.run_class is not RunClass.TABLETOP and not is_abandoned(view):
-        parts.append(rto_text(state, elapsed, ended))
+        parts.append(rto_text(state, elapsed_ms, ended))
     parts.append(one_line(hsm_names(state.first_record["inputs"])))
-    head = f"{words}  {state.run}  {state.first_record['title']}"
-    return head, "  ".join(part for part in parts if part)
+    title = f"{label}  {state.run}  {state.first_record['title']}"
+    return title, "  ".join(part for part in parts if part)
 
 
-def _text(line: Line, width: int) -> str:
+def _step_row(line: Line, width: int) -> str:
     indent = "  " * line.depth
     name = f"{indent}{line.name}".ljust(_NAME_WIDTH)
     word = styled(line.word.ljust(16), fg=line.colour or None)
     symbol = styled(line.symbol, fg=line.colour or None)
     head = f" {symbol} {name} {word} {line.took:>7}"
-    space = width - (_NAME_WIDTH + 30)
-    return f"{head}  {shorten(line.note, max(space, 20))}".rstrip()
+    note_width = width - (_NAME_WIDTH + 30)
+    return f"{head}  {shorten(line.note, max(note_width, 20))}".rstrip()
 
 
 def _stuck_lines(view: RunView) -> Iterator[str]:
     for state, step, error in stuck(view):
-        yield from _whole_error(state.run, step, error)
+        yield from _full_error_lines(state.run, step, error)
         if skipped := _skipped_before(view, state, step.id):
             yield f"    → skipped before it: {', '.join(skipped)}"
         yield ""
 
 
 def _skipped_before(view: RunView, state: RunState, step: str) -> list[str]:
-    """Return what people skipped before a step: what it lacks may be what they would have made."""
-    names = list(state.steps)
-    before = names[: names.index(step)]
-    return [name for name in before if (state.run, name) in view.skipped]
+    """Return the earlier steps that people skipped, which may be why `step` is stuck."""
+    step_ids = list(state.steps)
+    earlier_ids = step_ids[: step_ids.index(step)]
+    return [step_id for step_id in earlier_ids if (state.run, step_id) in view.skipped]
 
 
-def _whole_error(run: RunId, step: StepState, error: JsonObject) -> Iterator[str]:
+def _full_error_lines(run: RunId, step: StepState, error: JsonObject) -> Iterator[str]:
     symbol, word, colour = symbol_of(step)
     yield styled(f"{symbol} {step_name(run, step.id)}: {word}", fg=colour, bold=True)
     # Indented line by line: text from outside must not look like a line of ours.
@@ -205,8 +234,9 @@ def _whole_error(run: RunId, step: StepState, error: JsonObject) -> Iterator[str
 
 
 def against_lines(view: RunView, *, verbose: bool) -> list[str]:
-    """Return what rules found against the decisions that are waited for."""
-    lines, has_ids = [], verbose or view.plan is None
+    """Return a red line for each failed check of the gates that are waiting."""
+    lines = []
+    has_ids = verbose or view.plan is None
     for wait in waits_of(view):
         if wait.failed_checks and wait.step:
             label = step_name(wait.run, wait.step) if has_ids else "Failed check"

@@ -1,4 +1,4 @@
-"""Serve the runs of this home as pages: `drengine serve`."""
+"""Serve the runs of this state directory as web pages: `drengine serve`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from drengine.installation import install_command
 from drengine.shell import command
 from drengine.web.sign_in import SignIns
 
-_PORT: Final = 8340
+_DEFAULT_PORT: Final = 8340
 _ADDRESS: Final = re.compile(r"https://[a-z0-9.-]+(:\d+)?|http://localhost(:\d+)?")
 _PAUSE_SECONDS: Final = 0.05
 _LONGEST_NAME: Final = 100
@@ -53,7 +53,7 @@ _LONGEST_NAME: Final = 100
 @click.option(
     "--port",
     type=click.IntRange(1, 65535),
-    help=f"The port on this machine; by default {_PORT}.",
+    help=f"The port on this machine; by default {_DEFAULT_PORT}.",
 )
 @click.option(
     "--address",
@@ -88,36 +88,41 @@ def serve_command(
     for name in invited:
         _check_name(name)
     home = Home.from_environment()
-    people = SignIns(home.folder)
+    sign_ins = SignIns(home.folder)
     for name in withdrawn:
-        output.say(f"{name}: {people.withdraw(name)} links and sign-ins ended")
-    names = invited or (() if withdrawn else (home.user,))
-    if not names:
+        output.say(f"{name}: {sign_ins.withdraw(name)} links and sign-ins ended")
+    if invited:
+        names = invited
+    elif withdrawn:
         return 0
-    links = partial(_print_links, home, people, names, may_note=may_note or not invited)
-    with _only_one(people.folder / "serving.json") as served:
-        if served:
-            site = served["address"]
-            if as_browsers_write(address or site) != site or port not in (None, served["port"]):
+    else:
+        names = (home.user,)
+    print_links = partial(_print_links, home, sign_ins, names, may_note=may_note or not invited)
+    with _lock_or_find_server(sign_ins.folder / "serving.json") as running_server:
+        if running_server:
+            site = running_server["address"]
+            served_port = running_server["port"]
+            has_other_address = as_browsers_write(address or site) != site
+            if has_other_address or port not in (None, served_port):
                 raise InputError(
-                    f"this home is served already, at {site} from port {served['port']}; no link"
+                    f"this home is served already, at {site} from port {served_port}; no link"
                     " was made",
                     hint="Leave --address and --port out, or end that process first.",
                 )
-            links(site)
+            print_links(site)
             return 0
         if invited:
             raise InputError(
                 "the pages of this home are not served; no link was made",
                 hint="drengine serve   # leave it running, and invite from another terminal",
             )
-        port = port or _PORT
+        port = port or _DEFAULT_PORT
         site = as_browsers_write(address or f"http://localhost:{port}")
         if not _ADDRESS.fullmatch(site):
             raise InputError(
                 f"--address {site}: it must be https://NAME without a path; nothing was started"
             )
-        serve(home, people, port, site, links)
+        serve(home, sign_ins, port, site, print_links)
     return 0
 
 
@@ -133,29 +138,33 @@ def _check_name(name: str) -> None:
 
 
 @contextmanager
-def _only_one(file: Path) -> Iterator[dict[str, Any]]:
-    """Yield the address and port of the process that serves this home; empty if there is none.
+def _lock_or_find_server(file: Path) -> Iterator[dict[str, Any]]:
+    """Yield the address and port of the process that already serves this state directory.
 
-    The file is empty while that process starts.
+    If there is none, yield an empty dictionary and hold the lock on `file` until the block ends.
+    The file is empty while another process starts, so this waits for its content.
     """
     with file.open("a+", encoding="utf-8") as stream:
-        served: dict[str, Any] = {}
-        while not served:
+        running_server: dict[str, Any] = {}
+        while not running_server:
             with suppress(BlockingIOError):
                 fcntl.flock(stream, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 stream.truncate(0)
                 break
             if text := file.read_text(encoding="utf-8"):
-                served = json.loads(text)
+                running_server = json.loads(text)
             else:
                 time.sleep(_PAUSE_SECONDS)
-        yield served
+        yield running_server
 
 
 def _print_links(
-    home: Home, people: SignIns, names: Sequence[str], site: str, *, may_note: bool
+    home: Home, sign_ins: SignIns, names: Sequence[str], site: str, *, may_note: bool
 ) -> None:
-    """Print links to the newest open run, or else to the newest; an incident comes first."""
+    """Print a sign-in link for each name. It leads to the newest open run, or else the newest.
+
+    Open incidents come before other runs, and routine runs come last.
+    """
     from drengine.app.status.home_runs import open_incidents  # noqa: PLC0415 - loads the engine
 
     with home.open() as store:
@@ -166,11 +175,11 @@ def _print_links(
         )
     run = min(roots, key=lambda row: row.is_over).run if roots else ""
     for name in names:
-        output.say(f"{name}: {site}/in/{people.invite(name, run, may_note=may_note)}")
+        output.say(f"{name}: {site}/in/{sign_ins.invite(name, run, may_note=may_note)}")
 
 
 def serve(
-    home: Home, people: SignIns, port: int, address: str, print_links: Callable[[str], None]
+    home: Home, sign_ins: SignIns, port: int, address: str, print_links: Callable[[str], None]
 ) -> None:
     """Print links and serve the pages until this process is interrupted.
 
@@ -189,7 +198,7 @@ def serve(
             hint=install_command("web"),
         ) from None
     config = uvicorn.Config(
-        create_app(Site(home, address, people, Terminal(home))),
+        create_app(Site(home, address, sign_ins, Terminal(home))),
         log_level="warning",
         access_log=False,
         server_header=False,
@@ -198,21 +207,21 @@ def serve(
         limit_concurrency=500,
         timeout_graceful_shutdown=1,
     )
-    sockets = _listening(port)
+    sockets = _listen_on_loopback(port)
     served = json.dumps({"address": address, "port": port})
-    (people.folder / "serving.json").write_text(served, encoding="utf-8")
+    (sign_ins.folder / "serving.json").write_text(served, encoding="utf-8")
     print_links(address)
     output.talk(f"Serving the runs in {home.folder} at {address}. Ctrl-C ends this.")
     with suppress(KeyboardInterrupt), sending(home, Terminal(home), ends_soon=True):
         uvicorn.Server(config).run(sockets)
 
 
-def _listening(port: int) -> list[socket.socket]:
+def _listen_on_loopback(port: int) -> list[socket.socket]:
     """Listen on both loopback addresses: browsers try either for `localhost`."""
-    found = [_listen(socket.AF_INET, "127.0.0.1", port)]
+    sockets = [_listen(socket.AF_INET, "127.0.0.1", port)]
     if socket.has_dualstack_ipv6():
-        found.append(_listen(socket.AF_INET6, "::1", port))
-    return found
+        sockets.append(_listen(socket.AF_INET6, "::1", port))
+    return sockets
 
 
 def _listen(family: socket.AddressFamily, host: str, port: int) -> socket.socket:

@@ -1,4 +1,4 @@
-"""Show that a long list of reads makes progress."""
+"""Count Azure's responses on stderr, to show that a long series of reads makes progress."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ _ERASE_LINE: Final = "\r\x1b[K"
 
 
 @asynccontextmanager
-async def show_answers(what: str) -> AsyncIterator[None]:
-    """Say on stderr how many requests were answered, until the block ends.
+async def show_answers(activity: str) -> AsyncIterator[None]:
+    """Show on stderr how many responses have arrived, until the block ends.
 
     A terminal has one line that is redrawn; a log gets a line every 30 seconds.
     """
-    with collect_exchanges() as answers:
-        shown = asyncio.create_task(_show(what, answers))
+    with collect_exchanges() as responses:
+        counter = asyncio.create_task(_print_count(activity, responses))
         try:
             yield
         finally:
-            shown.cancel()
-            await asyncio.wait([shown])
+            counter.cancel()
+            await asyncio.wait([counter])
 
 
-async def _show(what: str, answers: Sized) -> None:
+async def _print_count(activity: str, responses: Sized) -> None:
     began = time.monotonic()
     is_log = output.is_plain(sys.stderr)
     try:
         while True:
             await asyncio.sleep(_LOG_SECONDS if is_log else _TERMINAL_SECONDS)
-            since = spell_ms(round((time.monotonic() - began) * 1000))
-            text = f"● {what}: {len(answers):,} answers after {since}"
+            elapsed = spell_ms(round((time.monotonic() - began) * 1000))
+            text = f"● {activity}: {len(responses):,} answers after {elapsed}"
             if is_log:
                 output.talk(text)
             else:

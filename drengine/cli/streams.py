@@ -20,144 +20,148 @@ from typing import Any, Final
 
 from drengine.system import IS_WINDOWS
 
-_MOST_WAITING: Final = 4 << 20
+_MAX_QUEUED_BYTES: Final = 4 << 20
 """How many bytes are buffered for a reader that does not read; further output is dropped."""
 
-_LAST_SECONDS: Final = 1.0
+_SHORT_WAIT_SECONDS: Final = 1.0
 
 
 class Stream(io.FileIO):
     """Standard output or error of this process.
 
     Attributes:
-        goes_on: whether an error of the stream is kept here instead of raised.
-        failed: the last error, None if there was none.
+        ignores_errors: a write error is only stored in `last_error`, and not raised.
+        last_error: the last write error; None if there was none.
+        background: the thread that writes for this stream; None if the caller's thread writes.
     """
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor, "wb", closefd=False)
-        self.goes_on = False
-        self.failed: OSError | None = None
-        self.beside: BackgroundWriter | None = None
+        self.ignores_errors = False
+        self.last_error: OSError | None = None
+        self.background: BackgroundWriter | None = None
 
     def write(self, data: Any, /) -> int:
-        """Write, or have it written."""
-        if self.beside is not None:
-            self.beside.take(self, bytes(data))
+        """Write data, or queue it if there is a background writer."""
+        if self.background is not None:
+            self.background.enqueue(self, bytes(data))
             return len(data)
         try:
             return super().write(data)
         except OSError as error:
-            self.failed = error
-            if self.goes_on:
+            self.last_error = error
+            if self.ignores_errors:
                 return len(data)
-            if IS_WINDOWS and error.errno == errno.EINVAL:  # how it reports a closed pipe
-                self.failed = BrokenPipeError(errno.EPIPE, "Broken pipe")
-                raise self.failed from None
+            if IS_WINDOWS and error.errno == errno.EINVAL:  # how Windows reports a closed pipe
+                self.last_error = BrokenPipeError(errno.EPIPE, "Broken pipe")
+                raise self.last_error from None
             raise
 
     def write_all(self, data: bytes) -> None:
-        """Write on the thread that may wait for the reader."""
+        """Write all data, waiting for the reader if necessary. An error is stored, not raised."""
         try:
             while data:
-                if not (written := super().write(data)):  # it is full, and does not block
+                bytes_written = super().write(data)
+                if bytes_written:
+                    data = data[bytes_written:]
+                else:  # the descriptor is non-blocking and full
                     select.select([], [self], [])
-                data = data[written or 0 :]
         except OSError as error:
-            self.failed = error
+            self.last_error = error
 
 
 class BackgroundWriter:
     """A thread that writes a run's output in order, and may block on its readers."""
 
     def __init__(self) -> None:
-        self._texts: SimpleQueue[tuple[Stream, bytes] | Event] = SimpleQueue()
-        self._waiting = 0
-        Thread(target=self._work, name="telling", daemon=True).start()
+        self._queue: SimpleQueue[tuple[Stream, bytes] | Event] = SimpleQueue()
+        self._queued_bytes = 0
+        Thread(target=self._write_queued, name="telling", daemon=True).start()
 
-    def take(self, stream: Stream, data: bytes) -> None:
+    def enqueue(self, stream: Stream, data: bytes) -> None:
         """Queue data for writing; drop it if too much is waiting for a reader."""
-        if self._waiting < _MOST_WAITING:
-            self._waiting += len(data)
-            self._texts.put((stream, data))
+        if self._queued_bytes < _MAX_QUEUED_BYTES:
+            self._queued_bytes += len(data)
+            self._queue.put((stream, data))
 
     def finish(self, seconds: float | None) -> None:
-        """Wait until all is written, at most so long."""
+        """Wait until all queued data is written, for at most `seconds`; None means no limit."""
         written = Event()
-        self._texts.put(written)
+        self._queue.put(written)
         written.wait(seconds)
 
-    def _work(self) -> None:
+    def _write_queued(self) -> None:
         while True:
-            text = self._texts.get()
-            if isinstance(text, Event):
-                text.set()
+            queued = self._queue.get()
+            if isinstance(queued, Event):
+                queued.set()
                 continue
-            stream, data = text
+            stream, data = queued
             stream.write_all(data)
-            self._waiting -= len(data)
+            self._queued_bytes -= len(data)
 
 
 def prepare() -> None:
-    """Replace Python's stdout and stderr with these streams."""
+    """Replace Python's stdout and stderr with `Stream` objects."""
     if IS_WINDOWS and isinstance(sys.stdin, io.TextIOWrapper) and not sys.stdin.isatty():
         sys.stdin.reconfigure(encoding="utf-8-sig", errors="replace")
     for name in ("stdout", "stderr"):
-        old = getattr(sys, name)
-        if old is None:  # closed by who started this process
+        original = getattr(sys, name)
+        if original is None:  # the parent process closed it
             setattr(sys, name, Path(os.devnull).open("w", encoding="utf-8"))  # noqa: SIM115
-        elif IS_WINDOWS and old.isatty():
+        elif IS_WINDOWS and original.isatty():
             continue  # only Python's own stream writes Unicode to a console
-        elif isinstance(old, io.TextIOWrapper):
-            old.flush()
-            new = io.TextIOWrapper(
-                io.BufferedWriter(Stream(old.fileno())),
-                encoding="utf-8" if IS_WINDOWS else old.encoding,
+        elif isinstance(original, io.TextIOWrapper):
+            original.flush()
+            replacement = io.TextIOWrapper(
+                io.BufferedWriter(Stream(original.fileno())),
+                encoding="utf-8" if IS_WINDOWS else original.encoding,
                 errors="replace",
-                line_buffering=old.line_buffering,
-                write_through=old.write_through,
+                line_buffering=original.line_buffering,
+                write_through=original.write_through,
             )
-            setattr(sys, name, new)
+            setattr(sys, name, replacement)
 
 
 def go_on() -> None:
-    """From now on, ignore errors of the streams."""
-    for stream in _streams():
-        stream.goes_on = True
+    """From now on, ignore write errors of stdout and stderr."""
+    for stream in _installed_streams():
+        stream.ignores_errors = True
 
 
 def write_beside() -> None:
-    """From now on, also write in the background, so that a reader can't block the command."""
+    """From now on, ignore write errors, and write on a thread so that no reader can block."""
     go_on()
-    found = _streams()
-    if found and found[0].beside is None:
-        beside = BackgroundWriter()
-        for stream in found:
-            stream.beside = beside
+    streams = _installed_streams()
+    if streams and streams[0].background is None:
+        writer = BackgroundWriter()
+        for stream in streams:
+            stream.background = writer
 
 
 def lost() -> OSError | None:
-    """Return why standard output lacks something, None if nothing is known to be missing."""
-    return next((stream.failed for stream in _streams()[:1]), None)
+    """Return the last write error of stdout; None if no output is known to be missing."""
+    streams = _installed_streams()
+    return streams[0].last_error if streams else None
 
 
 def finish(*, soon: bool) -> None:
-    """Write the rest for the readers that are left.
+    """Flush stdout and stderr, and wait until the background writer has written everything.
 
     Parameters:
-        soon: whether this process was asked to end: then it waits for no one for long.
+        soon: wait only briefly, because this process was asked to end.
     """
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError, AttributeError):
             stream.flush()
-    for beside in {stream.beside for stream in _streams()}:
-        if beside is not None:
+    for writer in {stream.background for stream in _installed_streams()}:
+        if writer is not None:
             with suppress(KeyboardInterrupt):
-                beside.finish(_LAST_SECONDS if soon else None)
+                writer.finish(_SHORT_WAIT_SECONDS if soon else None)
 
 
-def _streams() -> Sequence[Stream]:
-    raws = [
-        getattr(getattr(each, "buffer", None), "raw", None) for each in (sys.stdout, sys.stderr)
+def _installed_streams() -> Sequence[Stream]:
+    raw_streams = [
+        getattr(getattr(stream, "buffer", None), "raw", None) for stream in (sys.stdout, sys.stderr)
     ]
-    return [raw for raw in raws if isinstance(raw, Stream)]
+    return [raw for raw in raw_streams if isinstance(raw, Stream)]

@@ -51,7 +51,7 @@ class Terminal(Reporter):
         _report(text, output.styled(first, fg="yellow", bold=True) + newline + advice)
 
     def is_news(self, subject: str) -> bool:
-        """Return whether this command has yet to report a subject; it then counts as reported."""
+        """Return whether this command has not reported a subject yet, and mark it as reported."""
         return output.is_news(subject)
 
     def forget(self) -> None:
@@ -59,7 +59,7 @@ class Terminal(Reporter):
         output.forget()
 
     def ask_secret(self, prompt: str) -> str | None:
-        """Ask on standard error, if standard input is a terminal."""
+        """Prompt for a secret on standard error; None if standard input is not a terminal."""
         if not sys.stdin.isatty():
             return None
         typed: str = click.prompt(prompt, hide_input=True, err=True)
@@ -96,10 +96,10 @@ class Terminal(Reporter):
 
 
 def typed_words() -> list[str]:
-    """Return the words of the command line that this process runs."""
+    """Return the arguments of the command that is running; empty outside a command."""
     context = click.get_current_context(silent=True)
-    found = context.find_root().obj if context else None
-    return list(found) if isinstance(found, list) else []
+    arguments = context.find_root().obj if context else None
+    return list(arguments) if isinstance(arguments, list) else []
 
 
 def note_key_storage(path: Path) -> None:
@@ -110,28 +110,30 @@ def note_key_storage(path: Path) -> None:
         _report(f"⚠ {note}")
 
 
-def confirm_passphrase(typed: str, what: str) -> None:
+def confirm_passphrase(typed: str, key_name: str) -> None:
     """Ask for the passphrase of a new key again, because a typo would make the key unusable.
 
     Raises:
-        InputError: it is too short, or the two differ; nothing was created.
+        InputError: the passphrase is too short, or the two differ; nothing was created.
     """
     from drengine.keyfiles.encryption import require_long  # noqa: PLC0415 - with a new key only
 
-    require_long(typed.encode("utf-8", "surrogateescape"), what)
-    again = click.prompt(f"Repeat the passphrase for {what}", hide_input=True, err=True)
-    if again != typed:
+    require_long(typed.encode("utf-8", "surrogateescape"), key_name)
+    repeated = click.prompt(f"Repeat the passphrase for {key_name}", hide_input=True, err=True)
+    if repeated != typed:
         raise InputError(
-            f"creating {what}: the two passphrases are different; nothing was created",
+            f"creating {key_name}: the two passphrases are different; nothing was created",
             hint="Type the same passphrase twice.",
         )
 
 
 def not_ctrl_v(typed: str) -> str:
-    """Return hidden input. The classic console of Windows enters Ctrl+V instead of pasting.
+    """Return hidden input unchanged, unless it contains the character Ctrl+V.
+
+    The classic Windows console enters that character instead of pasting.
 
     Raises:
-        UsageError: it has that character, which could use up a try of a PIN.
+        UsageError: the input contains it on Windows, which could use up an attempt at a PIN.
     """
     if IS_WINDOWS and "\x16" in typed:
         raise UsageError("Ctrl+V doesn't paste here", hint="Type it, or paste with a right click.")
@@ -142,7 +144,8 @@ def warn_of_system() -> None:
     """Warn on stderr before a custodian's key is opened on a system other than Linux."""
     from drengine.ceremony.workers.hardening import system_name  # noqa: PLC0415 - lazy
 
-    if (system := system_name()) != "Linux":
+    system = system_name()
+    if system != "Linux":
         output.talk(
             f"⚠ On {system}, drengine can't keep your key from debuggers or from being written to"
             " disk,\n  and doesn't check the network."
@@ -150,9 +153,9 @@ def warn_of_system() -> None:
         )
 
 
-def _report(text: str, styled: str = "") -> None:
+def _report(text: str, styled_text: str = "") -> None:
     """Print a notice, unless it repeats a warning."""
-    if text.startswith("✓"):  # a problem has ended, so it is news if it comes back
+    if text.startswith("✓"):  # a problem has ended, so report it again if it returns
         output.forget()
     if not output.is_repeated_warning(text):
-        output.say_wrapped([styled or text], err=True)
+        output.say_wrapped([styled_text or text], err=True)

@@ -362,5 +362,5 @@ def test_ctrl_c_tells_of_a_decision_only_where_one_was_asked_for(
     def interrupted(_: object) -> int:
         raise click.exceptions.Abort from cause
 
-    monkeypatch.setattr("drengine.cli.main._call", interrupted)
+    monkeypatch.setattr("drengine.cli.main._call_command", interrupted)
     assert command(name).err.splitlines() == [said]

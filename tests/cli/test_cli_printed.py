@@ -17,7 +17,7 @@ import click
 import pytest
 
 from drengine.cli import main
-from drengine.cli.ceremony.combine import joined_text
+from drengine.cli.ceremony.combine import session_result_text
 from drengine.cli.lab.drill_screen import DrillScreen
 from drengine.cli.main import COMMANDS, cli
 from drengine.cli.runs.write_plan import next_command as after_plan
@@ -187,7 +187,7 @@ def test_a_plan_and_a_blob_under_a_path_with_spaces_are_quoted(tmp_path):
     found |= {"out": str(path), "custodians": [], "misfits": []}
     found |= {"memory_locked": True, "swap_active": False}
     found |= {"transcript": str(path), "blob_sha256": "0" * 64}
-    *_, attach, deliver = joined_text(found).splitlines()
+    *_, attach, deliver = session_result_text(found).splitlines()
     assert words_of(attach) == ["drengine", "ceremony", "attach", "RUN", "STEP", str(path)]
     assert words_of(deliver) == ["drengine", "deliver", "RUN", "STEP", str(path)]
 

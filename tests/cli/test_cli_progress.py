@@ -10,7 +10,7 @@ from drengine.app.status.next_commands import next_commands
 from drengine.app.status.planned import limits_of
 from drengine.app.status.view import Follower, read_run
 from drengine.cli.progress import Lines
-from drengine.cli.screen import folded
+from drengine.cli.screen import fold_rows
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
 
@@ -102,20 +102,20 @@ ROWS = [
 
 
 def test_a_board_that_fits_is_shown_whole():
-    assert folded(ROWS, 12) == ROWS
+    assert fold_rows(ROWS, 12) == ROWS
 
 
 def test_what_is_done_shares_a_line_where_there_is_no_room_and_then_what_is_to_come():
-    names = [line.name for line in folded(ROWS, 11)]
+    names = [line.name for line in fold_rows(ROWS, 11)]
     assert names == ["(6 done)", "running", "waiting", *(f"later-{n}" for n in range(4))]
-    names = [line.name for line in folded(ROWS, 5)]
+    names = [line.name for line in fold_rows(ROWS, 5)]
     assert names == ["(6 done)", "running", "waiting", "(4 to come)"]
 
 
 def test_what_is_under_way_or_waits_keeps_its_line_on_the_smallest_screen():
-    assert [line.name for line in folded(ROWS, 1)][1:3] == ["running", "waiting"]
+    assert [line.name for line in fold_rows(ROWS, 1)][1:3] == ["running", "waiting"]
     alone = [row("✗", "failed"), row("✓", "done"), row("·", "later")]
-    assert folded(alone, 1) == alone
+    assert fold_rows(alone, 1) == alone
 
 
 LOST = (*BEGUN[:4], (R.ANSWER_LOST, {**STEP, "why": "reset"}))

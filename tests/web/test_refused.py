@@ -13,7 +13,7 @@ import pytest
 
 from drengine.app.home import Home
 from drengine.app.library import Library, catalogue, find_document
-from drengine.cli.serve import _only_one
+from drengine.cli.serve import _lock_or_find_server
 from drengine.web import app, sign_in
 from drengine.web.app import create_app
 from drengine.web.parts import Parts
@@ -182,7 +182,7 @@ def test_an_unused_link_ends_after_a_day_though_its_run_goes_on(client, monkeypa
 def test_no_link_is_made_to_pages_that_are_not_served_there(client, command):
     assert "are not served" in command("serve", "--invite", "ada").err
     file = client.site.people.folder / "serving.json"
-    with _only_one(file):
+    with _lock_or_find_server(file):
         file.write_text(json.dumps({"address": ADDRESS, "port": 8340}))
         for other in (("--address", "https://recovery.contoso.com"), ("--port", "1")):
             assert "served already" in command("serve", *other).err
@@ -243,10 +243,10 @@ def test_an_open_page_is_told_the_time_though_nothing_has_changed(client):
 def test_a_link_leads_to_the_process_that_is_only_starting(tmp_path):
     file = tmp_path / "serving.json"
     file.write_text('{"address": "http://localhost:1"}')  # of a process that has ended
-    with _only_one(file) as first:
+    with _lock_or_find_server(file) as first:
         assert first == {}
         Timer(0.1, file.write_text, ['{"address": "http://localhost:2"}']).start()
-        with _only_one(file) as second:
+        with _lock_or_find_server(file) as second:
             assert second == {"address": "http://localhost:2"}
 
 

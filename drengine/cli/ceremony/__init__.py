@@ -41,8 +41,8 @@ COMMANDS: Final = {
     "verify": ("verify:verify_command", "Verify a transcript; needs no key."),
     "attach": ("verify:attach_command", "Attach attestations and the transcript to a run."),
 }
-_OF_OPERATOR: Final = ("init-domain", "keep", "attach")
-_OF_COMBINER: Final = ("open", "add", "drop", "combine", "deviation", "cancel", "status")
+_OPERATOR_COMMANDS: Final = ("init-domain", "keep", "attach")
+_COMBINER_COMMANDS: Final = ("open", "add", "drop", "combine", "deviation", "cancel", "status")
 
 
 class CeremonyGroup(LazyGroup):
@@ -67,7 +67,7 @@ class CeremonyGroup(LazyGroup):
 @kit_options
 @auth_option
 @output.output_option
-def ceremony(**given: Any) -> int:
+def ceremony(**guide_options: Any) -> int:
     """Do your part in restoring a security domain, as a custodian or as the combiner.
 
     Run 'drengine ceremony' as soon as you are called. It checks your files, waits for the new HSM,
@@ -90,9 +90,9 @@ def ceremony(**given: Any) -> int:
 
     hardening.clear_dumpable()  # passphrases and PINs are asked for in this process
     context = click.get_current_context()
-    if context.invoked_subcommand in _OF_COMBINER:
+    if context.invoked_subcommand in _COMBINER_COMMANDS:
         hardening.require_linux_to_combine()
-    if IS_WINDOWS and context.invoked_subcommand in _OF_OPERATOR:
+    if IS_WINDOWS and context.invoked_subcommand in _OPERATOR_COMMANDS:
         raise UsageError("this command needs Linux: run it on the operator's machine")
     if context.invoked_subcommand:
         if any(
@@ -103,4 +103,4 @@ def ceremony(**given: Any) -> int:
         return 0
     from drengine.cli.ceremony.guided.start import guide  # noqa: PLC0415 - lazy for --help
 
-    return guide(**given)
+    return guide(**guide_options)

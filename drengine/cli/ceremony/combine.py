@@ -1,7 +1,7 @@
-"""Make the restore blob: `ceremony combine`.
+"""Create the restore blob: `ceremony combine`.
 
-The blob comes from an open ceremony, or from key files that are all on this machine. It is
-written only if it fits the request, whatever the ceremony answers.
+The blob comes from an open ceremony, or from key files that are all on this machine. A blob from a
+ceremony is written only if it matches the ceremony's request.
 """
 
 from __future__ import annotations
@@ -90,17 +90,18 @@ def combine_command(
             "   # one --contribution for each custodian",
         )
     if session is not None:
-        found = combine_in_session(session, contributions, out)
-        schema, facts = "drengine/ceremony-combined/v1", {"form": "contribute", **found}
-        return output.result(output_format, schema, facts, joined_text(found))
+        combined = combine_in_session(session, contributions, out)
+        facts = {"form": "contribute", **combined}
+        text = session_result_text(combined)
+        return output.result(output_format, "drengine/ceremony-combined/v1", facts, text)
     if contributions or one_machine["sd_file"] is None or one_machine["exchange_cert"] is None:
         raise UsageError("--key needs --sd-file and --exchange-cert, and no --contribution")
-    report = _on_one_machine(out=out, **one_machine)
+    report = _combine_on_one_machine(out=out, **one_machine)
     facts = report.to_json()
-    return output.result(output_format, str(facts["schema"]), facts, _report_text(report))
+    return output.result(output_format, str(facts["schema"]), facts, _one_machine_text(report))
 
 
-def _on_one_machine(
+def _combine_on_one_machine(
     *,
     sd_file: Path,
     exchange_cert: Path,
@@ -113,12 +114,13 @@ def _on_one_machine(
     keys_on_one_machine: bool,
     transcript: Path | None,
 ) -> CombineReport:
+    """Open all key files in one process, and write the blob with a transcript next to it."""
     from drengine.ceremony.documents.transcript import transcript_beside  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.combine import KeySource, combine  # noqa: PLC0415 - lazy for --help
     from drengine.files import replace_file, require_new, write_new  # noqa: PLC0415 - lazy for --help
 
-    chosen = prompts.chosen_class(run_class)
-    if chosen == "incident" and not keys_on_one_machine:
+    ceremony_class = prompts.chosen_class(run_class)
+    if ceremony_class == "incident" and not keys_on_one_machine:
         raise GuardError(
             "this would open all keys of a quorum on one machine, in an incident; none was opened",
             hint="Let custodians contribute ('drengine ceremony open'), add --keys-on-one-machine"
@@ -133,22 +135,26 @@ def _on_one_machine(
     if transcript is not None:
         require_new(transcript, "the transcript")
     if passphrase_fd is None:
-        words = "Passphrase of {} (empty when it is not encrypted)"
-        passphrases = [prompts.ask_secret(words.format(path)) for path in keys]
+        question = "Passphrase of {} (empty when it is not encrypted)"
+        passphrases = [prompts.ask_secret(question.format(path)) for path in keys]
     else:
         passphrases = prompts.read_lines(passphrase_fd, len(keys), "passphrases")
-    found = zip(keys, certificates or [None] * len(keys), passphrases, strict=True)
-    sources = [KeySource(*one, accept_open_permissions) for one in found]
+    sources = [
+        KeySource(key, certificate, passphrase, accept_open_permissions)
+        for key, certificate, passphrase in zip(
+            keys, certificates or [None] * len(keys), passphrases, strict=True
+        )
+    ]
     report = combine(sd_file, exchange_cert, sources, out)
-    made = _transcript_of(report, chosen)
+    transcript_bytes = _one_machine_transcript(report, ceremony_class)
     if transcript is not None:
-        write_new(transcript, made, "the transcript")
-    with suppress(InputFileError):  # 'deliver' has an option that says the same
-        replace_file(transcript_beside(out), made, "the transcript")
+        write_new(transcript, transcript_bytes, "the transcript")
+    with suppress(InputFileError):  # 'deliver --ceremony combine' can record the same fact
+        replace_file(transcript_beside(out), transcript_bytes, "the transcript")
     return report
 
 
-def _transcript_of(report: CombineReport, run_class: str) -> bytes:
+def _one_machine_transcript(report: CombineReport, run_class: str) -> bytes:
     from drengine.app.home import Home  # noqa: PLC0415 - only for a transcript
     from drengine.app.this_host import host_name, user_name  # noqa: PLC0415 - only for a transcript
     from drengine.ceremony.documents.transcript import Transcript  # noqa: PLC0415 - lazy for --help
@@ -159,19 +165,19 @@ def _transcript_of(report: CombineReport, run_class: str) -> bytes:
         "domain_sha256": report.domain_sha256,
         "exchange_x5t_256": report.exchange_x5t_256,
         "required": report.required,
-        "custodians": [used.x5t_256 for used in report.custodians],
+        "custodians": [custodian.x5t_256 for custodian in report.custodians],
         "host": host_name(),
         "plain_ms": report.plain_milliseconds,
         "sentence": f"The private keys of {len(report.custodians)} custodians met in one process.",
     }
-    written = Transcript()
-    written.append(
+    transcript = Transcript()
+    transcript.append(
         "combined_on_one_machine", user_name(), body, Home.from_environment().clock().now_ms()
     )
-    return written.to_bytes()
+    return transcript.to_bytes()
 
 
-def _report_text(report: CombineReport) -> str:
+def _one_machine_text(report: CombineReport) -> str:
     count = len(report.custodians)
     lines = [
         f"Restore blob:  {report.out} ({report.blob_size_bytes} bytes)",
@@ -182,10 +188,10 @@ def _report_text(report: CombineReport) -> str:
         f"From domain:   SHA-256 {report.domain_sha256}",
         f"Custodians:    {count} keys given, {report.required} needed",
     ]
-    for used in report.custodians:
-        encrypted = "encrypted" if used.key_encrypted else "NOT encrypted"
-        trial = ", found by trying it on every share" if used.matched_by == "trial" else ""
-        lines.append(f"  {used.x5t_256}  {used.key_file} (PEM, {encrypted}{trial})")
+    for custodian in report.custodians:
+        encrypted = "encrypted" if custodian.key_encrypted else "NOT encrypted"
+        trial = ", found by trying it on every share" if custodian.matched_by == "trial" else ""
+        lines.append(f"  {custodian.x5t_256}  {custodian.key_file} (PEM, {encrypted}{trial})")
     lines += [
         "",
         f"All {count} private keys were opened in one process on this machine, and the plain",
@@ -201,12 +207,15 @@ def _report_text(report: CombineReport) -> str:
 
 
 def combine_in_session(session: Path, contributions: tuple[Path, ...], out: Path) -> dict[str, Any]:
-    """Add contributions to an open ceremony, let it make the blob, and write it.
+    """Add contributions to an open ceremony, have it create the blob, and write that to `out`.
+
+    Returns:
+        The session's response without the blob, and the paths of the blob and the transcript.
 
     Raises:
         InputFileError: a file cannot be read, or `out` exists or cannot be written.
-        CeremonyError: a contribution or the quorum is refused, or the answer is not what a
-            session of this ceremony gives.
+        CeremonyError: a contribution or the quorum is refused, or the response can't have come
+            from this ceremony.
     """
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy
     from drengine.files import require_new, write_new  # noqa: PLC0415 - lazy
@@ -214,98 +223,107 @@ def combine_in_session(session: Path, contributions: tuple[Path, ...], out: Path
     require_new(out, "the restore blob")
     try:
         prompts.add_contributions(session, contributions)
-        found = ask_session(session, {"do": "combine"})
+        response = ask_session(session, {"do": "combine"})
     except CeremonyError as error:
-        raise _with_kept(error, session) from None
-    blob = _checked_blob(found, session)
+        raise _add_saved_blob_path(error, session) from None
+    blob = _pop_verified_blob(response, session)
     try:
         write_new(out, blob, "the restore blob")
     except InputFileError as error:
         raise InputFileError(
-            f"{error.message}; the blob was made and is in {found['kept']}",
-            hint=command("Copy it from there: cp {} BLOB. It is not secret.", found["kept"]),
+            f"{error.message}; the blob was made and is in {response['kept']}",
+            hint=command("Copy it from there: cp {} BLOB. It is not secret.", response["kept"]),
         ) from None
-    return {**found, "out": str(out), "transcript": str(session / "transcript.json")}
+    return {**response, "out": str(out), "transcript": str(session / "transcript.json")}
 
 
-def _checked_blob(found: dict[str, Any], session: Path) -> bytes:
-    """Take the blob out of an answer, if it is one for the ceremony's exchange certificate."""
+def _pop_verified_blob(response: dict[str, Any], session: Path) -> bytes:
+    """Remove the blob from a session's response, and return it.
+
+    Raises:
+        CeremonyError: the blob is missing or invalid, doesn't have the digest that the response
+            claims, or is not for the exchange certificate of the ceremony's request.
+    """
     from drengine.ceremony.documents.domain import inspect_restore_blob  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.encoding import decode_base64  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415 - lazy
     from drengine.files import read_file  # noqa: PLC0415 - lazy
 
-    asked = read_file(session / "request.json", "the ceremony request", max_bytes=MAX_REQUEST_BYTES)
-    expected = parse_request(asked).exchange_x5t_256
+    request_bytes = read_file(
+        session / "request.json", "the ceremony request", max_bytes=MAX_REQUEST_BYTES
+    )
+    requested_x5t = parse_request(request_bytes).exchange_x5t_256
     try:
-        blob = decode_base64(found.pop("blob"))
+        blob = decode_base64(response.pop("blob"))
         inspected = inspect_restore_blob(blob)
-        named = str(found["blob_sha256"])
+        claimed_sha256 = str(response["blob_sha256"])
     except InputFileError as error:
-        raise _wrong_answer(error.message) from None
+        raise _wrong_response_error(error.message) from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise _wrong_answer("the answer holds no blob") from None
-    if inspected.sha256 != named:
-        raise _wrong_answer(f"the blob has SHA-256 {inspected.sha256}, the answer names {named}")
-    if inspected.exchange_x5t_256 != expected:
-        raise _wrong_answer(
+        raise _wrong_response_error("the answer holds no blob") from None
+    if inspected.sha256 != claimed_sha256:
+        raise _wrong_response_error(
+            f"the blob has SHA-256 {inspected.sha256}, the answer names {claimed_sha256}"
+        )
+    if inspected.exchange_x5t_256 != requested_x5t:
+        raise _wrong_response_error(
             f"the blob is for the exchange certificate {inspected.exchange_x5t_256}, the request "
-            f"names {expected}"
+            f"names {requested_x5t}"
         )
     return blob
 
 
-def _wrong_answer(what: str) -> CeremonyError:
+def _wrong_response_error(problem: str) -> CeremonyError:
     return CeremonyError(
-        f"combining: {what}; nothing was written",
+        f"combining: {problem}; nothing was written",
         hint="The answer did not come from this ceremony. Deliver nothing. Check 'drengine"
         " ceremony status', and who can write to the session's folder.",
     )
 
 
-def _with_kept(error: CeremonyError, session: Path) -> CeremonyError:
-    """Add the blob's path to an error, if the ceremony has made it already."""
+def _add_saved_blob_path(error: CeremonyError, session: Path) -> CeremonyError:
+    """Return the error, with the blob's path added if the ceremony has already saved one."""
     from drengine.ceremony.documents.domain import MAX_BLOB_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.transcript import MAX_TRANSCRIPT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy
     from drengine.files import read_file  # noqa: PLC0415 - lazy
 
-    kept = session / BLOB_NAME
+    blob_path = session / BLOB_NAME
     try:
         transcript = read_file(
             session / TRANSCRIPT_NAME, "the transcript", max_bytes=MAX_TRANSCRIPT_BYTES
         )
-        blob = read_file(kept, "the restore blob", max_bytes=MAX_BLOB_BYTES)
+        blob = read_file(blob_path, "the restore blob", max_bytes=MAX_BLOB_BYTES)
         prove(transcript, blob=blob)
     except DrError:
         return error
     return CeremonyError(
-        f"{error.message}; this ceremony has already made its blob: {kept}",
-        hint=command("Nothing is lost. Copy it from there: cp {} BLOB.", kept),
+        f"{error.message}; this ceremony has already made its blob: {blob_path}",
+        hint=command("Nothing is lost. Copy it from there: cp {} BLOB.", blob_path),
     )
 
 
-def joined_text(found: Mapping[str, Any]) -> str:
-    """Say what was made, and what has to be written on paper."""
+def session_result_text(combined: Mapping[str, Any]) -> str:
+    """Describe the blob from `combine_in_session`, and what to write on the paper script."""
     return "\n".join(
         [
-            f"Restore blob:  {found['out']} ({found['blob_size']} bytes)",
-            f"  SHA-256      {found['blob_sha256']}",
-            _words_line(found["blob_sha256"]),
-            f"  kept in      {found['kept']}",
-            f"Made for:      {found['exchange_subject']}",
-            f"Custodians:    {len(found['custodians'])} shares used",
-            *(f"  ⚠ left out   {one['why']}" for one in found["misfits"]),
-            f"Transcript:    {found['transcript']}",
-            f"  head         {found['head']}   (write it on the paper script)",
+            f"Restore blob:  {combined['out']} ({combined['blob_size']} bytes)",
+            f"  SHA-256      {combined['blob_sha256']}",
+            _words_line(combined["blob_sha256"]),
+            f"  kept in      {combined['kept']}",
+            f"Made for:      {combined['exchange_subject']}",
+            f"Custodians:    {len(combined['custodians'])} shares used",
+            *(f"  ⚠ left out   {misfit['why']}" for misfit in combined["misfits"]),
+            f"Transcript:    {combined['transcript']}",
+            f"  head         {combined['head']}   (write it on the paper script)",
             "",
-            found["sentence"],
-            prompts.memory_sentence(locked=found["memory_locked"], swap=found["swap_active"]),
+            combined["sentence"],
+            prompts.memory_sentence(locked=combined["memory_locked"], swap=combined["swap_active"]),
             "The one-time key was deleted.",
             "Next, on the machine with the run:",
-            command("  drengine ceremony attach RUN STEP {}", found["transcript"]),
-            command("  drengine deliver RUN STEP {}", found["out"]),
+            command("  drengine ceremony attach RUN STEP {}", combined["transcript"]),
+            command("  drengine deliver RUN STEP {}", combined["out"]),
         ]
     )
 

@@ -23,38 +23,46 @@ if TYPE_CHECKING:
     from drengine.ceremony.workers.messages import KeySource, TokenSource
 
 
-def sources_of(given: dict[str, Any]) -> tuple[KeySource | TokenSource, KeySource | None]:
-    """Return holder and signing key from the command line, with passphrases and PIN asked for.
+def sources_of(holder: dict[str, Any]) -> tuple[KeySource | TokenSource, KeySource | None]:
+    """Return the sources of the custodian key and the signing key, with their passphrases or PIN.
 
-    The options must name exactly one holder.
+    `holder` has the values of `holder_options`. The second source is None without --signing-key.
+
+    Raises:
+        UsageError: the options don't name exactly one key file or token, or the PIN is missing.
     """
     from drengine.ceremony.workers.messages import KeySource, TokenSource  # noqa: PLC0415 - lazy
 
-    key, module, signing = given["key"], given["module"], given["signing_key"]
-    if (key is None) == (module is None):
+    key_file = holder["key"]
+    module = holder["module"]
+    signing_file = holder["signing_key"]
+    if (key_file is None) == (module is None):
         raise UsageError("give either --key, or --module with --token-label")
-    if module is not None and (given["cert"] is None or not given["token_label"]):
+    if module is not None and (holder["cert"] is None or not holder["token_label"]):
         raise UsageError("a token needs --token-label, and --cert with the certificate of its key")
-    if key is not None and given["pin_fd"] is not None:
+    if key_file is not None and holder["pin_fd"] is not None:
         raise UsageError("--pin-fd is for tokens")
-    files = [path for path in (key, signing) if path is not None]
-    phrases = _passphrases(files, given["passphrase_fd"])
-    accept = given["accept_open_permissions"]
-    signed = None if signing is None else KeySource(signing, None, phrases.pop(), accept)
-    if key is not None:
-        return KeySource(key, given["cert"], phrases.pop(), accept), signed
+
+    files = [path for path in (key_file, signing_file) if path is not None]
+    passphrases = _read_passphrases(files, holder["passphrase_fd"])
+    accept_open = holder["accept_open_permissions"]
+    signing_key = None
+    if signing_file is not None:
+        signing_key = KeySource(signing_file, None, passphrases.pop(), accept_open)
+    if key_file is not None:
+        return KeySource(key_file, holder["cert"], passphrases.pop(), accept_open), signing_key
     token = TokenSource(
         module=module,
-        token_label=given["token_label"],
-        certificate=given["cert"],
-        key_label=given["key_label"],
-        token_serial=given["token_serial"],
-        pin=_pin(given["pin_fd"], given["token_label"]),
+        token_label=holder["token_label"],
+        certificate=holder["cert"],
+        key_label=holder["key_label"],
+        token_serial=holder["token_serial"],
+        pin=_read_pin(holder["pin_fd"], holder["token_label"]),
     )
-    return token, signed
+    return token, signing_key
 
 
-def _passphrases(files: list[Path], descriptor: int | None) -> list[bytes | None]:
+def _read_passphrases(files: list[Path], descriptor: int | None) -> list[bytes | None]:
     if not files:
         return []
     if descriptor is not None:
@@ -62,12 +70,11 @@ def _passphrases(files: list[Path], descriptor: int | None) -> list[bytes | None
     return [prompts.ask_secret(f"Passphrase of {path} (empty when it has none)") for path in files]
 
 
-def _pin(descriptor: int | None, label: str) -> bytes:
-    pin = (
-        prompts.read_lines(descriptor, 1, "the PIN")[0]
-        if descriptor is not None
-        else prompts.ask_secret(f"PIN of the token {label!r} (one try)")
-    )
+def _read_pin(descriptor: int | None, label: str) -> bytes:
+    if descriptor is not None:
+        pin = prompts.read_lines(descriptor, 1, "the PIN")[0]
+    else:
+        pin = prompts.ask_secret(f"PIN of the token {label!r} (one try)")
     if not pin:
         raise UsageError(
             "the PIN of the token is missing", hint="Type it when asked, or give --pin-fd."
@@ -130,23 +137,23 @@ def contribute_command(
         raise UsageError("--out - puts the contribution on standard output; give -o json a file")
     if qr_png is not None:
         require_new(qr_png, "the QR code", option="--qr-png")
-    asked = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
-    asked = asked.removesuffix(b"\n")
-    given = read_domain_file(sd_file, sha256=parse_request(asked).domain_sha256)
-    domain = as_named(asked, given)
+    request_bytes = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
+    request_bytes = request_bytes.removesuffix(b"\n")
+    domain_file = read_domain_file(sd_file, sha256=parse_request(request_bytes).domain_sha256)
+    domain = as_named(request_bytes, domain_file)
     now_ms = Home.from_environment().clock().now_ms()
-    found = check_request_and_domain(asked, domain, now_ms=now_ms)
-    _show(found)
+    ceremony_request = check_request_and_domain(request_bytes, domain, now_ms=now_ms)
+    _show_request(ceremony_request)
     prompts.warn_of_tracing()
-    require_code(found, prompts.ask_code(code))
-    opener, signing = sources_of(holder)
+    require_code(ceremony_request, prompts.ask_code(code))
+    custodian_key, signing_key = sources_of(holder)
     tool = tool_facts()
-    made = contribute(
+    contributed = contribute(
         ContributeOrder(
-            request=asked,
+            request=request_bytes,
             domain=domain,
-            holder=opener,
-            signing=signing,
+            holder=custodian_key,
+            signing=signing_key,
             custodian=name,
             host=host_name(),
             at_ms=now_ms,
@@ -155,29 +162,29 @@ def contribute_command(
             accept_plain_key=accept_plain_key,
         )
     )
-    content = made.contribution.to_bytes()
+    content = contributed.contribution.to_bytes()
     prompts.write_message(out, content, "the contribution")
     prompts.print_code(content, qr_png, terminal=qr)
     if output_format == "json":
-        output.emit("drengine/ceremony-contributed/v1", _facts(made, out))
+        output.emit("drengine/ceremony-contributed/v1", _contribution_facts(contributed, out))
     else:
-        _report(made, out)
+        _show_contribution(contributed, out)
     return 0
 
 
-def _facts(made: Contributed, out: Path) -> dict[str, Any]:
-    """Return what was contributed, without the share."""
+def _contribution_facts(contributed: Contributed, out: Path) -> dict[str, Any]:
+    """Return the JSON result, which doesn't contain the share."""
     return {
         "out": str(out),
-        "attestation": made.contribution.attestation.to_json(),
-        "plain_ms": made.plain_milliseconds,
-        "memory_locked": made.memory_locked,
-        "swap_active": made.swap_active,
+        "attestation": contributed.contribution.attestation.to_json(),
+        "plain_ms": contributed.plain_milliseconds,
+        "memory_locked": contributed.memory_locked,
+        "swap_active": contributed.swap_active,
     }
 
 
-def _show(request: CeremonyRequest) -> None:
-    """Show a person what they are asked for; on stderr, since the result may be on stdout."""
+def _show_request(request: CeremonyRequest) -> None:
+    """Show the request to the custodian, on stderr because the contribution may go to stdout."""
     lab = Home.from_environment().lab is not None
     expires = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(request.expires_ms / 1000))
     for line in (
@@ -193,16 +200,17 @@ def _show(request: CeremonyRequest) -> None:
         output.talk(line)
 
 
-def _report(made: Contributed, out: Path) -> None:
-    statement = made.contribution.statement
+def _show_contribution(contributed: Contributed, out: Path) -> None:
+    plain_ms = contributed.plain_milliseconds
+    statement = contributed.contribution.statement
     holder = statement.holder
-    where = f"token {holder.token_label!r}" if holder.kind == "pkcs11" else "PEM file"
+    key_storage = f"token {holder.token_label!r}" if holder.kind == "pkcs11" else "PEM file"
     signed = "signed" if statement.key else "NOT SIGNED: no signing key was given"
-    shown = "standard output" if out == STANDARD else str(out)
-    output.talk(f"✓ contribution of {statement.custodian} ({where}, {signed}): {shown}")
+    destination = "standard output" if out == STANDARD else str(out)
+    output.talk(f"✓ contribution of {statement.custodian} ({key_storage}, {signed}): {destination}")
     output.talk(
-        f"  Your share was plain in one process for {made.plain_milliseconds} ms at most; that"
+        f"  Your share was plain in one process for {plain_ms} ms at most; that"
         " process has ended.\n"
         "  Send the file to the combiner in any way: only the combiner can open it."
     )
-    output.talk(prompts.protection_text(statement.gaps, locked=made.memory_locked))
+    output.talk(prompts.protection_text(statement.gaps, locked=contributed.memory_locked))

@@ -1,7 +1,7 @@
 """Activate a new HSM and save its security domain: `ceremony init-domain`.
 
-The HSM's answer is the only copy of the domain, so it is written to the disk before anything
-else is done.
+The HSM's response is the only copy of the domain, so it is written to disk before anything else
+is done.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from drengine.ceremony.documents.domain import SecurityDomain
     from drengine.model.cloud import Operation
 
-_PATIENCE_MS: Final = 20 * 60_000
+_ACTIVATION_TIMEOUT_MS: Final = 20 * 60_000
 _MAX_CERTIFICATE_BYTES: Final = 64 * 1024
 
 
@@ -82,32 +82,40 @@ def init_domain_command(
 
     hsm = hsm_name(hsm)
     require_new(out, "the security domain")
-    record = out.with_name(f"{out.name}.record.json")
-    require_new(record, "the record of the download")
-    files = [
+    record_path = out.with_name(f"{out.name}.record.json")
+    require_new(record_path, "the record of the download")
+    file_contents = [
         read_file(path, "a custodian's certificate", max_bytes=_MAX_CERTIFICATE_BYTES)
         for path in certificates
     ]
-    chosen = check_custodians(files, quorum, by_register=register is not None)
-    _recognise(certificates, chosen, register)
-    facts = asyncio.run(_download(hsm, chosen, quorum, out, record, auth, active_too=active_too))
+    custodian_certificates = check_custodians(
+        file_contents, quorum, by_register=register is not None
+    )
+    _identify_custodians(certificates, custodian_certificates, register)
+    facts = asyncio.run(
+        _download_domain(
+            hsm, custodian_certificates, quorum, out, record_path, auth, active_too=active_too
+        )
+    )
     return output.result(
         output_format,
         "drengine/domain-created/v1",
         facts,
         f"✓ {hsm} is active; its security domain: {out}",
         f"  SHA-256 {facts['sha256']}   (on the safe's card)",
-        f"  {quorum} of {len(chosen)} custodians; record: {record}",
+        f"  {quorum} of {len(custodian_certificates)} custodians; record: {record_path}",
         "Keep copies offline in two places, apart from the custodians' keys.",
         command("Next: drengine ready --sd-file {} --register {}", out, register or "FOLDER"),
     )
 
 
-def _recognise(paths: tuple[Path, ...], chosen: list[bytes], folder: Path | None) -> None:
-    """Show whose certificates they are, on stderr, before anything is sent.
+def _identify_custodians(
+    paths: tuple[Path, ...], certificates: list[bytes], folder: Path | None
+) -> None:
+    """Show on stderr who owns each certificate, before anything is sent.
 
     Raises:
-        QuorumError: one is not enrolled in the register, or two are of one person.
+        QuorumError: a certificate is not enrolled in the register, or one person has two.
     """
     from drengine.ceremony.register.new_domain import (  # noqa: PLC0415 - lazy for --help
         check_people,
@@ -117,15 +125,15 @@ def _recognise(paths: tuple[Path, ...], chosen: list[bytes], folder: Path | None
 
     register = None if folder is None else read_register(folder)
     say_remarks(register)
-    people = names_in(register, chosen, Home.from_environment().clock().now_ms())
+    people = names_in(register, certificates, Home.from_environment().clock().now_ms())
     for path, person in zip(paths, people, strict=True):
         output.talk(f"  {path.name}  x5t#S256 {person.x5t_256}  {person.name}".rstrip())
-    unknown = [str(path) for path, person in zip(paths, people, strict=True) if not person.name]
+    unenrolled = [str(path) for path, person in zip(paths, people, strict=True) if not person.name]
     if register is None:
         output.talk("Compare each x5t#S256 with its custodian by telephone, or give --register.")
-    elif unknown:
+    elif unenrolled:
         raise QuorumError(
-            f"making a security domain: {', '.join(unknown)} is not enrolled in {folder}, so it"
+            f"making a security domain: {', '.join(unenrolled)} is not enrolled in {folder}, so it"
             " is not known who has its key; nothing was sent",
             hint="Its custodian enrols with 'drengine ceremony enroll'; 'drengine ready' shows"
             " conflicting entries.",
@@ -133,12 +141,12 @@ def _recognise(paths: tuple[Path, ...], chosen: list[bytes], folder: Path | None
     check_people(people)
 
 
-async def _download(
+async def _download_domain(
     hsm: str,
     certificates: list[bytes],
     quorum: int,
     out: Path,
-    record: Path,
+    record_path: Path,
     auth: AuthKind,
     *,
     active_too: bool,
@@ -148,49 +156,57 @@ async def _download(
     from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
 
     async with signed_in(Home.from_environment(), SignIn(auth), hsms=[hsm]) as session:
-        uri = await _target(session.cloud, hsm, active_too=active_too)
+        uri = await _find_hsm_uri(session.cloud, hsm, active_too=active_too)
         domain, operation = await session.cloud.hsm(uri).start_download(certificates, quorum)
         # Before anything else, even before it is checked: this is the only copy.
         write_new(out, domain, "the security domain")
-        found = check_new_domain(domain, certificates, quorum)
-        facts = _facts(hsm, uri, found, operation)
-        write_new(record, json.dumps(facts, indent=2).encode() + b"\n", "the record")
-        await _confirmed(session.cloud, operation)
+        checked_domain = check_new_domain(domain, certificates, quorum)
+        facts = _download_record(hsm, uri, checked_domain, operation)
+        write_new(record_path, json.dumps(facts, indent=2).encode() + b"\n", "the record")
+        await _wait_for_activation(session.cloud, operation)
     return {**facts, "out": str(out)}
 
 
-async def _target(cloud: AzureCloud, name: str, *, active_too: bool) -> str:
-    found = find_named(await cloud.hsms.all(), name)
-    if found is None:
+async def _find_hsm_uri(cloud: AzureCloud, name: str, *, active_too: bool) -> str:
+    """Return the URI of the HSM; refuse one that is missing, or active without `active_too`."""
+    hsm = find_named(await cloud.hsms.all(), name)
+    if hsm is None:
         raise GuardError(f"there is no HSM {name} in a readable subscription; nothing was sent")
-    if found.activation_status == "Active" and not active_too:
+    if hsm.activation_status == "Active" and not active_too:
         raise GuardError(
             f"{name} is already active: it has a security domain; nothing was sent",
             hint="To encrypt its domain for these certificates, add --active-too, or plan the"
             " runbook custodian-rekey. The custodians of earlier copies can still open those"
             " copies.",
         )
-    return found.uri
+    return hsm.uri
 
 
-def _facts(hsm: str, uri: str, found: SecurityDomain, operation: Operation) -> dict[str, Any]:
+def _download_record(
+    hsm: str, uri: str, domain: SecurityDomain, operation: Operation
+) -> dict[str, Any]:
     return {
         "schema": "drengine/domain-record/v1",
         "hsm": hsm,
         "uri": uri,
-        "sha256": found.sha256,
-        "size": found.size_bytes,
-        "required": found.required,
-        "custodians": list(found.custodians),
+        "sha256": domain.sha256,
+        "size": domain.size_bytes,
+        "required": domain.required,
+        "custodians": list(domain.custodians),
         "downloaded": utc_seconds(Home.from_environment().clock().now_ms()),
         "request_id": operation.request_id,
     }
 
 
-async def _confirmed(cloud: AzureCloud, operation: Operation) -> None:
+async def _wait_for_activation(cloud: AzureCloud, operation: Operation) -> None:
+    """Poll until the download's operation has succeeded, or the service no longer knows it.
+
+    Raises:
+        StepFailed: the operation has failed, or has not ended in time.
+    """
     clock = Home.from_environment().clock()
-    began = clock.now_ms()
-    while clock.now_ms() - began < _PATIENCE_MS:
+    began_ms = clock.now_ms()
+    while clock.now_ms() - began_ms < _ACTIVATION_TIMEOUT_MS:
         try:
             status = await cloud.operations.poll(operation)
         except AzureError as error:
@@ -205,9 +221,9 @@ async def _confirmed(cloud: AzureCloud, operation: Operation) -> None:
                 f" {status.detail}",
                 hint="Check the HSM's activation status before you rely on the domain.",
             )
-        now = clock.now_ms()
-        wait = poll_delay_ms(now - began, 0, status.retry_after_ms)
-        await clock.sleep_until(now + wait)
+        now_ms = clock.now_ms()
+        delay_ms = poll_delay_ms(now_ms - began_ms, 0, status.retry_after_ms)
+        await clock.sleep_until(now_ms + delay_ms)
     raise StepFailed(
         "the download is saved, but the HSM has not confirmed it yet",
         hint="az keyvault security-domain wait --target-operation download",

@@ -114,13 +114,15 @@ def open_command(
         step=step,
         accept_unenrolled=accept_unenrolled,
     )
-    session = session.absolute()  # it is shown to people in other folders
+    session = session.absolute()  # the path is shown to people who work in other folders
     if qr_png is not None:
         require_new(qr_png, "the QR code", option="--qr-png")
     if qr or qr_png is not None:
         prompts.require_codes("nothing was opened")
     catch_ends()
-    ceremony = _open(occasion, session, sd_file, exchange_cert, register, accept_swap=accept_swap)
+    ceremony = _create_session(
+        occasion, session, sd_file, exchange_cert, register, accept_swap=accept_swap
+    )
 
     def announce() -> None:
         if output_format == "json":
@@ -133,21 +135,21 @@ def open_command(
         prompts.warn_of_tracing()
         try:
             prompts.print_code(ceremony.request.to_bytes(), qr_png, terminal=qr)
-        except DrError as error:  # a code more or less: the ceremony was announced and continues
+        except DrError as error:  # the ceremony is already announced, and needs no QR code
             output.talk(f"⚠ {error.message}. {error.hint}")
 
     return _serve(ceremony, announce)
 
 
 def catch_ends() -> None:
-    """Have a lost terminal end this process like Ctrl-C: the transcript then says so."""
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-            signal.signal(number, _interrupt)
+    """Treat SIGTERM and a closed terminal like Ctrl-C, so that the transcript records the end."""
+    for signal_number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(signal_number) is not signal.SIG_IGN:  # nohup
+            signal.signal(signal_number, _raise_interrupt)
 
 
 def _serve(ceremony: Session, announce: Callable[[], None]) -> int:
-    """Announce the ceremony and answer until it is closed; return the exit code."""
+    """Announce the ceremony and handle its commands until it is closed; return the exit code."""
     try:
         ceremony.serve(announce)
     except KeyboardInterrupt:
@@ -160,7 +162,7 @@ def _serve(ceremony: Session, announce: Callable[[], None]) -> int:
             return 130
     finally:
         ceremony.end()
-    with suppress(OSError):  # the terminal may be gone; the exit code is not
+    with suppress(OSError):  # a closed terminal must not change the exit code
         output.talk(f"The ceremony is {ceremony.outcome}; the one-time key was deleted.")
         if ceremony.outcome == "combined":
             output.talk(f"The restore blob is in {ceremony.blob_path}; it is not secret.")
@@ -175,12 +177,12 @@ def _warn_of_swap() -> None:
     )
 
 
-def _interrupt(number: int, frame: FrameType | None) -> None:
+def _raise_interrupt(number: int, frame: FrameType | None) -> None:
     del number, frame
     raise KeyboardInterrupt
 
 
-def _open(
+def _create_session(
     occasion: Occasion,
     folder: Path,
     sd_file: Path,
@@ -189,6 +191,7 @@ def _open(
     *,
     accept_swap: bool,
 ) -> Session:
+    """Create the one-time key, the request and the session's folder."""
     from drengine.app.this_host import host_name  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.register import Register  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
@@ -203,18 +206,18 @@ def _open(
     certificate = read_file(
         exchange_cert, "the exchange certificate", max_bytes=_MAX_CERTIFICATE_BYTES
     )
-    known = Register() if register is None else read_register(register)
-    say_remarks(known)
+    custodian_register = Register() if register is None else read_register(register)
+    say_remarks(custodian_register)
     require_free(folder)
     clock = Home.from_environment().clock()
     key_process = KeyProcess()
     try:
-        _require_guarded(key_process, occasion.run_class, accepted=accept_swap)
+        _require_no_swap_risk(key_process, occasion.run_class, accepted=accept_swap)
         request = make_request(
             occasion,
             domain=domain,
             exchange_certificate=certificate,
-            register=known,
+            register=custodian_register,
             combiner_key=key_process.public_key,
             combiner_signs=key_process.signs,
             host=host_name(),
@@ -229,7 +232,7 @@ def _open(
             domain=domain,
             exchange_certificate=certificate,
             now_ms=clock.now_ms,
-            listener=_listen,
+            listener=_print_event,
             # In a lab the clock is the lab's, so the machine's is not checked.
             shown_ms=clock.wall_ms if Home.from_environment().lab is None else lambda: None,
             swap_accepted=accept_swap,
@@ -239,14 +242,10 @@ def _open(
         raise
 
 
-def _require_guarded(key_process: KeyProcess, run_class: str, *, accepted: bool) -> None:
-    """Refuse, in an incident, a one-time key that may come to lie on a disk."""
-    if (
-        key_process.memory_locked
-        or not key_process.swap_active
-        or run_class != "incident"
-        or accepted
-    ):
+def _require_no_swap_risk(key_process: KeyProcess, run_class: str, *, accepted: bool) -> None:
+    """In an incident, refuse a one-time key that may be swapped to disk, unless it is accepted."""
+    may_be_swapped = not key_process.memory_locked and key_process.swap_active
+    if not may_be_swapped or run_class != "incident" or accepted:
         return
     raise GuardError(
         "opening a ceremony of class incident: the memory of the one-time key could not be locked, "
@@ -257,7 +256,7 @@ def _require_guarded(key_process: KeyProcess, run_class: str, *, accepted: bool)
     )
 
 
-def _listen(kind: str, message: str) -> None:
+def _print_event(kind: str, message: str) -> None:
     if kind != "opened":
         output.talk(f"· {kind}: {message}")
 
@@ -271,7 +270,10 @@ def _opened_facts(ceremony: Session, folder: Path) -> dict[str, Any]:
         "exchange_x5t_256": request.exchange_x5t_256,
         "domain_sha256": request.domain_sha256,
         "required": request.required,
-        "custodians": [{"name": one.name, "x5t_256": one.x5t_256} for one in request.custodians],
+        "custodians": [
+            {"name": custodian.name, "x5t_256": custodian.x5t_256}
+            for custodian in request.custodians
+        ],
         "request": str(folder / "request.json"),
         "request_sha256": request.digest,
         "code": request.code,
@@ -288,8 +290,8 @@ def _show_opened(request: CeremonyRequest, folder: Path) -> None:
     output.say(f"  x5t#S256     {request.exchange_x5t_256}")
     output.say(f"Domain:        SHA-256 {request.domain_sha256}")
     output.say(f"Quorum:        {request.required} of {len(request.custodians)} custodians")
-    for one in request.custodians:
-        output.say(f"  {one.name or 'NOT ENROLLED'}  x5t#S256 {one.x5t_256}")
+    for custodian in request.custodians:
+        output.say(f"  {custodian.name or 'NOT ENROLLED'}  x5t#S256 {custodian.x5t_256}")
     output.say(f"Request code:  {request.code}")
     output.say(f"  in words     {request.words}")
     output.say(f"Request:       {folder / 'request.json'}")
@@ -335,15 +337,15 @@ session_option = click.option(
 @output.output_option
 def add_command(*, session: Path, files: tuple[Path, ...], output_format: str) -> int:
     """Add contributions to the open ceremony; FILE can be '-'."""
-    found = prompts.add_contributions(session, files)
-    return output.result(output_format, _PROGRESS, found, _progress_text(found))
+    progress = prompts.add_contributions(session, files)
+    return output.result(output_format, _PROGRESS_SCHEMA, progress, _progress_text(progress))
 
 
-_PROGRESS: Final = "drengine/ceremony-progress/v1"
+_PROGRESS_SCHEMA: Final = "drengine/ceremony-progress/v1"
 
 
-def _progress_text(found: dict[str, Any]) -> str:
-    return f"{len(found['contributed'])} of {found['required']} contributed"
+def _progress_text(progress: dict[str, Any]) -> str:
+    return f"{len(progress['contributed'])} of {progress['required']} contributed"
 
 
 @click.command("drop")
@@ -360,15 +362,15 @@ def drop_command(*, session: Path, custodian: str, by: str, reason: str, output_
     """
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy for --help
 
-    asked = {"do": "drop", "custodian": custodian, "by": by, "reason": reason}
-    found = ask_session(session, asked)
-    dropped = found["dropped"]
+    message = {"do": "drop", "custodian": custodian, "by": by, "reason": reason}
+    progress = ask_session(session, message)
+    dropped = progress["dropped"]
     return output.result(
         output_format,
-        _PROGRESS,
-        found,
+        _PROGRESS_SCHEMA,
+        progress,
         f"✓ removed: the contribution of {dropped['custodian']} ({dropped['x5t_256']})",
-        _progress_text(found),
+        _progress_text(progress),
         command("Next: drengine ceremony add --session {} FILE   # their new one", session),
     )
 
@@ -381,9 +383,9 @@ def cancel_command(*, session: Path, reason: str, by: str) -> int:
     """End the open ceremony: its one-time key is deleted, and its contributions become useless."""
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy for --help
 
-    found = ask_session(session, {"do": "cancel", "reason": reason, "by": by})
-    output.say(f"✓ cancelled; transcript head {found['head']}")
-    if not found["noted"]:
+    response = ask_session(session, {"do": "cancel", "reason": reason, "by": by})
+    output.say(f"✓ cancelled; transcript head {response['head']}")
+    if not response["noted"]:
         output.talk(
             f"⚠ the transcript in {session} could not be written: write this on the paper script"
         )
@@ -399,6 +401,6 @@ def deviation_command(*, session: Path, text: str, by: str) -> int:
     """Record a deviation from the script in the transcript."""
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy for --help
 
-    found = ask_session(session, {"do": "deviation", "text": text, "by": by})
-    output.say(f"✓ noted; transcript head {found['head']}")
+    response = ask_session(session, {"do": "deviation", "text": text, "by": by})
+    output.say(f"✓ noted; transcript head {response['head']}")
     return 0

@@ -70,13 +70,15 @@ class_option = click.option(
 )
 
 
-def chosen_class(given: str | None) -> str:
-    """Return the class: what was given, or what the place suggests."""
-    return given or ("drill" if Home.from_environment().lab else "incident")
+def chosen_class(run_class: str | None) -> str:
+    """Return the value of --class; by default "drill" in a lab and "incident" elsewhere."""
+    if run_class:
+        return run_class
+    return "drill" if Home.from_environment().lab else "incident"
 
 
 def memory_sentence(*, locked: bool, swap: bool) -> str:
-    """Print whether memory that held a secret may have been written to a swap device."""
+    """Return a sentence on whether memory that held a secret may have been swapped to disk."""
     if locked:
         return "Its memory was locked and could not be swapped out; core dumps were off."
     if swap:
@@ -88,17 +90,17 @@ def memory_sentence(*, locked: bool, swap: bool) -> str:
 
 
 def protection_text(gaps: str, *, locked: bool) -> str:
-    """Tell a custodian how the process that opened their share was protected."""
+    """Describe how well the process that opened a custodian's share was protected."""
     if gaps:
         return f"⚠ Your machine reported this for the transcript:\n  {gaps}"
     return f"  {memory_sentence(locked=locked, swap=False)}"
 
 
-def read_lines(descriptor: int, expected: int, what: str) -> list[bytes | None]:
-    """Read secrets from a descriptor, a line each; an empty line is none.
+def read_lines(descriptor: int, line_count: int, what: str) -> list[bytes | None]:
+    """Read one secret per line from a file descriptor, and close it. An empty line gives None.
 
     Raises:
-        UsageError: it cannot be read, or gives another number of lines.
+        UsageError: the descriptor cannot be read, or has another number of lines or too many bytes.
     """
     try:
         with os.fdopen(descriptor, "rb") as stream:
@@ -110,46 +112,50 @@ def read_lines(descriptor: int, expected: int, what: str) -> list[bytes | None]:
             " input.",
         ) from None
     lines = utf8_bytes(content).removesuffix(b"\n").split(b"\n")
-    if len(content) > MAX_SECRET_BYTES or len(lines) != expected:
+    if len(content) > MAX_SECRET_BYTES or len(lines) != line_count:
         raise UsageError(
-            f"descriptor {descriptor} gave {len(lines)} lines of {what}, not {expected}",
+            f"descriptor {descriptor} gave {len(lines)} lines of {what}, not {line_count}",
             hint="Give a line for each key, in their order; an empty line for a plain key.",
         )
     return [line.removesuffix(b"\r") or None for line in lines]
 
 
-def ask_secret(words: str) -> bytes | None:
-    """Ask on the terminal, without showing it; None if there is no terminal."""
+def ask_secret(question: str) -> bytes | None:
+    """Prompt for a secret without echo; None if the answer is empty or there is no terminal."""
     if not sys.stdin.isatty():
         return None
-    answer: str = click.prompt(words, hide_input=True, default="", show_default=False, err=True)
+    answer: str = click.prompt(question, hide_input=True, default="", show_default=False, err=True)
     return os.fsencode(not_ctrl_v(answer)) or None
 
 
-def ask_code(given: str | None) -> str:
-    """Return the request code as it was typed; it must be given where it can't be asked for."""
-    if given is not None:
-        return given
+def ask_code(code: str | None) -> str:
+    """Return the request code from --code, or else prompt for it.
+
+    Raises:
+        UsageError: there is neither a code nor a terminal.
+    """
+    if code is not None:
+        return code
     if not sys.stdin.isatty():
         raise UsageError(
             "the request code must be typed, and there is no terminal",
             hint="Give what the combiner read aloud with --code.",
         )
-    words = "Type the code that the combiner reads aloud (digits or words)"
-    answer: str = click.prompt(words, err=True)
+    question = "Type the code that the combiner reads aloud (digits or words)"
+    answer: str = click.prompt(question, err=True)
     return answer
 
 
-def read_message(path: Path, what: str, most: int) -> bytes:
-    """Read a message of limited size from a file, or from standard input where it is `-`."""
+def read_message(path: Path, what: str, max_bytes: int) -> bytes:
+    """Read a message of limited size from a file, or from standard input if the path is `-`."""
     from drengine.errors import InputFileError  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
 
     if path != STANDARD:
-        return read_file(path, what, max_bytes=most)
-    content = sys.stdin.buffer.read(most + 1)
-    if len(content) > most:
-        raise InputFileError(f"reading {what} from standard input: more than {most} bytes")
+        return read_file(path, what, max_bytes=max_bytes)
+    content = sys.stdin.buffer.read(max_bytes + 1)
+    if len(content) > max_bytes:
+        raise InputFileError(f"reading {what} from standard input: more than {max_bytes} bytes")
     return content
 
 
@@ -162,7 +168,7 @@ def read_domain(path: Path) -> SecurityDomain:
 
 
 def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
-    """Add contributions to an open ceremony, one by one; return how far it is then.
+    """Add contributions to an open ceremony, one by one; return its progress after the last one.
 
     Raises:
         InputFileError: a file cannot be read.
@@ -172,23 +178,23 @@ def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
     from drengine.ceremony.documents.encoding import encode_base64  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy for --help
 
-    found: dict[str, Any] = {}
+    progress: dict[str, Any] = {}
     for path in files:
         message = read_message(path, "a contribution", MAX_SHARE_BYTES)
         try:
-            found = ask_session(session, {"do": "add", "contribution": encode_base64(message)})
+            progress = ask_session(session, {"do": "add", "contribution": encode_base64(message)})
         except DrError as error:
-            # One of several files: which one is what the person needs first.
+            # There are several files, so the message starts with the one that was refused.
             raise type(error)(f"{path}: {error.message}", hint=error.hint) from None
-        if again := found.pop("again", ""):
+        if custodian := progress.pop("again", ""):
             output.talk(
-                f"· {path}: the contribution of {again} was already there and is counted once"
+                f"· {path}: the contribution of {custodian} was already there and is counted once"
             )
-    return found
+    return progress
 
 
 def write_message(path: Path, content: bytes, what: str) -> None:
-    """Write a message to a new file, or to standard output where it is `-`."""
+    """Write a message to a new file, or to standard output if the path is `-`."""
     from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
 
     if path == STANDARD:
@@ -210,13 +216,13 @@ def warn_of_tracing() -> None:
         )
 
 
-def require_codes(so_far: str) -> None:
-    """Stop if no QR code can be made; the message begins with what is certain `so_far`."""
+def require_codes(consequence: str) -> None:
+    """Raise `UsageError` if the QR code package is missing; `consequence` ends the message."""
     try:
         from drengine.ceremony.documents import qr  # noqa: F401, PLC0415 - an optional extra
     except ModuleNotFoundError:
         raise UsageError(
-            f"showing a QR code: the Python package 'segno' is not installed; {so_far}",
+            f"showing a QR code: the Python package 'segno' is not installed; {consequence}",
             hint=install_command("qr"),
         ) from None
 

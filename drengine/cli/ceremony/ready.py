@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
     from drengine.ceremony.register.readiness import CustodianStatus, Readiness
 
-_NOT_REACHED: Final = 10
-_TO_CHECK: Final = ("overdue", "never proved", "clock wrong")
+_EXIT_NO_QUORUM: Final = 10
+_NEEDS_NEW_PROOF: Final = ("overdue", "never proved", "clock wrong")
 
 
 @click.command("ready")
@@ -123,9 +123,16 @@ def ready_command(
     if standby:
         return print_standby(standby, auth, output_format)
     if sd_file is None and register is None:
-        limits = option_ms("--check-every", check_every), option_ms("--drill-every", drill_every)
+        check_every_ms = option_ms("--check-every", check_every)
+        drill_every_ms = option_ms("--drill-every", drill_every)
         return print_readiness(
-            hsm, *limits, kit=kit, page=page, inventory=inventory, output_format=output_format
+            hsm,
+            check_every_ms,
+            drill_every_ms,
+            kit=kit,
+            page=page,
+            inventory=inventory,
+            output_format=output_format,
         )
     if sd_file is None or register is None:
         raise UsageError("the quorum needs both --sd-file and --register")
@@ -139,45 +146,64 @@ def _print_quorum(sd_file: Path, register: Path, max_days: int, output_format: s
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
     domain = describe_domain(read_domain_file(sd_file))
-    known, now_ms = read_register(register), Home.from_environment().clock().now_ms()
-    found = judge(domain["required"], domain["custodians"], known, now_ms=now_ms, max_days=max_days)
-    remarks = known.remarks(now_ms)
+    custodian_register = read_register(register)
+    now_ms = Home.from_environment().clock().now_ms()
+    readiness = judge(
+        domain["required"],
+        domain["custodians"],
+        custodian_register,
+        now_ms=now_ms,
+        max_days=max_days,
+    )
+    remarks = custodian_register.remarks(now_ms)
     facts = {
-        "reached": found.reached,
-        "required": found.required,
-        "ready": found.ready,
-        "custodians": [asdict(one) for one in found.custodians],
+        "reached": readiness.reached,
+        "required": readiness.required,
+        "ready": readiness.ready,
+        "custodians": [asdict(custodian) for custodian in readiness.custodians],
         "remarks": remarks,
     }
-    output.result(output_format, "drengine/ready/v1", facts, *_lines(found, remarks))
-    return 0 if found.reached else _NOT_REACHED
+    output.result(output_format, "drengine/ready/v1", facts, *_quorum_lines(readiness, remarks))
+    return 0 if readiness.reached else _EXIT_NO_QUORUM
 
 
-def _lines(found: Readiness, remarks: Sequence[str]) -> Iterator[str]:
-    answer = "✓ yes" if found.reached else "✗ NO"
-    spare = f"{found.spare} to spare" if found.spare >= 0 else f"{-found.spare} missing"
+def _quorum_lines(readiness: Readiness, remarks: Sequence[str]) -> Iterator[str]:
+    answer = "✓ yes" if readiness.reached else "✗ NO"
+    spare = f"{readiness.spare} to spare" if readiness.spare >= 0 else f"{-readiness.spare} missing"
     yield (
-        f"{answer}: {found.ready} of {len(found.custodians)} custodians are ready, "
-        f"{found.required} are needed ({spare})"
+        f"{answer}: {readiness.ready} of {len(readiness.custodians)} custodians are ready, "
+        f"{readiness.required} are needed ({spare})"
     )
-    yield from (f"  {_line(one)}" for one in found.custodians)
-    for name in found.twice:
+    yield from (f"  {_custodian_line(custodian)}" for custodian in readiness.custodians)
+    for name in readiness.twice:
         yield (
             f"⚠ {name} has more than one share and is counted once. You cannot open a ceremony"
             " for this domain: encrypt it for different people (runbook custodian-rekey)."
         )
     yield from (f"⚠ {remark}." for remark in remarks)
-    unknown = [one.x5t_256 for one in found.custodians if one.standing == "not enrolled"]
-    late = [one.name for one in found.custodians if one.standing in _TO_CHECK and one.holder]
-    if late:
-        yield f"Next: 'drengine ceremony check' by {', '.join(late)}"
-    if unknown:
-        yield f"Next: 'drengine ceremony enroll' by the holders of {', '.join(unknown)}"
+    unenrolled = [
+        custodian.x5t_256
+        for custodian in readiness.custodians
+        if custodian.standing == "not enrolled"
+    ]
+    without_proof = [
+        custodian.name
+        for custodian in readiness.custodians
+        if custodian.standing in _NEEDS_NEW_PROOF and custodian.holder
+    ]
+    if without_proof:
+        yield f"Next: 'drengine ceremony check' by {', '.join(without_proof)}"
+    if unenrolled:
+        yield f"Next: 'drengine ceremony enroll' by the holders of {', '.join(unenrolled)}"
 
 
-def _line(one: CustodianStatus) -> str:
-    symbol = "✓" if one.is_ready else "⚠"
-    days = one.days_since_proof
+def _custodian_line(custodian: CustodianStatus) -> str:
+    symbol = "✓" if custodian.is_ready else "⚠"
+    days = custodian.days_since_proof
     age = "" if days is None else f", proved {days} days ago"
-    where = f", {one.holder} in {one.location}, {one.contact}" if one.holder else ""
-    return f"{symbol} {one.name or one.x5t_256}: {one.standing}{age}{where}"
+    details = (
+        f", {custodian.holder} in {custodian.location}, {custodian.contact}"
+        if custodian.holder
+        else ""
+    )
+    return f"{symbol} {custodian.name or custodian.x5t_256}: {custodian.standing}{age}{details}"

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from drengine.ceremony.register.enroll import Keys
     from drengine.ceremony.workers.messages import KeySource
 
-_person = options(
+_person_options = options(
     click.option("--name", required=True, help="Your name."),
     click.option("--location", required=True, help="Where the key is kept."),
     click.option("--contact", required=True, help="How to reach you, also at night."),
@@ -39,7 +39,7 @@ _person = options(
 
 
 @click.command("enroll")
-@_person
+@_person_options
 @click.option(
     "--new-keys", type=FILE, help="Create a key, a certificate and a signing key in this folder."
 )
@@ -84,61 +84,77 @@ def enroll_command(
     output.talk(ACKNOWLEDGEMENT)
     if not acknowledge:
         raise UsageError("you did not accept the duties above", hint="Add --acknowledge.")
-    known, now_ms = (
-        store.read_register(register, may_be_empty=True),
-        Home.from_environment().clock().now_ms(),
-    )
-    say_remarks(known)
+    custodian_register = store.read_register(register, may_be_empty=True)
+    now_ms = Home.from_environment().clock().now_ms()
+    say_remarks(custodian_register)
     if new_keys is not None and old_signing_key is not None:
         raise UsageError("--new-keys creates a new certificate and cannot replace a signing key")
     if new_keys is None:
-        another = new_signing_key is not None and old_signing_key is None
-        store.require_open(known, certificate_of(holder), now_ms, another=another)
-    if new_signing_key is not None and not certificate_of(holder):
+        is_unconsented_change = new_signing_key is not None and old_signing_key is None
+        store.require_open(
+            custodian_register,
+            certificate_thumbprint(holder),
+            now_ms,
+            another=is_unconsented_change,
+        )
+    if new_signing_key is not None and not certificate_thumbprint(holder):
         raise UsageError(
             "the certificate of your key is missing; no key was created",
-            hint=_to_name_the_holder(holder["key"]),
+            hint=_missing_certificate_hint(holder["key"]),
         )
-    holder, earlier = _take_earlier(holder, old_signing_key)
-    if earlier is not None and new_signing_key is not None:
-        store.require_replaceable(known, certificate_of(holder), public_half(earlier), now_ms)
+    holder, old_key = _read_old_signing_key(holder, old_signing_key)
+    if old_key is not None and new_signing_key is not None:
+        store.require_replaceable(
+            custodian_register, certificate_thumbprint(holder), public_half(old_key), now_ms
+        )
     if new_keys is not None or new_signing_key is not None:
-        holder = _make(name, new_keys, new_signing_key, holder, without=without_passphrase)
-    keys, at_ms = replace(keys_of(holder), earlier=earlier), store.time_for(known, now_ms)
+        holder = _create_keys(
+            name, new_keys, new_signing_key, holder, without_passphrase=without_passphrase
+        )
+    keys = replace(read_keys(holder), earlier=old_key)
+    at_ms = store.time_for(custodian_register, now_ms)
     enrolment, proof = enroll(keys, name=name, location=location, contact=contact, at_ms=at_ms)
-    store.require_following(known, enrolment)
-    if not known.enrolments:
+    store.require_following(custodian_register, enrolment)
+    if not custodian_register.enrolments:
         output.talk(f"· the first entry of a new register: {register}")
     path = store.add_to_register(register, enrolment)
     store.add_to_register(register, proof)
-    held_in = enrolment.holder
+    key_storage = enrolment.holder
     facts = {"name": name, "x5t_256": enrolment.x5t_256, "enrolment": str(path)}
     return output.result(
         output_format,
         "drengine/ceremony-enrolled/v1",
-        {**facts, "holder": asdict(held_in)},
+        {**facts, "holder": asdict(key_storage)},
         f"✓ {name} is enrolled: {path}",
         f"  certificate x5t#S256  {enrolment.x5t_256}",
-        f"  holder                {held_in.kind} {held_in.token_serial}",
+        f"  holder                {key_storage.kind} {key_storage.token_serial}",
     )
 
 
-def _to_name_the_holder(key: Path | None) -> str:
-    """Return how to give a certificate; one in the key's own file is written next to it.
+def _missing_certificate_hint(key: Path | None) -> str:
+    """Return a hint on how to give the certificate, or how to extract it from the key file.
 
-    Only the process that opens the key may read that file, and it has no passphrase yet.
+    The certificate can't be read from the key file here: only the process that opens the key may
+    read that file, and it has no passphrase yet.
     """
     if key is None or key.suffix.lower() not in {".pfx", ".p12", ".pem"}:
         return "Give your key with --key, or its token with --module, and --cert CERTIFICATE."
-    kind = "x509" if key.suffix.lower() == ".pem" else "pkcs12 -nokeys -clcerts"
-    message = command(f"openssl {kind} -in {{}} -out {{}}", key, key.with_suffix(".cer"))
-    return f"Take it out first: {message}"
+    subcommand = "x509" if key.suffix.lower() == ".pem" else "pkcs12 -nokeys -clcerts"
+    extract_command = command(
+        f"openssl {subcommand} -in {{}} -out {{}}", key, key.with_suffix(".cer")
+    )
+    return f"Take it out first: {extract_command}"
 
 
-def _take_earlier(
+def _read_old_signing_key(
     holder: dict[str, Any], path: Path | None
 ) -> tuple[dict[str, Any], KeySource | None]:
-    """Return the holder's options without the earlier signing key's line, and that key's source."""
+    """Read the passphrase of --old-signing-key, which is the last line of --passphrase-fd.
+
+    Returns:
+        The holder's options, whose descriptor now has only the other lines, and the source of the
+        old key. The source is None if there is no such key.
+    """
     from drengine.ceremony.workers.messages import KeySource  # noqa: PLC0415 - lazy for --help
 
     if path is None:
@@ -146,21 +162,25 @@ def _take_earlier(
     if holder["passphrase_fd"] is None:
         passphrase = ask_secret(f"Passphrase of {path} (empty when it has none)")
     else:
-        expected = (holder["key"] is not None) + 2
-        *others, passphrase = read_lines(holder["passphrase_fd"], expected, "passphrases")
-        holder = {**holder, "passphrase_fd": _as_descriptor(others)}
+        # One line for the custodian's key file, if there is one, and one for each signing key.
+        line_count = 2 if holder["key"] is None else 3
+        *other_lines, passphrase = read_lines(holder["passphrase_fd"], line_count, "passphrases")
+        holder = {**holder, "passphrase_fd": _write_to_pipe(other_lines)}
     return holder, KeySource(path, None, passphrase, holder["accept_open_permissions"])
 
 
-def _make(
+def _create_keys(
     name: str,
     folder: Path | None,
     signing_path: Path | None,
     holder: dict[str, Any],
     *,
-    without: bool,
+    without_passphrase: bool,
 ) -> dict[str, Any]:
-    """Make keys and return the options that name them, with one passphrase asked for once."""
+    """Create all keys in `folder`, or only a signing key; return holder options that name them.
+
+    The options carry the passphrases in a pipe, so that the custodian isn't asked again.
+    """
     from drengine.ceremony.register.enroll import NewKeys, make_keys  # noqa: PLC0415 - lazy
 
     if folder is not None:
@@ -173,66 +193,87 @@ def _make(
         paths = NewKeys(signing_path)
     else:
         raise UsageError("give --new-keys or --new-signing-key")
-    phrases = _new_passphrases(holder, new_key=paths.key is not None, without=without)
-    make_keys(name, paths, phrases[0], phrases[-1])
-    made = {**holder, "signing_key": paths.signing, "passphrase_fd": _as_descriptor(phrases)}
+    passphrases = _read_new_passphrases(
+        holder, new_key=paths.key is not None, without_passphrase=without_passphrase
+    )
+    make_keys(name, paths, passphrases[0], passphrases[-1])
+    new_holder = {
+        **holder,
+        "signing_key": paths.signing,
+        "passphrase_fd": _write_to_pipe(passphrases),
+    }
     if paths.key is not None:
-        made |= {"key": paths.key, "cert": paths.certificate}
-    return made
+        new_holder |= {"key": paths.key, "cert": paths.certificate}
+    return new_holder
 
 
-def _new_passphrases(holder: dict[str, Any], *, new_key: bool, without: bool) -> list[bytes | None]:
-    """Return a passphrase for the key file, where there is one, and one for the signing key."""
-    has_file = new_key or holder["key"] is not None
+def _read_new_passphrases(
+    holder: dict[str, Any], *, new_key: bool, without_passphrase: bool
+) -> list[bytes | None]:
+    """Return the passphrase of the custodian's key file, if any, and that of the new signing key.
+
+    None stands for no passphrase.
+
+    Raises:
+        UsageError: a new key has no passphrase, and --without-passphrase was not given.
+    """
+    has_key_file = new_key or holder["key"] is not None
     if holder["passphrase_fd"] is not None:
-        found = read_lines(holder["passphrase_fd"], 1 + has_file, "passphrases")
-        if IS_WINDOWS and any(b"?" in one for one in found if one):
+        line_count = 2 if has_key_file else 1
+        passphrases = read_lines(holder["passphrase_fd"], line_count, "passphrases")
+        if IS_WINDOWS and any(b"?" in passphrase for passphrase in passphrases if passphrase):
             raise UsageError(
                 "a piped passphrase has a '?', which PowerShell writes for letters outside ASCII",
                 hint="Type it at the prompt, without --passphrase-fd.",
             )
-    elif without and new_key:
-        found = [None, None]
+    elif without_passphrase and new_key:
+        passphrases = [None, None]
     else:
-        found = []
+        passphrases = []
         if new_key:
-            found.append(_ask_new("the key"))
-        elif has_file:
-            found.append(ask_secret("Passphrase of the key (empty when it has none)"))
-        found.append(None if without else _ask_new("the signing key"))
-    required = found if new_key else found[-1:]
-    if not without and not all(required):
+            passphrases.append(_ask_new_passphrase("the key"))
+        elif has_key_file:
+            passphrases.append(ask_secret("Passphrase of the key (empty when it has none)"))
+        passphrases.append(None if without_passphrase else _ask_new_passphrase("the signing key"))
+    required = passphrases if new_key else passphrases[-1:]
+    if not without_passphrase and not all(required):
         raise UsageError(
             "a new key needs a passphrase",
             hint="Type one, give --passphrase-fd, or --without-passphrase for a drill.",
         )
-    return found
+    return passphrases
 
 
-def _ask_new(what: str) -> bytes | None:
+def _ask_new_passphrase(key_name: str) -> bytes | None:
     """Ask for the passphrase of a new key, twice; None if there is no terminal."""
-    typed = ask_secret(f"New passphrase of {what}")
+    typed = ask_secret(f"New passphrase of {key_name}")
     if typed is not None:
-        confirm_passphrase(os.fsdecode(typed), what)
+        confirm_passphrase(os.fsdecode(typed), key_name)
     return typed
 
 
-def _as_descriptor(phrases: list[bytes | None]) -> int:
+def _write_to_pipe(passphrases: list[bytes | None]) -> int:
+    """Write one passphrase per line into a new pipe, and return the descriptor to read them."""
     read_end, write_end = os.pipe()
     with os.fdopen(write_end, "wb") as stream:
-        stream.write(b"\n".join(phrase or b"" for phrase in phrases) + b"\n")
+        stream.write(b"\n".join(passphrase or b"" for passphrase in passphrases) + b"\n")
     return read_end
 
 
-def keys_of(holder: dict[str, Any]) -> Keys:
-    """Return a holder and a signing key from the command line, which must name both."""
+def read_keys(holder: dict[str, Any]) -> Keys:
+    """Return the custodian key and the signing key that the options name, with their secrets.
+
+    Raises:
+        UsageError: one of the two is missing.
+    """
     from drengine.ceremony.register.enroll import Keys  # noqa: PLC0415 - lazy for --help
 
     warn_of_system()
-    opener, signing = (None, None) if holder["signing_key"] is None else sources_of(holder)
-    if opener is None or signing is None:
-        raise UsageError("the register is signed: give --signing-key")
-    return Keys(opener, signing)
+    if holder["signing_key"] is not None:
+        custodian_key, signing_key = sources_of(holder)
+        if signing_key is not None:
+            return Keys(custodian_key, signing_key)
+    raise UsageError("the register is signed: give --signing-key")
 
 
 @click.command("check")
@@ -249,16 +290,17 @@ def check_command(
     from drengine.ceremony.register.enroll import check  # noqa: PLC0415 - lazy for --help
     from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
 
-    known, now_ms = store.read_register(register), Home.from_environment().clock().now_ms()
-    say_remarks(known)
-    if x5t_256 := certificate_of(holder):
-        store.require_enrolled(known, x5t_256, now_ms)
-    given = None
+    custodian_register = store.read_register(register)
+    now_ms = Home.from_environment().clock().now_ms()
+    say_remarks(custodian_register)
+    if x5t_256 := certificate_thumbprint(holder):
+        store.require_enrolled(custodian_register, x5t_256, now_ms)
+    challenge_bytes = None
     if challenge is not None:
-        given = read_file(challenge, "the challenge", max_bytes=MAX_DOCUMENT_BYTES)
-        store.require_asked(known, given)
-    proof = check(keys_of(holder), at_ms=now_ms, challenge=given)
-    store.require_counting(known, proof, now_ms)
+        challenge_bytes = read_file(challenge, "the challenge", max_bytes=MAX_DOCUMENT_BYTES)
+        store.require_asked(custodian_register, challenge_bytes)
+    proof = check(read_keys(holder), at_ms=now_ms, challenge=challenge_bytes)
+    store.require_counting(custodian_register, proof, now_ms)
     path = store.add_to_register(register, proof)
     facts = {"x5t_256": proof.x5t_256, "proof": str(path), "challenged": challenge is not None}
     text = f"✓ the key of {proof.x5t_256} was proved: {path}"
@@ -276,38 +318,46 @@ def challenge_command(*, register: Path, custodian: str, output_format: str) -> 
     from drengine.ceremony.register import store  # noqa: PLC0415
     from drengine.ceremony.workers.enroll import seal_challenge  # noqa: PLC0415 - lazy for --help
 
-    known, now_ms = store.read_register(register), Home.from_environment().clock().now_ms()
-    say_remarks(known)
-    counting = {one.x5t_256: known.of(one.x5t_256, now_ms) for one in known.enrolments}
-    entries = [one for one in counting.values() if one is not None]
-    found = [
-        one
-        for one in entries
-        if one.is_among({custodian}) or comparable(custodian) == comparable(one.name)
+    custodian_register = store.read_register(register)
+    now_ms = Home.from_environment().clock().now_ms()
+    say_remarks(custodian_register)
+    current_by_certificate = {
+        enrolment.x5t_256: custodian_register.of(enrolment.x5t_256, now_ms)
+        for enrolment in custodian_register.enrolments
+    }
+    current = [enrolment for enrolment in current_by_certificate.values() if enrolment is not None]
+    matching = [
+        enrolment
+        for enrolment in current
+        if enrolment.is_among({custodian}) or comparable(custodian) == comparable(enrolment.name)
     ]
-    if not found:
-        names = ", ".join(sorted({one.name for one in entries})) or "no one"
+    if not matching:
+        names = ", ".join(sorted({enrolment.name for enrolment in current})) or "no one"
         raise InputFileError(
             f"no custodian {custodian!r} is in the register {register}",
             hint=f"Enrolled are: {names}. Give one of these names, or an x5t#S256.",
         )
-    newest = max(found, key=lambda one: one.at_ms)
-    made = seal_challenge(load_certificate(newest.certificate), os.urandom, at_ms=now_ms)
-    path = store.add_to_register(register, made)
-    facts = {"name": newest.name, "x5t_256": newest.x5t_256, "challenge": str(path)}
-    answer = command("drengine ceremony check --challenge {}", path)
-    lines = f"Wrote {path}", f"Next, by {newest.name}: {answer}"
-    return output.result(output_format, "drengine/ceremony-challenged/v1", facts, *lines)
+    newest = max(matching, key=lambda enrolment: enrolment.at_ms)
+    challenge = seal_challenge(load_certificate(newest.certificate), os.urandom, at_ms=now_ms)
+    path = store.add_to_register(register, challenge)
+    next_command = command("drengine ceremony check --challenge {}", path)
+    return output.result(
+        output_format,
+        "drengine/ceremony-challenged/v1",
+        {"name": newest.name, "x5t_256": newest.x5t_256, "challenge": str(path)},
+        f"Wrote {path}",
+        f"Next, by {newest.name}: {next_command}",
+    )
 
 
 def say_remarks(register: Register | None) -> None:
-    """List on stderr what in the register is ignored, and why."""
+    """Warn on stderr about each entry of the register that is ignored, with the reason."""
     if register is not None:
         for remark in register.remarks(Home.from_environment().clock().now_ms()):
             output.talk(f"⚠ register: {remark}.")
 
 
-def certificate_of(holder: dict[str, Any]) -> str:
+def certificate_thumbprint(holder: dict[str, Any]) -> str:
     """Return the x5t#S256 of the certificate that a custodian's options name; '' for none."""
     from drengine.ceremony.crypto.certificates import thumbprint_of  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.workers.keys import find_certificate  # noqa: PLC0415 - lazy for --help
@@ -319,5 +369,5 @@ def certificate_of(holder: dict[str, Any]) -> str:
     # A token's certificate is always given, so none is searched for next to its module.
     if holder["key"] is None and holder["cert"] is None:
         return ""
-    found = find_certificate(KeySource(key_file, holder["cert"], None))
-    return "" if found is None else thumbprint_of(found)
+    certificate = find_certificate(KeySource(key_file, holder["cert"], None))
+    return "" if certificate is None else thumbprint_of(certificate)

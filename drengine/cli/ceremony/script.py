@@ -45,7 +45,7 @@ def script_command(
     from drengine.evidence.report.render import render_script  # noqa: PLC0415 - lazy for --help
 
     domain = prompts.read_domain(sd_file)
-    script = _script(domain, runbook, request, register, prompts.chosen_class(run_class))
+    script = _build_script(domain, runbook, request, register, prompts.chosen_class(run_class))
     html = out.suffix in (".html", ".htm")
     prompts.write_message(out, render_script(script, html=html).encode(), "the script")
     if output_format == "json" and out != STANDARD:
@@ -55,7 +55,7 @@ def script_command(
     return 0
 
 
-def _script(
+def _build_script(
     domain: SecurityDomain,
     runbook: str,
     request: Path | None,
@@ -72,22 +72,22 @@ def _script(
     from drengine.ceremony.documents.script import make_script  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
-    asked = None
+    open_request = None
     if request is not None:
-        data = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
-        asked = parse_request(data.removesuffix(b"\n"))
-    known = Register() if register is None else read_register(register)
-    say_remarks(known)
+        request_bytes = prompts.read_message(request, "the ceremony request", MAX_REQUEST_BYTES)
+        open_request = parse_request(request_bytes.removesuffix(b"\n"))
+    custodian_register = Register() if register is None else read_register(register)
+    say_remarks(custodian_register)
     now_ms = Home.from_environment().clock().now_ms()
-    entries = [known.of(x5t_256, now_ms) for x5t_256 in domain.custodians]
-    names = ["" if entry is None else entry.name for entry in entries]
-    if asked is not None:
-        names = [one.name for one in asked.custodians]
+    enrolments = [custodian_register.of(x5t_256, now_ms) for x5t_256 in domain.custodians]
+    names = ["" if enrolment is None else enrolment.name for enrolment in enrolments]
+    if open_request is not None:
+        names = [custodian.name for custodian in open_request.custodians]
     return make_script(
         Library(catalogue()).load(find_document(runbook)),
-        run_class=asked.run_class if asked else run_class,
+        run_class=open_request.run_class if open_request else run_class,
         required=domain.required,
         custodians=len(domain.custodians),
         names=names,
-        request=asked,
+        request=open_request,
     )

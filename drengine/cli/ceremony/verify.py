@@ -1,4 +1,7 @@
-"""Show, check and attach what a ceremony uses: `ceremony inspect`, `status`, `verify`, `attach`."""
+"""Show, check and save the files of a ceremony.
+
+The commands are `ceremony inspect`, `status`, `verify`, `attach` and `keep`.
+"""
 
 from __future__ import annotations
 
@@ -52,10 +55,13 @@ def status_command(*, session: Path, output_format: str) -> int:
     """Show a ceremony: who contributed, what was refused, whether it is still open."""
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy for --help
 
-    data = read_file(session / "transcript.json", "the transcript", max_bytes=_MAX_BYTES)
-    proven = prove(data)
-    alive, error = _is_alive(session) if proven.outcome == "open" else (False, None)
-    lines = list(_lines(proven))
+    transcript = read_file(session / "transcript.json", "the transcript", max_bytes=_MAX_BYTES)
+    proven = prove(transcript)
+    alive: bool | None = False
+    error = None
+    if proven.outcome == "open":
+        alive, error = _probe_session(session)
+    lines = list(_transcript_lines(proven))
     if error is not None:
         lines += [f"⚠ {error.message}", f"Next: {error.hint}"]
     elif proven.outcome == "open" and not alive:
@@ -63,15 +69,16 @@ def status_command(*, session: Path, output_format: str) -> int:
             "⚠ its session has ended, and the one-time key was deleted",
             "Next: drengine ceremony open --session NEW_FOLDER …, with a new request",
         ]
-    said = {"alive": alive, "session_says": "" if error is None else error.message}
+    session_facts = {"alive": alive, "session_says": "" if error is None else error.message}
     schema = "drengine/ceremony-status/v1"
-    return output.result(output_format, schema, {**proven.to_json(), **said}, *lines)
+    return output.result(output_format, schema, {**proven.to_json(), **session_facts}, *lines)
 
 
-def _is_alive(session: Path) -> tuple[bool | None, DrError | None]:
-    """Return whether a ceremony's session is running, None if not known, and its error.
+def _probe_session(session: Path) -> tuple[bool | None, DrError | None]:
+    """Return whether a ceremony's session is running, or None and the error if that is unknown.
 
-    Only where no one listens it is gone. One of another user's, or one that is stopped, is not.
+    A session has ended only if nothing listens on its socket. One that belongs to another user, or
+    whose process is suspended, has not.
     """
     from drengine.ceremony.session.socket import ask_session, is_listening  # noqa: PLC0415 - lazy
 
@@ -99,20 +106,26 @@ def verify_command(
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - lazy for --help
 
-    known = None if register is None else read_register(register)
-    data, restore_blob = read_file(transcript, "the transcript", max_bytes=MAX_RESULT_BYTES), None
-    if type_of(data) == RESULT_TYPE:
-        restore_blob, data = parse_result(data)
-    proven = prove(data, blob=restore_blob, register=known)
+    custodian_register = None if register is None else read_register(register)
+    transcript_bytes = read_file(transcript, "the transcript", max_bytes=MAX_RESULT_BYTES)
+    restore_blob = None
+    if type_of(transcript_bytes) == RESULT_TYPE:
+        restore_blob, transcript_bytes = parse_result(transcript_bytes)
+    proven = prove(transcript_bytes, blob=restore_blob, register=custodian_register)
     if blob is not None:
-        prove(data, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES))
-    schema, valid = "drengine/ceremony-proof-of-transcript/v1", "✓ the transcript is valid"
-    output.result(output_format, schema, proven.to_json(), valid, *_lines(proven))
-    say_remarks(known)
+        prove(transcript_bytes, blob=read_file(blob, "the restore blob", max_bytes=_MAX_BYTES))
+    output.result(
+        output_format,
+        "drengine/ceremony-proof-of-transcript/v1",
+        proven.to_json(),
+        "✓ the transcript is valid",
+        *_transcript_lines(proven),
+    )
+    say_remarks(custodian_register)
     return 0
 
 
-def _lines(proven: Proven) -> Iterator[str]:
+def _transcript_lines(proven: Proven) -> Iterator[str]:
     request = proven.request
     if request is not None:
         yield f"Ceremony:   {request.ceremony} ({proven.run_class}): {proven.outcome}"
@@ -163,29 +176,34 @@ def attach_command(
 
     home = Home.from_environment()
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        view, asking = read_run(store, found), {"step": step, "kind": TRANSCRIPT}
-        require_accepted(home, store, view, new_signal(home, found, "attach", "", asking))
-        is_late = view.states[found].steps[step].status.is_done
+        run_id, step = find_step(store, run, step)
+        view = read_run(store, run_id)
+        trial_signal = new_signal(home, run_id, "attach", "", {"step": step, "kind": TRANSCRIPT})
+        require_accepted(home, store, view, trial_signal)
+        is_delivered = view.states[run_id].steps[step].status.is_done
         documents = [
             (path, read_file(path, "the document", max_bytes=_MAX_BYTES)) for path in files
         ]
-        if is_late:  # the transcript opens the delivery again, for the attestations too
-            documents.sort(key=lambda one: _kind_of(one[1], one[0]) != TRANSCRIPT)
+        if is_delivered:  # the transcript goes first: it reopens the delivery for the attestations
+            documents.sort(key=lambda document: _document_kind(*document) != TRANSCRIPT)
         actor = f"operator:{name or home.user}"
-        kept = [
-            attach(home, store, found, step, path, data, kind=_kind_of(data, path), actor=actor)
+        attachments = [
+            attach(
+                home, store, run_id, step, path, data, kind=_document_kind(path, data), actor=actor
+            )
             for path, data in documents
         ]
-    why = "again, so that the gate shows it with its transcript"
-    after = "Next: drengine deliver {} {} BLOB   # "
-    after += why if is_late else "after a resume, status shows how far"
+    next_line = "Next: drengine deliver {} {} BLOB   # "
+    if is_delivered:
+        next_line += "again, so that the gate shows it with its transcript"
+    else:
+        next_line += "after a resume, status shows how far"
     return output.result(
         output_format,
         "drengine/attached/v1",
-        {"run": str(found), "step": step, "attached": kept},
-        *(f"✓ {one['file']}: {one['says']}" for one in kept),
-        command(after, found, step),
+        {"run": str(run_id), "step": step, "attached": attachments},
+        *(f"✓ {attachment['file']}: {attachment['says']}" for attachment in attachments),
+        command(next_line, run_id, step),
     )
 
 
@@ -199,20 +217,21 @@ def keep_command(*, run: str, step: str, out: Path) -> int:
     from drengine.ceremony.documents.domain import parse_security_domain  # noqa: PLC0415 - lazy
 
     with Home.from_environment().open(only_reads=True) as store:
-        found, step = find_step(store, run, step)
-        state = read_run(store, found).states[found]
+        run_id, step = find_step(store, run, step)
+        state = read_run(store, run_id).states[run_id]
         outputs = state.outputs().get(step, {})
         if "sha256" not in outputs or "custodians" not in outputs:
-            raise InputFileError(f"step {step} of {found} has downloaded no security domain")
-        data = store.get_object(str(outputs["sha256"]))
-    domain = parse_security_domain(data)
-    write_new(out, data, "the security domain")
+            raise InputFileError(f"step {step} of {run_id} has downloaded no security domain")
+        domain_bytes = store.get_object(str(outputs["sha256"]))
+    domain = parse_security_domain(domain_bytes)
+    write_new(out, domain_bytes, "the security domain")
     output.say(f"✓ {out}: {domain.required} of {len(domain.custodians)} custodians")
     output.say(f"  SHA-256 {domain.sha256}   (on the safe's card)")
     return 0
 
 
-def _kind_of(data: bytes, path: Path) -> str:
+def _document_kind(path: Path, data: bytes) -> str:
+    """Return whether a file is an attestation or a transcript; raise if it is neither."""
     from drengine.ceremony.documents.contribution import parse_attestation  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.transcript import read_transcript  # noqa: PLC0415 - lazy
 

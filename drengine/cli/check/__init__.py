@@ -1,1 +1,1 @@
-"""The command `check`, which uses both the kit and runs."""
+"""Define the commands that use both the kit and runs: `check` and `recovery-plan`."""

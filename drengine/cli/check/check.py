@@ -90,7 +90,8 @@ def check_command(
       drengine check --schedule systemd                  write the files that run it every day
       drengine check --accept old-sql --note "retired"   a consumer is gone on purpose
     """
-    home, sign_in = home_for_driving(), SignIn(auth)
+    home = home_for_driving()
+    sign_in = SignIn(auth)
     if heartbeat and (accepted or job["schedule"] or job["refresh_standby"]):
         hint = "For a scheduled job, add 'heartbeat: env:NAME' to drengine.yaml."
         raise UsageError("--heartbeat applies only to a check or to --test-notify", hint=hint)
@@ -99,26 +100,33 @@ def check_command(
             raise UsageError("--accept and --note go together; nothing was recorded")
         if any(job.values()):
             raise UsageError("--accept can't be combined with another task; nothing was recorded")
-        return _accept(Person(home, passphrase), kit, sign_in, accepted, note, output_format)
+        return _accept_findings(
+            Person(home, passphrase), kit, sign_in, accepted, note, output_format
+        )
     if any(job.values()):
         with open_kit(home, kit, sign_in, Use.UNATTENDED, Terminal(home)) as opened:
             sign_in = follow_hsm(sign_in, opened.config.hsm, Terminal(home))
             return run_job_option(opened, sign_in, job_key, output_format, heartbeat, **job)
-    found, incidents = check_estate(Job(home, sign_in, _Steps(home)), kit, job_key, heartbeat)
+    check_result, incidents = check_estate(
+        Job(home, sign_in, _StepReporter(home)), kit, job_key, heartbeat
+    )
     if output_format == "json":
-        more = {
-            "what_if": found.what_if and found.what_if.to_json(),
+        extras = {
+            "what_if": check_result.what_if and check_result.what_if.to_json(),
             "incidents": [incident.to_json() for incident in incidents],
         }
-        output.emit("drengine/check/v1", {"ready": not found.todo, **found.to_json(), **more})
+        output.emit(
+            "drengine/check/v1",
+            {"ready": not check_result.todo, **check_result.to_json(), **extras},
+        )
     else:
-        print_findings(found)
+        print_findings(check_result)
         output.say_wrapped(line for incident in incidents for line in incident.lines())
-    return TO_DO if found.todo else 0
+    return TO_DO if check_result.todo else 0
 
 
-class _Steps(Terminal):
-    """Names each step on standard error, because standard output has only the result."""
+class _StepReporter(Terminal):
+    """Prints each step's id to stderr on a terminal, because stdout has only the result."""
 
     @contextmanager
     def following(self, plan: Plan, view: RunView | None) -> Iterator[Listener]:  # noqa: ARG002 - a check is never resumed
@@ -129,18 +137,18 @@ class _Steps(Terminal):
         yield listen
 
 
-def _accept(
+def _accept_findings(
     person: Person,
-    options: KitOptions,
+    kit_choice: KitOptions,
     sign_in: SignIn,
     names: Sequence[str],
     note: str,
     output_format: str,
 ) -> int:
     home = person.home
-    with open_kit(home, options, sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, kit_choice, sign_in, Use.CHANGE, Terminal(home)) as kit:
         signer = person.signer(person.joined())
-        found = accept(kit, serving_hsm(kit), names, note.strip(), signer, find_lost_runs(kit))
-    document = {"accepted": [finding.to_json() for finding in found]}
-    lines = (f"✓ Accepted: {finding.message}" for finding in found)
+        findings = accept(kit, serving_hsm(kit), names, note.strip(), signer, find_lost_runs(kit))
+    document = {"accepted": [finding.to_json() for finding in findings]}
+    lines = (f"✓ Accepted: {finding.message}" for finding in findings)
     return output.result(output_format, "drengine/check-accepted/v1", document, *lines)

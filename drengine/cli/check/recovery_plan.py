@@ -67,24 +67,27 @@ def recovery_plan_command(
     """
     if review_by and not sign:
         raise click.UsageError("--review-by needs --sign.")
-    person = Person(home := Home.from_environment(), passphrase)
+    home = Home.from_environment()
+    person = Person(home, passphrase)
     use = Use.CHANGE if sign else Use.READ
     with open_kit(home, kit, SignIn(auth), use, Terminal(home)) as opened:
         plan = read_plan(opened, serving_hsm(opened))
         if sign:
-            me, day = person.joined(), review_by.date().isoformat() if review_by else ""
-            plan = with_approval(opened, plan, me.key.keyid, day)
+            me = person.joined()
+            review_date = review_by.date().isoformat() if review_by else ""
+            plan = with_approval(opened, plan, me.key.keyid, review_date)
             sign_plan(opened, plan, person.signer(me))
         files = write_plan(opened, plan, out)
     if why := why_no_pdf():
         output.talk(f"⚠ Print the HTML file from a browser, because {why}")
-    return _show(plan, files, output_format)
+    return _show_plan(plan, files, output_format)
 
 
-def _show(plan: RecoveryPlan, files: list[Path], output_format: str) -> int:
-    approval, lines = plan.approval, [f"✓ {file}" for file in files]
+def _show_plan(plan: RecoveryPlan, files: list[Path], output_format: str) -> int:
+    approval = plan.approval
+    lines = [f"✓ {file}" for file in files]
     outdated = approval.findings(plan.substance, plan.at_ms) if approval else []
-    lines += [f"⚠ {one.message}" for one in outdated]
+    lines += [f"⚠ {finding.message}" for finding in outdated]
     if names := ", ".join(name for name, _, contact in plan.substance["people"] if not contact):
         lines.append(f"⚠ No contact details for {names}. Add `contacts` to drengine.yaml.")
     if plan.findings:
@@ -100,6 +103,6 @@ def _show(plan: RecoveryPlan, files: list[Path], output_format: str) -> int:
         "files": [str(file) for file in files],
         "signed_by": approval and approval.by,
         "review_by": approval and approval.review_by,
-        "findings": [one.to_json() for one in outdated],
+        "findings": [finding.to_json() for finding in outdated],
     }
     return output.result(output_format, "drengine/recovery-plan/v1", document, *lines)

@@ -63,54 +63,62 @@ def run_job_option(
     if schedule:
         from drengine.app.schedule.write import write_schedule  # noqa: PLC0415 - not for --help
 
-        written = write_schedule(kit, schedule, sign_in, job_key_ref, overwrite=flags["overwrite"])
-        return _show_schedule(written, output_format)
+        job_files = write_schedule(
+            kit, schedule, sign_in, job_key_ref, overwrite=flags["overwrite"]
+        )
+        return _show_schedule(job_files, output_format)
     if flags["refresh_standby"]:
-        return _refresh(kit, sign_in, output_format, if_due=flags["if_due"])
+        return _refresh_standby(kit, sign_in, output_format, if_due=flags["if_due"])
     return _test_notify(kit, heartbeat, output_format)
 
 
-def _show_schedule(written: Schedule, output_format: str) -> int:
+def _show_schedule(schedule: Schedule, output_format: str) -> int:
     return output.result(
         output_format,
         "drengine/schedule/v1",
-        {"files": [*map(str, written.files)], "install": written.install, "notes": written.notes},
-        *(f"✓ Wrote {path.name}" for path in written.files),
-        *(f"⚠ {note}" for note in written.notes),
+        {
+            "files": [*map(str, schedule.files)],
+            "install": schedule.install,
+            "notes": schedule.notes,
+        },
+        *(f"✓ Wrote {path.name}" for path in schedule.files),
+        *(f"⚠ {note}" for note in schedule.notes),
         "",
         "Nothing is installed yet. Next, run these commands in bash:",
-        *written.install.splitlines(),
+        *schedule.install.splitlines(),
     )
 
 
 def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
     from drengine.app.schedule.notify import send_test  # noqa: PLC0415 - not for --help
 
-    results = send_test(kit, heartbeat)
-    has_failed = any(why for _, why in results)
-    output.result(
-        output_format,
-        "drengine/test-notify/v1",
-        {"addresses": [{"to": name, "sent": not why, "why": why} for name, why in results]},
-        *(f"✗ {name}: {why}" if why else f"✓ {name}: accepted" for name, why in results),
-        "Next: correct the address or its secret; see 'drengine explain notifications'."
-        if has_failed
-        else "Next: confirm that the message has arrived.",
-    )
+    attempts = send_test(kit, heartbeat)
+    has_failed = any(error for _, error in attempts)
+    addresses = [{"to": name, "sent": not error, "why": error} for name, error in attempts]
+    lines = [f"✗ {name}: {error}" if error else f"✓ {name}: accepted" for name, error in attempts]
+    if has_failed:
+        lines.append(
+            "Next: correct the address or its secret; see 'drengine explain notifications'."
+        )
+    else:
+        lines.append("Next: confirm that the message has arrived.")
+    output.result(output_format, "drengine/test-notify/v1", {"addresses": addresses}, *lines)
     return StepFailed.exit_code if has_failed else 0
 
 
-def _refresh(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: bool) -> int:
+def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: bool) -> int:
     from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
     from drengine.cli.runs import foreground  # noqa: PLC0415 - as above
     from drengine.cli.terminal import Terminal  # noqa: PLC0415 - as above
 
-    home, stop = foreground.home_for_driving(), foreground.StopOnSignals()
+    home = foreground.home_for_driving()
+    stop = foreground.StopOnSignals()
     kit = replace(kit, home=home, reporter=Terminal(home, quiet=output_format == "json"))
-    if (result := refresh_standby(kit, sign_in, stop, if_due=if_due)) is None:
+    run_result = refresh_standby(kit, sign_in, stop, if_due=if_due)
+    if run_result is None:
         line = "✓ No refresh is due: the standby has every key version that was found in use."
         return output.result(output_format, "drengine/refresh-due/v1", {"due": False}, line)
-    code = foreground.exit_code(result, stop.exit_code)
+    exit_code = foreground.exit_code(run_result, stop.exit_code)
     with home.open(only_reads=True) as store:
-        foreground.show_result(store, result, code, output_format)
-    return code
+        foreground.show_result(store, run_result, exit_code, output_format)
+    return exit_code

@@ -29,17 +29,16 @@ from drengine.model.times import SKEW_MS, describe_clock_ahead
 from drengine.system import discard_input, has_input
 from drengine.text import spell_ms
 from drengine.trust.approvers import Approver
-from drengine.trust.signatures import Signer
 
 _OLD_MINUTES: Final = 60
 TRIES: Final = 3
 POLL_SECONDS: Final = 2.0
-_WITHDRAWN: Final = {
+_WITHDRAWN_TEXTS: Final = {
     Outcome.CLOSED: "· The run no longer waits for this answer. Nothing was signed.",
     Outcome.CHANGED: "⚠ This request was replaced by a new one. Nothing was signed.",
 }
 _NOUNS: Final = {"approve": "approval", "reject": "rejection"}
-_OUTCOMES: Final = {
+_OUTCOME_TEXTS: Final = {
     Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
     Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
     " the operator whether drengine is still running, or has refused it.",
@@ -51,7 +50,13 @@ _OUTCOMES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """The command's options. With `request`, a script decides, and no question is asked."""
+    """The command's options.
+
+    Attributes:
+        file: a request that arrived by offline transfer. Its answer is written to a file, too.
+        request: the id of the one request that a script answers. No question is asked then.
+        again: also show the requests that the person has already answered.
+    """
 
     file: Path | None
     output_format: str
@@ -72,100 +77,132 @@ class _QuestionEndedError(Exception):
 
 
 class NoAnswerError(InputError):
-    """No one seems to be at the terminal."""
+    """A question was not answered in time, so probably no one is at the terminal."""
 
 
 @dataclass(slots=True)
 class Session:
-    """One person's answers.
+    """The state of one `approve` or `reject` command, which can answer several requests.
 
     Attributes:
+        intended: the answer that the command line names. A prompt can still change it.
         shown: the requests that this command has shown, except those that were withdrawn.
     """
 
     kit: Kit
     me: Approver
-    wanted: Answer
+    intended: Answer
     choices: Choices
     key: UnlockedKey
     shown: list[OpenGate] = field(default_factory=list)
 
-    def follow_people(self) -> None:
-        """Read the kit's newest version, and raise if it no longer admits this person."""
-        if self.kit.is_reachable():
-            self.kit.refresh()
-        self.me = waiting.approver_in(self.kit, self.me.name)
-
-    def _require_open(self, gate: OpenGate) -> None:
-        """Raise if a request that is on the screen can no longer be answered."""
-        self.key.drop_if_expired()
-        if self.choices.file or self.choices.request:
-            return
-        self.follow_people()
-        change = waiting.read_change(self.kit, gate, self.me.name)
-        if change in (Outcome.CLOSED, Outcome.CHANGED):
-            raise _QuestionEndedError(change)
-
-    def has_answered(self, gate: OpenGate) -> bool:
-        """Return whether the kit has an answer of this person that the run can still accept."""
-        if self.choices.again or self.choices.file or self.wanted.break_glass:
-            return False
-        sent = waiting.pending_answer(self.kit, gate, self.me)
-        return sent is not None and sent.decision in (self.wanted.kind, "reject")
-
     def decide(self, gate: OpenGate) -> int:
-        """Show a request, ask, and send the signed answer; return the exit code."""
-        choices, person = self.choices, Person(self.me.name, gate.role_of(self.me, self.wanted))
-        wanted = replace(self.wanted, person=person)
-        check_offline_answer(gate.request, wanted)
+        """Show a request, ask for the decision, sign it and send it; return the exit code.
+
+        Raises:
+            GuardError: a confirmation has failed, or the person may not sign with this key.
+            InputError: the answer is incomplete, or no one answers the question.
+        """
+        kit = self.kit
+        choices = self.choices
+        person = Person(self.me.name, gate.role_of(self.me, self.intended))
+        intended = replace(self.intended, person=person)
+        check_offline_answer(gate.request, intended)
+
+        # Show the request.
         if choices.output_format == "text":
-            notes = _age(gate.call, self.kit.home.clock().now_ms())
+            notes = _describe_age(gate.call, kit.home.clock().now_ms())
             say("", *request_text(gate.request, details=choices.details, notes=notes))
         self.shown.append(gate)
+
+        # Ask, and unlock the key. The run can withdraw or replace the request meanwhile.
         prompt = partial(read_answer, check=partial(self._require_open, gate))
         try:
-            answer = wanted if choices.request else _ask(gate, wanted, prompt)
+            answer = intended if choices.request else _ask_for_decision(gate, intended, prompt)
             if answer is None:
                 say("Nothing was signed. The request keeps waiting.")
                 return 0
             if answer.kind == "approve":
                 _confirm_failed_checks(gate, choices, prompt)
-                _confirm_blob(gate, choices, prompt)
+                _confirm_blob_words(gate, choices, prompt)
             elif not answer.reason.strip():
                 raise InputError("a rejection needs a reason", hint="Add --reason TEXT.")
             signer = self.key.signer_for(gate)
             self._require_open(gate)
         except _QuestionEndedError as ended:
             self.shown.pop()  # a paused run withdraws its request, and later sends the same one
-            say("", _WITHDRAWN[ended.change])
+            say("", _WITHDRAWN_TEXTS[ended.change])
             return NOT_ACCEPTED if ended.change is Outcome.CHANGED else 0
-        return self._send(gate, answer, signer)
 
-    def _send(self, gate: OpenGate, answer: Answer, signer: Signer) -> int:
-        kit, choices, name = self.kit, self.choices, self.me.name
-        now_ms, file = kit.home.clock().now_ms(), None
-        if signer.keyid not in {key.keyid for key in self.me.keys if not key.refuses(now_ms)}:
+        # Sign, but only with a key that the kit lists as valid for this person.
+        name = self.me.name
+        now_ms = kit.home.clock().now_ms()
+        valid_keyids = {key.keyid for key in self.me.keys if not key.refuses(now_ms)}
+        if signer.keyid not in valid_keyids:
             hint = "Use the key that you joined with, or ask an owner to admit this one."
             raise GuardError(f"the kit has another key for {name}; nothing was signed", hint=hint)
-        data = signed_answer(gate.request, answer, signer, at_ms=now_ms, valid_ms=choices.valid_ms)
-        if choices.file is None and waiting.send_answer(kit, gate, data):
+        envelope = signed_answer(
+            gate.request, answer, signer, at_ms=now_ms, valid_ms=choices.valid_ms
+        )
+
+        # Send the answer through the kit, or else write it to a file for offline transfer.
+        answer_file = None
+        if choices.file is None and waiting.send_answer(kit, gate, envelope):
             output.talk("Waiting for the run to read your answer…")
             outcome = waiting.await_outcome(kit, gate, name)
         else:
             folder = choices.file.parent if choices.file else Path()
-            outcome, file = Outcome.WRITTEN, str(waiting.write_answer(name, data, folder))
-        asked = gate.request.asked
-        doc = {"request": gate.id, "run": asked.run, "step": asked.step, "by": name, "file": file}
-        doc |= {"decision": answer.kind, "outcome": str(outcome)}
-        lines = [_OUTCOMES[outcome].format(noun=_NOUNS[answer.kind], file=file)]
-        if file and gate.call:
-            lines.append("  They save it next to request.json, where the run reads it.")
-        output.result(choices.output_format, "drengine/answer/v1", doc, *lines)
+            answer_file = str(waiting.write_answer(name, envelope, folder))
+            outcome = Outcome.WRITTEN
+        self._show_outcome(gate, answer, outcome, answer_file)
         return NOT_ACCEPTED if outcome is Outcome.CHANGED else 0
 
+    def has_answered(self, gate: OpenGate) -> bool:
+        """Return whether the kit has an answer by this person that the run can still accept.
 
-def _age(call: Call | None, now_ms: int) -> Iterator[str]:
-    """Say how old a request is: a run that was killed can't withdraw it."""
+        An earlier approval doesn't count if the person now wants to reject.
+        """
+        if self.choices.again or self.choices.file or self.intended.break_glass:
+            return False
+        pending = waiting.pending_answer(self.kit, gate, self.me)
+        return pending is not None and pending.decision in (self.intended.kind, "reject")
+
+    def refresh_person(self) -> None:
+        """Read the kit's newest version, and raise if it no longer admits this person."""
+        if self.kit.is_reachable():
+            self.kit.refresh()
+        self.me = waiting.approver_in(self.kit, self.me.name)
+
+    def _require_open(self, gate: OpenGate) -> None:
+        """Lock an expired key, and raise if the request on the screen can no longer be answered."""
+        self.key.drop_if_expired()
+        if self.choices.file or self.choices.request:
+            return
+        self.refresh_person()
+        change = waiting.read_change(self.kit, gate, self.me.name)
+        if change in (Outcome.CLOSED, Outcome.CHANGED):
+            raise _QuestionEndedError(change)
+
+    def _show_outcome(
+        self, gate: OpenGate, answer: Answer, outcome: Outcome, answer_file: str | None
+    ) -> None:
+        facts = {
+            "request": gate.id,
+            "run": gate.request.asked.run,
+            "step": gate.request.asked.step,
+            "by": self.me.name,
+            "file": answer_file,
+            "decision": answer.kind,
+            "outcome": str(outcome),
+        }
+        lines = [_OUTCOME_TEXTS[outcome].format(noun=_NOUNS[answer.kind], file=answer_file)]
+        if answer_file and gate.call:
+            lines.append("  They save it next to request.json, where the run reads it.")
+        output.result(self.choices.output_format, "drengine/answer/v1", facts, *lines)
+
+
+def _describe_age(call: Call | None, now_ms: int) -> Iterator[str]:
+    """Yield notes on how old a request is, because a run that was killed can't withdraw it."""
     if call is None:
         return
     if call.at_ms > now_ms + SKEW_MS:
@@ -186,19 +223,27 @@ def _age(call: Call | None, now_ms: int) -> Iterator[str]:
         )
 
 
-def _ask(gate: OpenGate, answer: Answer, prompt: Callable[[str], str]) -> Answer | None:
-    """Return what the person decides; None if they leave the request open."""
+def _ask_for_decision(
+    gate: OpenGate, answer: Answer, prompt: Callable[[str], str]
+) -> Answer | None:
+    """Prompt for the decision and return it; None if the person leaves the request open.
+
+    An intended approval can become a rejection, except with break-glass.
+
+    Raises:
+        InputError: there is no terminal.
+    """
     if not can_ask("text"):
         raise InputError(
             f"{answer.kind} needs a confirmation, but there is no terminal; nothing was signed",
             hint=f"To {answer.kind} exactly this request, add: --request {gate.id}",
         )
     role = f" as {answer.person.role}" if answer.person.role else ""
-    glass = " alone (BREAK-GLASS)" if answer.break_glass else ""
-    can_reject = answer.kind == "approve" and not glass
+    alone = " alone (BREAK-GLASS)" if answer.break_glass else ""
+    can_reject = answer.kind == "approve" and not answer.break_glass
     choices = "y/N, or r to reject" if can_reject else "y/N"
     discard_input()
-    typed = prompt(f"{answer.kind.capitalize()}{role}{glass}? [{choices}]").lower()
+    typed = prompt(f"{answer.kind.capitalize()}{role}{alone}? [{choices}]").lower()
     if can_reject and typed in ("r", "reject"):
         answer = replace(answer, kind="reject", reason="")
     elif typed not in ("y", "yes", answer.kind):
@@ -213,6 +258,7 @@ def _ask(gate: OpenGate, answer: Answer, prompt: Callable[[str], str]) -> Answer
 
 
 def _confirm_failed_checks(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
+    """Raise `GuardError` if a check of the request has failed and the person doesn't accept it."""
     if not gate.request.prose.failed_checks or choices.accept_failed_checks:
         return
     question = "A check has failed (✗). To approve anyway, type approve:"
@@ -223,8 +269,11 @@ def _confirm_failed_checks(gate: OpenGate, choices: Choices, prompt: Callable[[s
         )
 
 
-def _confirm_blob(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
-    """Require the blob's words. They are never shown here: people would copy them."""
+def _confirm_blob_words(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
+    """Raise `GuardError` unless the person gives the words of the blob that the gate approves.
+
+    The words are never shown here, because people would copy them.
+    """
     if not gate.blob:
         return
     comparison = compare_words(choices.blob_words, [gate.blob])
@@ -233,12 +282,13 @@ def _confirm_blob(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]
     if choices.request and not choices.blob_words:
         hint = "Ask the combiner to read them aloud, and add --blob-words WORDS."
         raise GuardError("this approval needs the blob's words; nothing was signed", hint=hint)
-    for _ in range(0 if choices.blob_words else TRIES):
-        typed = prompt("Ask the combiner to read the blob's words aloud. Type them:")
-        comparison = compare_words(typed, [gate.blob])
-        if comparison.matches:
-            return
-        output.talk(f"✗ The words don't match. {comparison.describe_mistake()}".strip())
+    if not choices.blob_words:
+        for _ in range(TRIES):
+            typed = prompt("Ask the combiner to read the blob's words aloud. Type them:")
+            comparison = compare_words(typed, [gate.blob])
+            if comparison.matches:
+                return
+            output.talk(f"✗ The words don't match. {comparison.describe_mistake()}".strip())
     warning = "If you typed them correctly, the blob was swapped. Tell the operator now."
     raise GuardError(
         "these are not the words of the blob that the run would upload; nothing was signed",
@@ -247,29 +297,37 @@ def _confirm_blob(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]
 
 
 def is_terminal() -> bool:
-    """Return whether a person both types and reads here."""
+    """Return whether both stdin and stdout are a terminal."""
     return sys.stdin.isatty() and sys.stdout.isatty()
 
 
 def read_answer(
-    text: str, *, check: Callable[[], None] = lambda: None, patience_ms: int = IDLE_MS
+    question: str, *, check: Callable[[], None] = lambda: None, timeout_ms: int = IDLE_MS
 ) -> str:
-    """Return a typed line. `check` is called while the question waits, and ends it by raising."""
+    """Print a question, and return the line that is typed.
+
+    `check` is called repeatedly during the wait, and can end it by raising.
+
+    Raises:
+        NoAnswerError: nothing was typed within `timeout_ms`.
+        click.Abort: the input has ended.
+    """
     asked_ms = elapsed_ms()
-    click.echo(output.shown(output.fitted(f"{text} ", sys.stderr)), nl=False, err=True)
+    click.echo(output.shown(output.fitted(f"{question} ", sys.stderr)), nl=False, err=True)
     while is_terminal() and not has_input(POLL_SECONDS):
         check()
-        if elapsed_ms() - asked_ms >= patience_ms:
+        if elapsed_ms() - asked_ms >= timeout_ms:
             output.talk()
             raise NoAnswerError(
                 "no one has answered the question; the request keeps waiting",
                 hint="To see it again, run: drengine approve",
             )
-    if not (line := sys.stdin.readline()):
+    line = sys.stdin.readline()
+    if not line:
         raise click.Abort
     return line.strip()
 
 
 def say(*lines: str) -> None:
-    """Print lines of the result, broken at words."""
+    """Print lines to stdout, wrapped at words."""
     output.say_wrapped(lines)

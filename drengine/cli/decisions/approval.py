@@ -44,7 +44,7 @@ from drengine.model.ids import RunId
 from drengine.model.run import TO_KIT
 from drengine.shell import command
 
-_out = click.option(
+_out_option = click.option(
     "--out",
     type=click.Path(path_type=Path),
     required=True,
@@ -64,7 +64,7 @@ approval.add_command(show_command)
 @approval.command("request", short_help="Write the request of a gate to a file.")
 @run_argument
 @click.argument("step")
-@_out
+@_out_option
 @output.output_option
 def request_command(*, run: str, step: str, out: Path, output_format: str) -> int:
     """Write the request of gate STEP in RUN to a file, for approvers on other machines."""
@@ -74,18 +74,30 @@ def request_command(*, run: str, step: str, out: Path, output_format: str) -> in
         asked = export_request(home, store, question, out).asked
     gate = question.gate
     role = ["--role", gate.roles[0]] if gate and gate.roles else []
-    follow = command(
-        "drengine approval sign {} --key FILE --out FILE {}", out, ["--as", "NAME", *role]
-    )
-    if question.view.root.copies_to.startswith(TO_KIT):  # those who joined have a name and key
-        follow = command("drengine approval sign {} --out {}", out, [f"signed-{out.name}", *role])
+    if question.view.root.copies_to.startswith(TO_KIT):  # people who joined have a name and a key
+        next_command = command(
+            "drengine approval sign {} --out {}", out, [f"signed-{out.name}", *role]
+        )
+    else:
+        next_command = command(
+            "drengine approval sign {} --key FILE --out FILE {}", out, ["--as", "NAME", *role]
+        )
     facts = {"file": str(out), "run": asked.run, "step": asked.step, "digest": asked.digest}
-    return _done(f"{out}", facts, "on the machine with the key", follow, output_format)
+    return _show_result(f"{out}", facts, "on the machine with the key", next_command, output_format)
 
 
-def _done(message: str, facts: dict[str, Any], where: str, follow: str, output_format: str) -> int:
-    lines = (f"✓ {message}", f"Next{', ' if where else ''}{where}: {follow}")
-    return output.result(output_format, "drengine/approval/v1", {**facts, "next": follow}, *lines)
+def _show_result(
+    message: str, facts: dict[str, Any], where: str, next_command: str, output_format: str
+) -> int:
+    """Print a success and the next command; `where` names the machine for it, if it is another."""
+    label = f"Next, {where}" if where else "Next"
+    return output.result(
+        output_format,
+        "drengine/approval/v1",
+        {**facts, "next": next_command},
+        f"✓ {message}",
+        f"{label}: {next_command}",
+    )
 
 
 @approval.command("sign")
@@ -103,7 +115,7 @@ def _done(message: str, facts: dict[str, Any], where: str, follow: str, output_f
 )
 @details_option
 @signer_options
-@_out
+@_out_option
 @output.output_option
 def sign_command(
     *,
@@ -122,28 +134,37 @@ def sign_command(
 ) -> int:
     """Show the REQUEST file and sign a decision on it. Works without a network."""
     check_keys(**keys)
-    home, found = Home.from_environment(), read_request(request)
-    output.say_wrapped(request_text(found, details=details), err=True)
+    home = Home.from_environment()
+    request_file = read_request(request)
+    output.say_wrapped(request_text(request_file, details=details), err=True)
+
     name, keys = with_own_key(home, name, keys)
-    if not (role or break_glass) and len(roles := found.shown.get("roles", ())) == 1:
-        role = roles[0]  # the run checks that the signer has it
-    kind, by, asked = "reject" if reject else "approve", name or home.user, found.asked
+    if not (role or break_glass):
+        gate_roles = request_file.shown.get("roles", ())
+        if len(gate_roles) == 1:
+            role = gate_roles[0]  # the run checks that the signer has it
+    kind = "reject" if reject else "approve"
+    by = name or home.user
     answer = Answer(kind, Person(by, role), reason, break_glass)
-    check_offline_answer(found, answer)
+    check_offline_answer(request_file, answer)
+
     signer = signer_of(**keys)
     if signer is None:
         raise InputError("a decision on another machine must be signed", hint="Give --key FILE.")
-    at_ms = _now(home, at)
-    sign_request(found, answer, signer, out, at_ms=at_ms, valid_ms=option_ms("--valid", valid))
+    at_ms = _signing_time_ms(home, at)
+    valid_ms = option_ms("--valid", valid)
+    sign_request(request_file, answer, signer, out, at_ms=at_ms, valid_ms=valid_ms)
+
+    asked = request_file.asked
     facts = {"file": str(out), "run": asked.run, "step": asked.step, "digest": asked.digest}
     facts |= {"decision": kind, "by": by, "keyid": signer.keyid}
     message = f"{out}: {kind} by {by}"
     # The run is on Linux, where a Windows path means nothing.
-    follow = command("drengine approval import {}", out.name if system.IS_WINDOWS else out)
-    return _done(message, facts, "on the machine with the run", follow, output_format)
+    next_command = command("drengine approval import {}", out.name if system.IS_WINDOWS else out)
+    return _show_result(message, facts, "on the machine with the run", next_command, output_format)
 
 
-def _now(home: Home, at: str | None) -> int:
+def _signing_time_ms(home: Home, at: str | None) -> int:
     from drengine.model.times import typed_ms, typed_time  # noqa: PLC0415 - on this path only
 
     if at is None:
@@ -167,29 +188,33 @@ def import_command(*, file: Path, output_format: str) -> int:
     home = Home.from_environment()
     with home.open() as store:
         imported = submit_signed(home, store, envelope, signed, Terminal(home))
-        follow = _next(home, store, imported.run)
-    run, why, again = imported.run, imported.why, imported.is_repeated
-    facts: dict[str, Any] = {"run": run, "step": signed.asked.step}
-    facts |= {"decision": signed.decision, "by": signed.by}
-    if output_format == "text" and (why or again):
-        return _show_without_effect(facts, why, follow)
-    facts |= {"counts": not why, "repeated": again, "why": why or None}
-    message = f"{signed.decision} of {run} {signed.asked.step} by {signed.by} submitted"
-    return _done(message, facts, "", follow, output_format) or (NOT_ACCEPTED if why else 0)
-
-
-def _show_without_effect(facts: dict[str, Any], why: str, follow: str) -> int:
-    if why:
-        output.talk(f"⚠ it will not be accepted: {why}")
+        next_command = _next_command(home, store, imported.run)
+    refusal = imported.why
+    if output_format == "text" and refusal:
+        output.talk(f"⚠ it will not be accepted: {refusal}")
         output.say("· submitted anyway: the journal records every attempt")
+        output.say(f"Next: {next_command}")
+    elif output_format == "text" and imported.is_repeated:
+        output.talk(f"⚠ this {signed.decision} was already submitted: it changes nothing")
+        output.say(f"Next: {next_command}")
     else:
-        decision = facts["decision"]
-        output.talk(f"⚠ this {decision} was already submitted: it changes nothing")
-    output.say(f"Next: {follow}")
-    return NOT_ACCEPTED if why else 0
+        facts = {
+            "run": imported.run,
+            "step": signed.asked.step,
+            "decision": signed.decision,
+            "by": signed.by,
+            "counts": not refusal,
+            "repeated": imported.is_repeated,
+            "why": refusal or None,
+        }
+        message = (
+            f"{signed.decision} of {imported.run} {signed.asked.step} by {signed.by} submitted"
+        )
+        _show_result(message, facts, "", next_command, output_format)
+    return NOT_ACCEPTED if refusal else 0
 
 
-def _next(home: Home, store: JournalStore, run: RunId) -> str:
+def _next_command(home: Home, store: JournalStore, run: RunId) -> str:
     return after_signal(read_run(store, run, home.clock()))
 
 
@@ -207,13 +232,13 @@ def withdraw_command(
     home = Home.from_environment()
     check_keys(**keys)
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        question = read_question(home, store, found, step)
+        run_id, step = find_step(store, run, step)
+        question = read_question(home, store, run_id, step)
         if question.state.first_record.get("approvers"):
             name, keys = with_own_key(home, name, keys)
-        by = Person(name or home.user)
-        sent = withdraw(home, store, question, by, reason, lambda: signer_of(**keys))
-        follow = _next(home, store, found)
-    facts = {"run": found, "step": step, "decision": "withdraw", "by": by.name}
-    message = f"withdrawal of {found} {step} sent as {sent.signal.actor}"
-    return _done(message, facts, "", follow, output_format)
+        person = Person(name or home.user)
+        sent = withdraw(home, store, question, person, reason, lambda: signer_of(**keys))
+        next_command = _next_command(home, store, run_id)
+    facts = {"run": run_id, "step": step, "decision": "withdraw", "by": person.name}
+    message = f"withdrawal of {run_id} {step} sent as {sent.signal.actor}"
+    return _show_result(message, facts, "", next_command, output_format)

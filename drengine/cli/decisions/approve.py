@@ -1,4 +1,8 @@
-"""Approve or reject the request of a gate: `drengine approve`, `reject`."""
+"""Approve or reject the request of a gate: `drengine approve`, `reject`.
+
+With RUN and STEP, `_decide_local_gate` answers a gate of a run on this machine. Without them,
+`decisions.waiting` answers the requests in the kit or in a file.
+"""
 
 from __future__ import annotations
 
@@ -68,37 +72,49 @@ _target_options = options(
     ),
     click.option("--yes", "sure", is_flag=True, help="With RUN STEP: don't ask for confirmation."),
 )
-_WITHOUT_STEP: Final = ("request", "again", "blob_words", "accept_failed_checks", "operator_code")
-_KEYS: Final = ("key", "passphrase", "ssh_key", "certificate", "certificate_key")
+_KIT_FORM_OPTIONS: Final = (
+    "request",
+    "again",
+    "blob_words",
+    "accept_failed_checks",
+    "operator_code",
+)
+_KEY_OPTIONS: Final = ("key", "passphrase", "ssh_key", "certificate", "certificate_key")
 
 
-def _either_form(kind: str, valid_ms: int, *, kit: Any, auth: Any, **given: Any) -> int:
-    """Decide on a gate of a run in this home, or else on what waits for this person."""
-    own = {name: given.pop(name) for name in _WITHOUT_STEP if name in given}
-    context, reason = click.get_current_context(), given.pop("reason")
-    if given["step"] is not None:
-        if unfit := [name.replace("_", "-") for name, value in own.items() if value]:
-            context.fail(f"--{unfit[0]} can't be used with RUN and STEP.")
+def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -> int:
+    """Check which form of the command was typed, and call the function for it."""
+    context = click.get_current_context()
+    kit_params = {name: params.pop(name) for name in _KIT_FORM_OPTIONS if name in params}
+    reason = params.pop("reason")
+
+    if params["step"] is not None:
+        for name, is_given in kit_params.items():
+            if is_given:
+                context.fail(f"--{name.replace('_', '-')} can't be used with RUN and STEP.")
         if reason is None:
             context.fail("Missing option '--reason'.")
-        return _decision(kind, valid_ms=valid_ms, reason=reason, **given)
-    file = None if given["run"] is None else Path(given["run"])
+        return _decide_local_gate(kind, valid_ms=valid_ms, reason=reason, **params)
+
+    # A single argument is a request file, unless it looks like a run without its step.
+    file = None if params["run"] is None else Path(params["run"])
     if file and not (file.suffix or os.path.isfile(file)):  # noqa: PTH113 - never raises
         context.fail("Missing argument 'STEP'.")
-    if given["sure"] and not own["request"]:
+    if params["sure"] and not kit_params["request"]:
         context.fail("--yes needs RUN and STEP, or --request ID; '-o json' lists the ids.")
     from drengine.app.sign_in import SignIn  # noqa: PLC0415 - only this form opens the kit
     from drengine.cli.decisions.answering import Choices  # noqa: PLC0415 - as above
     from drengine.cli.decisions.waiting import answer_waiting  # noqa: PLC0415 - as above
 
-    keys, person = {name: given[name] for name in _KEYS}, Person(given["name"] or "", given["role"])
+    keys = {name: params[name] for name in _KEY_OPTIONS}
+    person = Person(params["name"] or "", params["role"])
     check_keys(**keys)
-    answer = Answer(kind, person, reason or "", given.get("break_glass", False))
-    choices = Choices(file, given["output_format"], valid_ms, given["details"], **own)
+    answer = Answer(kind, person, reason or "", params.get("break_glass", False))
+    choices = Choices(file, params["output_format"], valid_ms, params["details"], **kit_params)
     return answer_waiting(answer, choices, kit, SignIn(auth), keys)
 
 
-def _decision(
+def _decide_local_gate(
     kind: str,
     *,
     run: str,
@@ -114,6 +130,7 @@ def _decision(
     break_glass: bool = False,
     **keys: Any,
 ) -> int:
+    """Show a gate of a run on this machine, have the decision confirmed, then sign and send it."""
     home = Home.from_environment()
     check_keys(**keys)
     with home.open() as store:
@@ -121,26 +138,34 @@ def _decision(
         if question.state.first_record.get("approvers"):
             name, keys = with_own_key(home, name, keys)
         answer = Answer(kind, Person(name or home.user, role, simulated), reason, break_glass)
+
+        # Check the answer before anyone confirms it or types a passphrase.
         has_signer = bool(keys["key"] or keys["ssh_key"] or keys["certificate"])
-        if unchanged := check_answer(home, store, question, answer, has_signer=has_signer):
-            return show_sent(unchanged, "", output_format)
-        ends = kind == "reject" and question.rejection_ends_run
+        if without_effect := check_answer(home, store, question, answer, has_signer=has_signer):
+            return show_sent(without_effect, "", output_format)
+
+        ends_run = kind == "reject" and question.rejection_ends_run
         if output_format == "text":
             request = RequestFile(question.asked(), question.digested, long_lists(question, store))
-            notes = [*_earlier_answers(question), *([_ENDS] if ends else [])]
+            notes = list(_earlier_answers(question))
+            if ends_run:
+                notes.append(_ENDS_RUN_WARNING)
             output.say_wrapped(request_text(request, details=details, notes=notes))
         if not sure:
             confirm(kind, can_ask=output_format == "text" and sys.stdin.isatty())
         sent = decide(home, store, question, answer, signer_of(**keys), valid_ms)
-    notes = [command(_MISTAKE, sent.view.root_run)] if ends and sent.view.owner is None else []
-    return show_sent(sent, after_signal(sent.view), output_format, notes=notes)
+
+    hints = []
+    if ends_run and sent.view.owner is None:  # no process drives the run, so a pause is in time
+        hints.append(command(_UNDO_REJECT_HINT, sent.view.root_run))
+    return show_sent(sent, after_signal(sent.view), output_format, notes=hints)
 
 
-_ENDS: Final = (
+_ENDS_RUN_WARNING: Final = (
     "⚠ A reject ends this run: it deletes and purges the HSM that it has created meanwhile. To"
     " recover after all, you need a new plan"
 )
-_MISTAKE: Final = (
+_UNDO_REJECT_HINT: Final = (
     "If it was a mistake, before anything else: drengine pause {}   # then resume, continue and"
     " resume: nothing is deleted, and the gate asks again"
 )
@@ -168,8 +193,11 @@ def confirm(kind: str, *, can_ask: bool) -> None:
 
 
 def _earlier_answers(question: Question) -> Iterator[str]:
-    view, needed = question.view, question.request.get("approvals", 1)
-    if (gate := question.gate) and gate.approvers:
+    """Yield the approvals that the gate already has, and the answers that it hasn't read yet."""
+    view = question.view
+    gate = question.gate
+    needed = question.request.get("approvals", 1)
+    if gate and gate.approvers:
         yield f"Approvals {len(gate.approvers)} of {needed}: {', '.join(gate.approvers)}"
     for signal in view.handed_in(question.run, question.step, *ANSWERS):
         yield f"Submitted {signal_text(signal)}; not read yet: {after_signal(view)}"
@@ -194,7 +222,7 @@ def _earlier_answers(question: Question) -> Iterator[str]:
 @kit_options
 @auth_option
 @output.output_option
-def approve_command(*, valid: str, **given: Any) -> int:
+def approve_command(*, valid: str, **params: Any) -> int:
     """Show what waits for your approval, ask you, and send your signed answer.
 
     The approval applies to the facts of the request: drengine reads them again before it acts,
@@ -207,7 +235,7 @@ def approve_command(*, valid: str, **given: Any) -> int:
       drengine approve -o json        # lists the requests, and signs nothing
       drengine approve RUN STEP       # a gate of a run on this machine
     """
-    return _either_form("approve", option_ms("--valid", valid), **given)
+    return _dispatch("approve", option_ms("--valid", valid), **params)
 
 
 @click.command("reject")
@@ -218,10 +246,10 @@ def approve_command(*, valid: str, **given: Any) -> int:
 @kit_options
 @auth_option
 @output.output_option
-def reject_command(**given: Any) -> int:
+def reject_command(**params: Any) -> int:
     """Show what waits for your approval, and reject it. It takes the arguments of 'approve'.
 
     The run stops at the gate, and asks again when it is resumed. A recovery that has created its
     HSM while people decide deletes and purges it instead, and ends. The command warns you first.
     """
-    return _either_form("reject", VALID_MS, **given)
+    return _dispatch("reject", VALID_MS, **params)

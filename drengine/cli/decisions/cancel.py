@@ -25,7 +25,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.shell import command
 
-_TOO_LATE: Final = (
+_TOO_LATE_TO_ROLL_BACK: Final = (
     "'drengine rollback' instead of the cancel would have undone this, as far as possible; after"
     " a cancel you must do it manually"
 )
@@ -72,23 +72,24 @@ def cancel_command(*, run: str, reason: str, sure: bool, output_format: str) -> 
 
     home = Home.from_environment()
     with home.open() as store:
-        found, by = run_to_act_on(store, run), Person(home.user)
-        refuse_if_taken_over(home, store, found)
+        run_id = run_to_act_on(store, run)
+        person = Person(home.user)
+        refuse_if_taken_over(home, store, run_id)
         if not sure and output_format == "text" and sys.stdin.isatty():
-            _ask(store, found)
-        cancelled = cancel_run(home, store, found, by, reason, Terminal(home))
+            _confirm_cancel(store, run_id)
+        cancelled = cancel_run(home, store, run_id, person, reason, Terminal(home))
     if cancelled.sent is None:
-        return _show_ended(cancelled, by.actor("operator"), output_format)
-    view, left = cancelled.view, cancelled.left
-    notes = _left_lines(left, view, found, "so far: ")
+        return _show_cancelled(cancelled, person.actor("operator"), output_format)
+    view = cancelled.view
+    notes = _leftover_lines(cancelled.left, view, run_id, "so far: ")
     if view.root.must_clean_up:
         notes = ("It cleans up before it ends: what it has made is taken away first",)
-    facts = {"left": [each.to_json() for each in left]}
+    facts = {"left": [leftover.to_json() for leftover in cancelled.left]}
     return show_sent(cancelled.sent, after_signal(view), output_format, notes=notes, facts=facts)
 
 
-def _ask(store: JournalStore, run: RunId) -> None:
-    """Have a cancel confirmed; show what it leaves in Azure and how to undo it instead."""
+def _confirm_cancel(store: JournalStore, run: RunId) -> None:
+    """Show what a cancel leaves in Azure and how to undo that instead, then ask to confirm it."""
     view = read_run(store, run)
     if view.states[run].status.is_over:
         return
@@ -97,26 +98,28 @@ def _ask(store: JournalStore, run: RunId) -> None:
         confirm("cancel", can_ask=True)
         return
     output.talk(f"{run} ends for good: it cannot be resumed, and to continue you need a new plan")
-    left = left_by(view, run)
-    for each in left:
-        output.talk(f"  Stays in Azure: {each}")
-    if left and not view.rolls_back:
-        instead = command("drengine rollback {} --reason TEXT", view.root_run)
-        output.talk(f"To undo this instead, as far as possible: {instead}")
+    leftovers = left_by(view, run)
+    for leftover in leftovers:
+        output.talk(f"  Stays in Azure: {leftover}")
+    if leftovers and not view.rolls_back:
+        rollback = command("drengine rollback {} --reason TEXT", view.root_run)
+        output.talk(f"To undo this instead, as far as possible: {rollback}")
     confirm("cancel", can_ask=True)
 
 
-def _show_ended(cancelled: Cancellation, actor: str, output_format: str) -> int:
-    view, left, run = cancelled.view, cancelled.left, cancelled.view.root_run
-    follow = command("drengine report {} --out evidence-{}", run, run)
+def _show_cancelled(cancelled: Cancellation, actor: str, output_format: str) -> int:
+    view = cancelled.view
+    run = view.root_run
+    leftovers = cancelled.left
+    next_command = command("drengine report {} --out evidence-{}", run, run)
     facts = {
         "signal": None,
         "kind": "cancel",
         "run": run,
         "step": "",
         "actor": actor,
-        "next": follow,
-        "left": [each.to_json() for each in left],
+        "next": next_command,
+        "left": [leftover.to_json() for leftover in leftovers],
         "ignored": [signal_json(signal) for signal in cancelled.unread],
     }
     return output.result(
@@ -124,21 +127,27 @@ def _show_ended(cancelled: Cancellation, actor: str, output_format: str) -> int:
         "drengine/signal/v1",
         facts,
         f"✓ {run} is cancelled",
-        *(f"  {line}" for line in _left_lines(left, view, run)),
+        *(f"  {line}" for line in _leftover_lines(leftovers, view, run)),
         *(f"  Submitted, but not read: {signal_text(signal)}" for signal in cancelled.unread),
-        f"Next: {follow}",
+        f"Next: {next_command}",
     )
 
 
-def _left_lines(
-    left: Sequence[Left], view: RunView, run: RunId, since: str = ""
+def _leftover_lines(
+    leftovers: Sequence[Left], view: RunView, run: RunId, qualifier: str = ""
 ) -> tuple[str, ...]:
-    """Return what a cancel leaves in Azure, and what would have undone it."""
-    if not left:
-        until = " so far" if since else ""
-        return (f"Nothing stays in Azure{until}: no request took effect",)
-    lines = [f"Stays in Azure, {since}{each}" for each in left]
+    """Return what a cancel leaves in Azure, and what would have undone it.
+
+    A `qualifier` marks the list as provisional, because the run has not ended yet.
+    """
+    if not leftovers:
+        suffix = " so far" if qualifier else ""
+        return (f"Nothing stays in Azure{suffix}: no request took effect",)
+    lines = [f"Stays in Azure, {qualifier}{leftover}" for leftover in leftovers]
     if run == view.root_run:
-        lines.append(_ENDS_ROLLBACK if view.rolls_back else _TOO_LATE)
-        lines += [f"To use this HSM in a new run: {each.text}" for each in adopting(view.root)]
+        lines.append(_ENDS_ROLLBACK if view.rolls_back else _TOO_LATE_TO_ROLL_BACK)
+        lines += [
+            f"To use this HSM in a new run: {adopt_command.text}"
+            for adopt_command in adopting(view.root)
+        ]
     return tuple(lines)

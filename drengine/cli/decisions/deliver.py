@@ -48,40 +48,41 @@ def request_command(*, run: str, step: str, out: Path, output_format: str) -> in
     """
     home = Home.from_environment()
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        if scripts := waiting_scripts(read_run(store, found), found, step):
+        run_id, step = find_step(store, run, step)
+        if scripts := waiting_scripts(read_run(store, run_id), run_id, step):
             return _show_scripts(scripts, write_scripts(store, scripts, out), output_format)
-        facts = write_request(home, store, found, step, out)
+        facts = write_request(home, store, run_id, step, out)
     if output_format == "json":
         return output.emit("drengine/delivery-request/v1", facts)
     output.say(f"{facts['ask']}")
-    for name, value in facts["expects"].items():
-        output.say(f"  {name}: {value}")
+    for name, expected in facts["expects"].items():
+        output.say(f"  {name}: {expected}")
     for file in facts["files"]:
         output.say(f"Wrote {file}")
     if facts["command"]:
         output.say("If each custodian keeps their own key, the combiner starts with:")
         output.say(f"  {facts['open']}")
         output.say("  Afterwards, attach its transcript before you deliver the blob:")
-        output.say(f"  {attaching(found, step)}")
+        output.say(f"  {attaching(run_id, step)}")
         output.say("If all keys are in one place:")
         output.say(f"  {facts['command']}")
         output.say(f"  {facts['deliver']}")
-    output.say(f"Next: {delivering(found, step, facts['kind'])}")
+    output.say(f"Next: {delivering(run_id, step, facts['kind'])}")
     return 0
 
 
 def _show_scripts(scripts: Sequence[Scripts], files: Sequence[str], output_format: str) -> int:
-    follow = [
-        command("drengine mark-done {} {} --evidence OUTPUT", one.run, one.step) for one in scripts
+    next_commands = [
+        command("drengine mark-done {} {} --evidence OUTPUT", script.run, script.step)
+        for script in scripts
     ]
     return output.result(
         output_format,
         "drengine/scripts/v1",
-        {"files": files, "next": follow},
+        {"files": files, "next": next_commands},
         *(f"Wrote {file}" for file in files),
         "Read each script first: it says how it is run. Then submit what its check printed:",
-        *(f"  {line}" for line in follow),
+        *(f"  {line}" for line in next_commands),
     )
 
 
@@ -135,15 +136,17 @@ def deliver_command(
         raise click.UsageError("Give either FILE or --text TEXT.")
     home = Home.from_environment()
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        me = joined(home) if not name and kit_link(store, root_of(found)) else None
+        run_id, step = find_step(store, run, step)
+        me = None
+        if not name and kit_link(store, root_of(run_id)):
+            me = joined(home)
         person = Person(me.name if me else name or home.user)
         people = {"opened_by": list(custodians)} if custodians else {}
         if register is not None:
-            people["holders"] = share_holders(home, store, found, register)
-        given = file or text or ""
+            people["holders"] = share_holders(home, store, run_id, register)
+        content = file or text or ""
         facts = submit_delivery(
-            home, store, found, step, given, person, ceremony=ceremony or "", people=people
+            home, store, run_id, step, content, person, ceremony=ceremony or "", people=people
         )
     if output_format == "json":
         return output.emit("drengine/delivered/v1", facts)

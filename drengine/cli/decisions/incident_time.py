@@ -45,19 +45,22 @@ def incident_time_command(
     it, and when. The options record other times of the incident, with or without TIME. You can
     change each time until the run is sealed; the last value is used.
     """
-    given = {
+    by_field = {
         "incident_at": time,
         "detected_at": detected,
         "declared_at": declared,
         "normal_at": normal_again,
     }
-    typed = {each: text for each, text in given.items() if text}
-    if not typed:
+    typed_times = {field: text for field, text in by_field.items() if text}
+    if not typed_times:
         raise click.UsageError("Name a TIME, or one of --detected, --declared, --normal-again.")
     home = Home.from_environment()
     with home.open() as store:
-        found, by = root_of(run_to_act_on(store, run)), Person(name or home.user)
-        sent, times = record_incident_times(home, store, found, typed, by, reason, Terminal(home))
-    follow = after_note(sent.view)
+        run_id = root_of(run_to_act_on(store, run))
+        person = Person(name or home.user)
+        sent, times = record_incident_times(
+            home, store, run_id, typed_times, person, reason, Terminal(home)
+        )
+    next_command = after_note(sent.view)
     how = f"({describe_times(times)})"
-    return show_sent(sent, follow, output_format, kind="incident-time", how=how, facts=times)
+    return show_sent(sent, next_command, output_format, kind="incident-time", how=how, facts=times)

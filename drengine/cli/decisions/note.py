@@ -42,21 +42,17 @@ def note_command(
     and cannot change or remove them. Write no secrets: everyone who gets the evidence reads the
     notes and the attached files.
     """
-    data = _read(file)
-    attached = None if file is None else (file.name, data)
+    attached = None
+    if file is not None:
+        content = read_file(file, "the attached file", max_bytes=MAX_FILE_BYTES, allow_pipe=True)
+        attached = (file.name, content)
     home = Home.from_environment()
     with home.open() as store:
-        found = root_of(run_to_act_on(store, run))
+        run_id = root_of(run_to_act_on(store, run))
         sent = add_note(
-            home, store, found, Person(name or home.user), text, attached, Terminal(home)
+            home, store, run_id, Person(name or home.user), text, attached, Terminal(home)
         )
     body = sent.signal.body
     notes = [f"Attached: {file}, SHA-256 {body['sha256']}"] if file is not None else []
     facts = {"text": body["text"], "sha256": body.get("sha256")}
     return show_sent(sent, after_note(sent.view), output_format, notes=notes, facts=facts)
-
-
-def _read(file: Path | None) -> bytes:
-    if file is None:
-        return b""
-    return read_file(file, "the attached file", max_bytes=MAX_FILE_BYTES, allow_pipe=True)

@@ -21,18 +21,27 @@ details_option = click.option(
 def request_text(
     request: RequestFile, *, details: bool, notes: Iterable[str] = ()
 ) -> Iterator[str]:
-    """Yield the heading, the prose, the warnings, the caller's notes, and the question last."""
-    asked, shown, prose = request.asked, request.shown, request.prose
+    """Yield the lines of a gate's request for a terminal.
+
+    The order is: heading, details if asked for, description, who must approve, warnings, the
+    caller's notes, and the question.
+    """
+    asked = request.asked
+    shown = request.shown
+    prose = request.prose
     banner = output.banner(one_line(asked.run_class), lab=asked.lab)
     yield f"{banner}  {one_line(f'{asked.run} {asked.step}')}"
     if details:
         yield from [*request_lines(shown, "see the warning below")][1:]
         yield f"Request   record {asked.seq}, digest {asked.digest}"
-    passed = counted(sum(one["severity"] == "ok" for one in shown.get("findings", ())), "check")
+    passed_count = sum(finding["severity"] == "ok" for finding in shown.get("findings", ()))
+    passed = counted(passed_count, "check")
     roles = one_line(" or ".join(shown.get("roles", ()))) or "any approver"
     if shown.get(SECOND_PERSON):
         roles += ", and a second person"
     needs = f"  Needs {counted(shown.get('approvals', 1), 'approval')} ({roles}). {passed} passed"
+    if not details:
+        needs += "; --details shows everything"
     lines = [*prose.marked(), *notes, prose.question]
-    lines.insert(len(prose.lines), f"{needs}{'' if details else '; --details shows everything'}.")
+    lines.insert(len(prose.lines), f"{needs}.")
     yield from lines

@@ -25,7 +25,7 @@ from drengine.model.times import utc_seconds
 from drengine.system import discard_input
 from drengine.text import one_line
 
-_CHOICES: Final = (
+_OUTCOME_CHOICES: Final = (
     "found: it took effect. drengine verifies that, and continues.",
     "absent: it had no effect. The step starts again.",
     "later: exit, and answer with 'drengine resolve', which can also --set the step's outputs.",
@@ -70,9 +70,9 @@ def resolve_command(
     with home.open() as store:
         run_id, step = find_step(store, run, step)
         resolution = Resolution(found, reason, named_values("--set", outputs))
-        sent, st = resolve(home, store, run_id, step, resolution, Person(name or home.user))
+        sent, step_state = resolve(home, store, run_id, step, resolution, Person(name or home.user))
     if output_format == "text":
-        output.say(_sends(st))
+        output.say(_describe_last_request(step_state))
     outcome = "found" if found else "absent"
     how = f"as {outcome.upper()}"
     return show_sent(
@@ -97,8 +97,15 @@ def ask_for_outcomes(home: Home, view: RunView) -> bool:
 
 
 def _ask_for_outcome(step: StepState) -> Resolution | None:
-    """Return what the person has found out. There is no default: a wrong answer is acted on."""
-    lines = [str((step.error or {}).get("message", "")), _sends(step), *_CHOICES]
+    """Ask whether a step's request took effect; None if the person wants to answer later.
+
+    There is no default, because the run acts on a wrong answer.
+    """
+    lines = [
+        str((step.error or {}).get("message", "")),
+        _describe_last_request(step),
+        *_OUTCOME_CHOICES,
+    ]
     output.say_wrapped([f"  {one_line(line)}" for line in lines if line], err=True)
     streams.finish(soon=False)
     discard_input()
@@ -109,12 +116,13 @@ def _ask_for_outcome(step: StepState) -> Resolution | None:
     return Resolution(outcome == "found", ask("How do you know? This is for the report", str))
 
 
-def _sends(st: StepState) -> str:
-    """Say what an answer is about: the last request, or what the run found and did not send."""
-    if not st.sends:
-        found = "which found it under way or was taken over; your answer is about that."
-        return f"{st.id} was not sent by this run, {found}"
-    when = "" if st.intent_at_ms is None else f", last at {utc_seconds(st.intent_at_ms)}"
-    count = "once" if st.sends == 1 else f"{st.sends} times"
-    count += f" ({st.refused} refused or not started)" if st.refused else ""
-    return f"{st.id} was sent {count}{when}; what you say is about the last one."
+def _describe_last_request(step: StepState) -> str:
+    """Describe what an answer refers to: the step's last request, or one the run didn't send."""
+    if not step.sends:
+        explanation = "which found it under way or was taken over; your answer is about that."
+        return f"{step.id} was not sent by this run, {explanation}"
+    when = "" if step.intent_at_ms is None else f", last at {utc_seconds(step.intent_at_ms)}"
+    count = "once" if step.sends == 1 else f"{step.sends} times"
+    if step.refused:
+        count += f" ({step.refused} refused or not started)"
+    return f"{step.id} was sent {count}{when}; what you say is about the last one."

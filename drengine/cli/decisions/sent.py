@@ -27,7 +27,7 @@ def after_note(view: RunView) -> str:
 
 def show_sent(
     sent: Sent,
-    follow: str,
+    next_command: str,
     output_format: str,
     *,
     kind: str = "",
@@ -38,31 +38,41 @@ def show_sent(
     """Print the result of a signal and the next command; return the exit code.
 
     Parameters:
-        kind: the command, if the signal has another name.
-        how: more about the signal, such as "as ABSENT".
-        notes: what the sender should know.
-        facts: more for JSON.
+        kind: the name of the command, if it differs from the kind of the signal.
+        how: words to print after the step, such as "as ABSENT".
+        notes: lines to print if the run will accept the signal.
+        facts: JSON fields to add if the run will accept the signal.
     """
-    signal, ignored, code = sent.signal, sent.ignored, 0
-    kind, step = kind or signal.kind, str(signal.body.get("step", ""))
-    named: dict[str, object] = {"signal": signal.id or None, "kind": kind, "run": signal.run}
-    named |= {"step": step, "actor": signal.actor}
+    signal = sent.signal
+    ignored = sent.ignored
+    kind = kind or signal.kind
+    step = str(signal.body.get("step", ""))
+    document: dict[str, object] = {
+        "signal": signal.id or None,
+        "kind": kind,
+        "run": signal.run,
+        "step": step,
+        "actor": signal.actor,
+    }
+    exit_code = 0
     if ignored is None:
         words = ("✓", kind, "of", signal.run, step, how, "sent as", signal.actor)
         lines = [" ".join(filter(None, words)), *(f"  {note}" for note in notes)]
-        named |= facts or {}
+        document |= facts or {}
     elif ignored.reason is Reason.NO_CHANGE:
         lines = [f"· {ignored.why}; nothing was sent"]
         status = command("drengine status {}", sent.view.root_run)
-        follow = next(map(str, next_commands(sent.view)), status)
-        named |= {"signal": None, "already": ignored.why}
+        next_command = next(map(str, next_commands(sent.view)), status)
+        document |= {"signal": None, "already": ignored.why}
     else:
-        root, code = sent.view.root_run, NOT_ACCEPTED
-        follow = command("drengine status {}   # shows the command that answers it", root)
+        exit_code = NOT_ACCEPTED
+        next_command = command(
+            "drengine status {}   # shows the command that answers it", sent.view.root_run
+        )
         lines = ["· submitted anyway: the journal records every attempt"]
-        named |= {"counts": False, "why": ignored.why}
+        document |= {"counts": False, "why": ignored.why}
         if output_format == "text":
             output.talk(f"⚠ {kind} will not be accepted: {ignored.why}")
-    lines.append(f"Next: {follow}")
-    output.result(output_format, "drengine/signal/v1", {**named, "next": follow}, *lines)
-    return code
+    lines.append(f"Next: {next_command}")
+    output.result(output_format, "drengine/signal/v1", {**document, "next": next_command}, *lines)
+    return exit_code

@@ -36,43 +36,46 @@ def show_command(*, file: Path, trust: Path | None, details: bool, output_format
       drengine approval show decision.json
       drengine approval show signed.json --trust trust/
     """
-    found = read_decision(file)
-    if not isinstance(found, Shown):
-        return _show_standing(*found, trust, output_format)
-    approval = found.approval
-    who = describe_signer(found.envelope, approval.asked, approval.by, trust)
+    decision = read_decision(file)
+    if not isinstance(decision, Shown):
+        return _show_standing(*decision, trust, output_format)
+    payload = decision.approval
+    signed_by = describe_signer(decision.envelope, payload.asked, payload.by, trust)
     if output_format == "json":
-        facts = {"run": approval.asked.run, "step": approval.asked.step, "by": approval.by}
-        facts |= {"decision": approval.decision, "code": found.code, "signed": who}
+        facts = {"run": payload.asked.run, "step": payload.asked.step, "by": payload.by}
+        facts |= {"decision": payload.decision, "code": decision.code, "signed": signed_by}
         return output.emit("drengine/approval-shown/v1", facts)
-    output.say(output.banner(approval.asked.run_class, lab=approval.asked.lab))
-    for line in found.lines(details=details):
+    output.say(output.banner(payload.asked.run_class, lab=payload.asked.lab))
+    for line in decision.lines(details=details):
         output.say(line)
-    output.say(f"Signed    {who}")
-    output.say(f"Code      {found.code}")
+    output.say(f"Signed    {signed_by}")
+    output.say(f"Code      {decision.code}")
     return 0
 
 
 def _show_standing(
     envelope: Envelope, standing: Standing, trust: Path | None, output_format: str
 ) -> int:
-    """Say what a standing approval allows, and until when."""
-    # It is about no single run. Only a passkey's signature depends on one, and none signs this.
-    who = describe_signer(envelope, None, standing.by, trust)
-    name, until = standing.runbook["name"], utc_seconds(standing.expires_ms)
+    """Print what a standing approval allows, and until when."""
+    # It belongs to no run. Only a passkey's signature needs one, and passkeys don't sign these.
+    signed_by = describe_signer(envelope, None, standing.by, trust)
+    runbook_name = standing.runbook["name"]
+    until = utc_seconds(standing.expires_ms)
     if output_format == "json":
         facts = {"runbook": standing.runbook, "step": standing.step, "inputs": standing.inputs}
-        facts |= {"by": standing.by, "until": until, "decision": "approve", "signed": who}
+        facts |= {"by": standing.by, "until": until, "decision": "approve", "signed": signed_by}
         return output.emit("drengine/approval-shown/v1", {**facts, "lab": standing.lab})
-    is_over = standing.expires_ms < Home.from_environment().clock().now_ms()
+    has_expired = standing.expires_ms < Home.from_environment().clock().now_ms()
+    expiry_note = ": ENDED" if has_expired else ""
+    lab_note = ", only in a lab" if standing.lab else ""
     lines = (
-        f"Standing approval of {name} {standing.step}{', only in a lab' if standing.lab else ''}",
-        *(f"For       {each} {value}" for each, value in sorted(standing.inputs.items())),
+        f"Standing approval of {runbook_name} {standing.step}{lab_note}",
+        *(f"For       {name} {text}" for name, text in sorted(standing.inputs.items())),
         f"Runbook   SHA-256 {standing.runbook['sha256']}",
         f"By        {standing.by} as {standing.role}",
         f"Reason    {standing.reason}",
-        f"Counts    from {utc_seconds(standing.issued_ms)} until {until}{': ENDED' * is_over}",
-        f"Signed    {who}",
+        f"Counts    from {utc_seconds(standing.issued_ms)} until {until}{expiry_note}",
+        f"Signed    {signed_by}",
     )
     for line in lines:
         output.say(" ".join(line.splitlines()))

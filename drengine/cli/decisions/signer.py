@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 DEFAULT_VALID: Final = "8h"
 
 
-_file = click.Path(path_type=Path, dir_okay=False)
+_FILE = click.Path(path_type=Path, dir_okay=False)
 signer_options = options(
     click.option(
         "--key",
-        type=_file,
+        type=_FILE,
         envvar="DRENGINE_KEY",
         help="Sign with this key file; by default the one that you joined with.",
     ),
@@ -36,31 +36,28 @@ signer_options = options(
         help="Where to read the key's passphrase: env:NAME, file:PATH or fd:N; by default"
         " drengine asks for it.",
     ),
-    click.option("--ssh-key", type=_file, help="Sign with an SSH key (ssh-keygen -Y)."),
-    click.option("--certificate", type=_file, help="Sign with a certificate (CMS)."),
+    click.option("--ssh-key", type=_FILE, help="Sign with an SSH key (ssh-keygen -Y)."),
+    click.option("--certificate", type=_FILE, help="Sign with a certificate (CMS)."),
     click.option(
         "--certificate-key", help="The certificate's private key: a file or a pkcs11: address."
     ),
 )
 
 
-def check_keys(**given: Any) -> None:
-    """Refuse options that name no signer or several, before any key or passphrase is asked for.
-
-    Parameters:
-        given: the options of `signer_options`.
+def check_keys(**keys: Any) -> None:
+    """Check the values of `signer_options`, before any key or passphrase is asked for.
 
     Raises:
-        InputError: says which do not go together.
+        InputError: they name several signers, or a certificate without its key.
     """
-    if sum(given[name] is not None for name in ("key", "ssh_key", "certificate")) > 1:
+    if sum(keys[name] is not None for name in ("key", "ssh_key", "certificate")) > 1:
         raise InputError("give only one of --key, --ssh-key and --certificate")
-    if given["certificate"] is not None and not given["certificate_key"]:
+    if keys["certificate"] is not None and not keys["certificate_key"]:
         raise InputError("--certificate needs --certificate-key: a file or a pkcs11: address")
 
 
 def joined(home: Home) -> Identity | None:
-    """Return the person who has joined a kit in this home, if anyone has."""
+    """Return the person who has joined a kit in this state directory; None if no one has."""
     from drengine.app.kit.identity import read_identity  # noqa: PLC0415 - loads the key formats
 
     return read_identity(home)
@@ -69,11 +66,19 @@ def joined(home: Home) -> Identity | None:
 def with_own_key(
     home: Home, name: str | None, keys: dict[str, Any]
 ) -> tuple[str | None, dict[str, Any]]:
-    """Return `--as` and the key options; if they name no one else, those of who has joined."""
-    me = None if keys["key"] or keys["ssh_key"] or keys["certificate"] else joined(home)
-    if me is None or (name or me.name).strip().lower() != me.name.lower():
+    """Return `--as` and the key options, filled in with the name and key of the joined person.
+
+    Both are returned unchanged if they name a key or another person, or if no one has joined.
+    """
+    if keys["key"] or keys["ssh_key"] or keys["certificate"]:
         return name, keys
-    return me.name, {**keys, "ssh_key" if me.kind == "ssh" else "key": Path(me.key_file)}
+    me = joined(home)
+    if me is None:
+        return name, keys
+    if (name or me.name).strip().lower() != me.name.lower():
+        return name, keys
+    key_option = "ssh_key" if me.kind == "ssh" else "key"
+    return me.name, {**keys, key_option: Path(me.key_file)}
 
 
 def signer_of(
@@ -91,22 +96,25 @@ def signer_of(
     if key is not None:
         return key_signer(open_key(key, passphrase))
     if ssh_key is not None:
-        return _ssh(ssh_key)
-    return _cms(certificate, certificate_key) if certificate and certificate_key else None
+        return _load_ssh_signer(ssh_key)
+    if certificate and certificate_key:
+        return _load_certificate_signer(certificate, certificate_key)
+    return None
 
 
 def open_key(path: Path, passphrase: str | None) -> Any:
-    """Open a key file with the passphrase that a reference names.
+    """Open a key file. `passphrase` is a reference such as env:NAME; None prompts for it.
 
     Raises:
-        Waiting: the passphrase is not there; InputFileError: the key cannot be opened.
+        Waiting: the passphrase is not available.
+        InputFileError: the key cannot be opened.
     """
     from drengine.app.secrets import SecretResolver  # noqa: PLC0415 - only where a key is used
     from drengine.trust.keys import load_key  # noqa: PLC0415 - as above
 
     # A missing file is reported before anyone types its passphrase.
-    make = command("Check the path, or make a key: drengine key init {}", path)
-    read_file(path, "the signing key", if_missing=make)
+    hint = command("Check the path, or make a key: drengine key init {}", path)
+    read_file(path, "the signing key", if_missing=hint)
     resolve = SecretResolver(reporter=Terminal(Home.from_environment()))
     secret = resolve(passphrase or f"prompt:Passphrase of {path.name}")
     key = load_key(path, secret.reveal().encode())
@@ -114,15 +122,15 @@ def open_key(path: Path, passphrase: str | None) -> Any:
     return key
 
 
-def _ssh(path: Path) -> Signer:
+def _load_ssh_signer(path: Path) -> Signer:
     from drengine.trust.keys import public_text  # noqa: PLC0415 - on this path only
 
     public = path if path.suffix == ".pub" else path.with_name(f"{path.name}.pub")
     return ssh_signer(path, public_text(read_file(public, "the public SSH key")))
 
 
-def _cms(certificate: Path, key: str) -> Signer:
+def _load_certificate_signer(certificate: Path, key: str) -> Signer:
     from drengine.trust.keys import given_public  # noqa: PLC0415 - on this path only
 
-    text = given_public(read_file(certificate, "the certificate"))
-    return cms_signer(certificate, text, key)
+    certificate_text = given_public(read_file(certificate, "the certificate"))
+    return cms_signer(certificate, certificate_text, key)

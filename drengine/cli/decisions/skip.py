@@ -17,7 +17,9 @@ from drengine.cli.decisions.sent import show_sent
 from drengine.cli.runs.arguments import find_step, run_argument, run_to_act_on
 from drengine.cli.terminal import Terminal
 
-_name = click.option("--as", "name", help="Who reports this; by default the current user.")
+_reporter_option = click.option(
+    "--as", "name", help="Who reports this; by default the current user."
+)
 
 
 @click.command("skip")
@@ -26,7 +28,7 @@ _name = click.option("--as", "name", help="Who reports this; by default the curr
 @click.option(
     "--reason", required=True, help="Why, for the report; it is listed there as a deviation."
 )
-@_name
+@_reporter_option
 @output.output_option
 def skip_command(*, run: str, step: str, reason: str, name: str | None, output_format: str) -> int:
     """Skip STEP of RUN. It must not have started, or must have failed or been refused.
@@ -36,16 +38,16 @@ def skip_command(*, run: str, step: str, reason: str, name: str | None, output_f
     """
     home = Home.from_environment()
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        sent, impact = skip(home, store, found, step, Person(name or home.user), reason)
-    follow = after_signal(sent.view)
+        run_id, step = find_step(store, run, step)
+        sent, impact = skip(home, store, run_id, step, Person(name or home.user), reason)
+    next_command = after_signal(sent.view)
     if impact is None:
-        return show_sent(sent, follow, output_format)
+        return show_sent(sent, next_command, output_format)
     facts = {
-        "behind": [each.id for each in impact.dependents],
-        "read_by": [each.id for each in impact.readers],
+        "behind": [dependent.id for dependent in impact.dependents],
+        "read_by": [reader.id for reader in impact.readers],
     }
-    return show_sent(sent, follow, output_format, notes=[*_impact_lines(impact)], facts=facts)
+    return show_sent(sent, next_command, output_format, notes=[*_impact_lines(impact)], facts=facts)
 
 
 def _impact_lines(impact: SkipImpact) -> Iterator[str]:
@@ -53,11 +55,13 @@ def _impact_lines(impact: SkipImpact) -> Iterator[str]:
         yield f"It took effect, but the result will not be checked: {impact.title}"
     else:
         yield f"This run will not do: {impact.title}"
-    if waits := impact.dependents:
-        listed = ", ".join(f"{each.id} ({each.title})" if each.title else each.id for each in waits)
+    if impact.dependents:
+        listed = ", ".join(
+            f"{step.id} ({step.title})" if step.title else step.id for step in impact.dependents
+        )
         yield f"These steps continue as if it were done: {listed}"
     if impact.readers:
-        listed = ", ".join(each.id for each in impact.readers)
+        listed = ", ".join(step.id for step in impact.readers)
         yield f"⚠ These steps need its outputs and will fail: {listed}"
 
 
@@ -72,7 +76,7 @@ def _impact_lines(impact: SkipImpact) -> Iterator[str]:
     " journal.",
 )
 @click.option("--reason", default="", help="Why it was done manually.")
-@_name
+@_reporter_option
 @output.output_option
 def mark_done_command(
     *, run: str, step: str, evidence: Path, reason: str, name: str | None, output_format: str
@@ -89,15 +93,15 @@ def mark_done_command(
     file = read_evidence(evidence)
     home = Home.from_environment()
     with home.open() as store:
-        found, step = find_step(store, run, step)
-        sent = mark_done(home, store, found, step, file, Person(name or home.user), reason)
+        run_id, step = find_step(store, run, step)
+        sent = mark_done(home, store, run_id, step, file, Person(name or home.user), reason)
     return show_sent(sent, after_signal(sent.view), output_format, kind="mark-done")
 
 
 @click.command("rollback")
 @run_argument
 @click.option("--reason", required=True, help="Why, for the report.")
-@_name
+@_reporter_option
 @output.output_option
 def rollback_command(*, run: str, reason: str, name: str | None, output_format: str) -> int:
     """Undo what RUN has done, as far as possible, and end it.
@@ -108,12 +112,12 @@ def rollback_command(*, run: str, reason: str, name: str | None, output_format: 
     """
     home = Home.from_environment()
     with home.open() as store:
-        found = run_to_act_on(store, run)
-        sent, left = roll_back(home, store, found, Person(name or home.user), reason)
-    notes = tuple(f"Will be undone, if possible: {each}" for each in left)
-    facts = {"to_undo": [each.to_json() for each in left]}
-    follow = after_signal(sent.view)
-    return show_sent(sent, follow, output_format, notes=notes, facts=facts)
+        run_id = run_to_act_on(store, run)
+        sent, to_undo = roll_back(home, store, run_id, Person(name or home.user), reason)
+    notes = tuple(f"Will be undone, if possible: {change}" for change in to_undo)
+    facts = {"to_undo": [change.to_json() for change in to_undo]}
+    next_command = after_signal(sent.view)
+    return show_sent(sent, next_command, output_format, notes=notes, facts=facts)
 
 
 @click.command("take-over")
@@ -129,11 +133,19 @@ def take_over_command(*, run: str, reason: str, output_format: str) -> int:
     """
     home = Home.from_environment()
     with home.open() as store:
-        found = run_to_act_on(store, run)
-        taken = take_over(home, store, found, Person(home.user), reason, Terminal(home))
-    ended, given, follow = taken.ended, taken.taken_back_from, resume_command(taken.view).text
-    facts = {"run": found, "ended": ended, "taken_back_from": given or None, "next": follow}
-    lines = [f"✓ {found}: {'ended ' + ended if ended else 'no process had locked it'}"]
-    if given:
-        lines.append(f"  Taken back from {given}")
-    return output.result(output_format, "drengine/take-over/v1", facts, *lines, f"Next: {follow}")
+        run_id = run_to_act_on(store, run)
+        takeover = take_over(home, store, run_id, Person(home.user), reason, Terminal(home))
+    ended_process = takeover.ended
+    next_command = resume_command(takeover.view).text
+    facts = {
+        "run": run_id,
+        "ended": ended_process,
+        "taken_back_from": takeover.taken_back_from or None,
+        "next": next_command,
+    }
+    summary = "ended " + ended_process if ended_process else "no process had locked it"
+    lines = [f"✓ {run_id}: {summary}"]
+    if takeover.taken_back_from:
+        lines.append(f"  Taken back from {takeover.taken_back_from}")
+    lines.append(f"Next: {next_command}")
+    return output.result(output_format, "drengine/take-over/v1", facts, *lines)

@@ -84,36 +84,41 @@ def standing_command(
     check_keys(**keys)
     request = StandingRequest(source_hsm, standby_hsm, until, role, name or "", reason, runbook)
     home = Home.from_environment()
-    named = None if out else find_kit(home, kit, Terminal(home), source_hsm or "")
-    if out is None and (named or not source_hsm):
-        return _into_kit(home, named or kit, SignIn(auth), request, output_format, keys)
-    needed = {
+    if out is None:
+        located_kit = find_kit(home, kit, Terminal(home), source_hsm or "")
+        if located_kit or not source_hsm:
+            return _store_standing_in_kit(
+                home, located_kit or kit, SignIn(auth), request, output_format, keys
+            )
+    required = {
         "SOURCE_HSM": source_hsm,
         "STANDBY_HSM": standby_hsm,
         "--until": until,
         "--role": role,
     }
-    if out is None or not all(needed.values()):
-        missing = ", ".join(name for name, value in {**needed, "--out": out}.items() if not value)
+    if out is None or not all(required.values()):
+        missing = ", ".join(
+            name for name, argument in {**required, "--out": out}.items() if not argument
+        )
         raise click.UsageError(f"Missing {missing}. With a kit, leave out the HSMs and --out.")
     standing, keyid = write_standing(home, request, out, lambda: signer_of(**keys))
-    end = utc_seconds(standing.expires_ms)
-    follow = command("drengine run PLAN --approvers FOLDER --standing {} --no-copy", out)
-    facts = {"file": str(out), "by": standing.by, "until": end, "keyid": keyid}
+    until_text = utc_seconds(standing.expires_ms)
+    next_command = command("drengine run PLAN --approvers FOLDER --standing {} --no-copy", out)
+    facts = {"file": str(out), "by": standing.by, "until": until_text, "keyid": keyid}
     return output.result(
         output_format,
         "drengine/approval/v1",
-        {**facts, **standing.inputs, "next": follow},
-        f"✓ {out}: {standing.by} approves until {end}",
+        {**facts, **standing.inputs, "next": next_command},
+        f"✓ {out}: {standing.by} approves until {until_text}",
         f"  that each refresh replaces all keys of {standby_hsm} by those of {source_hsm}",
         f"  {command('To check it: drengine approval show {} --trust FOLDER', out)}",
-        f"Next, each night: {follow}",
+        f"Next, each night: {next_command}",
     )
 
 
-def _into_kit(
+def _store_standing_in_kit(
     home: Home,
-    options: KitOptions,
+    kit_choice: KitOptions,
     sign_in: SignIn,
     request: StandingRequest,
     output_format: str,
@@ -124,17 +129,23 @@ def _into_kit(
     from drengine.cli.kit.person import Person  # noqa: PLC0415 - as above
 
     person = Person(home, keys["passphrase"])
-    with open_kit(home, options, sign_in, Use.CHANGE, Terminal(home)) as kit:
+    with open_kit(home, kit_choice, sign_in, Use.CHANGE, Terminal(home)) as kit:
         standing, keyid = approve_refreshes(
             kit,
             replace(request, by=request.by or person.joined().name),
             lambda: signer_of(**keys) or person.signer(person.joined()),
         )
-    end = utc_seconds(standing.expires_ms)
+    until_text = utc_seconds(standing.expires_ms)
     return output.result(
         output_format,
         "drengine/approval/v1",
-        {"kit": kit.address, "by": standing.by, "until": end, "keyid": keyid, **standing.inputs},
-        f"✓ {standing.by} approves each refresh of {kit.config.standby} until {end}",
+        {
+            "kit": kit.address,
+            "by": standing.by,
+            "until": until_text,
+            "keyid": keyid,
+            **standing.inputs,
+        },
+        f"✓ {standing.by} approves each refresh of {kit.config.standby} until {until_text}",
         "The refresh reads the approval from the kit. The daily check says when to renew it.",
     )

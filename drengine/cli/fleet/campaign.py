@@ -18,10 +18,10 @@ from drengine.fleet.campaigns import read_report, start_campaign, stop_campaigns
 from drengine.shell import command
 from drengine.text import one_line
 
-_MISSED: Final = 10
+_EXIT_MISSED: Final = 10
 
 
-class _Commands(click.Group):
+class _CampaignGroup(click.Group):
     """A group in which a file alone means `start`, and `status` means `report`."""
 
     def resolve_command(
@@ -34,7 +34,7 @@ class _Commands(click.Group):
         return super().resolve_command(ctx, args)
 
 
-@click.group("campaign", cls=_Commands)
+@click.group("campaign", cls=_CampaignGroup)
 def campaign() -> None:
     """Run the same drill, tabletop or readiness check for many HSMs.
 
@@ -66,28 +66,30 @@ def start_command(*, file: Path, again: bool, output_format: str) -> int:
     """
     home = Home.from_environment()
     started = start_campaign(home, file, again=again, reporter=Terminal(home))
-    found = started.campaign
-    hsms = [each.name for each in found.members]
+    definition = started.campaign
+    hsms = [member.name for member in definition.members]
     lines = [f"  {hsm} gets a new drill" for hsm in started.retried]
-    for each in started.stopped:
-        lines += _stopped_lines(each.drill.hsm, each.run, file)
-    follow = command("drengine fleet campaign report {}", found.name)
-    window = f"from {utc(found.from_ms)} until {utc(found.until_ms)}"
+    for stopped in started.stopped:
+        lines += _stopped_lines(stopped.drill.hsm, stopped.run, file)
+    next_command = command("drengine fleet campaign report {}", definition.name)
+    window = f"from {utc(definition.from_ms)} until {utc(definition.until_ms)}"
     return output.result(
         output_format,
         "drengine/campaign-started/v1",
-        {"campaign": found.name, "hsms": hsms, "next": follow},
-        f"✓ Campaign {found.name}: {found.runbook}, {window}; HSMs: {len(hsms)}",
+        {"campaign": definition.name, "hsms": hsms, "next": next_command},
+        f"✓ Campaign {definition.name}: {definition.runbook}, {window}; HSMs: {len(hsms)}",
         *lines,
-        f"Next: {follow}",
+        f"Next: {next_command}",
     )
 
 
 def _stopped_lines(hsm: str, run: str, file: Path) -> Iterator[str]:
     yield f"  ⚠ The run of {hsm} has stopped, and keeps the inputs of its plan."
     yield f"    To continue it: {command('drengine fleet submit {}', run)}"
-    new = "drengine cancel {} --reason TEXT   # when it has ended: drengine fleet campaign start {}"
-    yield f"    For a new one: {command(new, run, file)} --again"
+    restart = (
+        "drengine cancel {} --reason TEXT   # when it has ended: drengine fleet campaign start {}"
+    )
+    yield f"    For a new one: {command(restart, run, file)} --again"
 
 
 @campaign.command("stop")
@@ -101,13 +103,16 @@ def stop_command(*, name: str | None, reason: str, output_format: str) -> int:
     continue to their end, and remove what they made. To end one of them now: 'drengine cancel RUN'.
     """
     names = stop_campaigns(Home.from_environment(), name, reason)
-    lines = [f"✓ Campaign {each} starts no more drills." for each in names]
-    lines = [*lines, "Drills that have begun continue, and clean up."] if names else []
+    if names:
+        lines = [f"✓ Campaign {stopped} starts no more drills." for stopped in names]
+        lines.append("Drills that have begun continue, and clean up.")
+    else:
+        lines = ["· There is no campaign to stop; nothing was changed."]
     return output.result(
         output_format,
         "drengine/campaign-stopped/v1",
         {"campaigns": names},
-        *(lines or ["· There is no campaign to stop; nothing was changed."]),
+        *lines,
         "Next: drengine fleet status",
     )
 
@@ -133,40 +138,53 @@ def report_command(*, name: str, page: Path | None, output_format: str) -> int:
 
         html = render_page("campaign.html.j2", report=report)
         replace_file(page, html.encode(), "the page")
-    output.result(output_format, "drengine/campaign/v1", report, *_lines(report))
-    return _MISSED if any(each["is_missed"] for each in report["hsms"]) else 0
+    output.result(output_format, "drengine/campaign/v1", report, *_report_lines(report))
+    return _EXIT_MISSED if any(hsm["is_missed"] for hsm in report["hsms"]) else 0
 
 
-def _lines(report: Mapping[str, Any]) -> Iterator[str]:
+def _report_lines(report: Mapping[str, Any]) -> Iterator[str]:
     banner = output.banner(report["class"], lab=report["lab"])
     yield f"{banner}  Campaign {report['campaign']}: {report['runbook']}"
     why = f" ({one_line(report['why'])})" if report["why"] else ""
-    yield f"From {_time(report['from'])} until {_time(report['until'])}: {report['state']}{why}"
-    for each in report["hsms"]:
-        yield from _hsm_lines(each)
+    start = _format_minute(report["from"])
+    end = _format_minute(report["until"])
+    yield f"From {start} until {end}: {report['state']}{why}"
+    for hsm in report["hsms"]:
+        yield from _hsm_lines(hsm)
     yield report["summary"]
     if report["state"] in ("stopped", "held back"):
         yield "Next: drengine fleet campaign start FILE --again   # when the cause is removed"
 
 
 def _hsm_lines(hsm: Mapping[str, Any]) -> Iterator[str]:
-    mark = "✗" if hsm["is_missed"] else "·" if hsm["is_open"] or not hsm["tested"] else "✓"
-    name, last = f"{hsm['hsm']}{' (taken out)' if hsm['is_removed'] else ''}", hsm["last"]
-    if last is None:
+    if hsm["is_missed"]:
+        mark = "✗"
+    elif hsm["is_open"] or not hsm["tested"]:
+        mark = "·"
+    else:
+        mark = "✓"
+    name = f"{hsm['hsm']}{' (taken out)' if hsm['is_removed'] else ''}"
+    last_drill = hsm["last"]
+    if last_drill is None:
         yield f"  {mark} {name}: {'missed, no drill began' if hsm['missed'] else 'not begun'}"
         return
-    ended = last["ended"] and _time(last["ended"])
-    parts = last["verdict"] or last["status"], last["azure_hsm"], ended, last["run"]
+    ended = last_drill["ended"] and _format_minute(last_drill["ended"])
+    parts = (
+        last_drill["verdict"] or last_drill["status"],
+        last_drill["azure_hsm"],
+        ended,
+        last_drill["run"],
+    )
     yield f"  {mark} {name}: {'  '.join(filter(None, parts))}"
-    if people := ", ".join(last["approved_by"]):
-        yield f"      approved by {people}{'' if last['signed'] else '; not signed'}"
-    for text in last["findings"]:
-        yield f"      ⚠ {one_line(text)}"
-    if last["run"] and not last["tested"]:
-        yield f"      {command('drengine status {}', last['run'])}"
+    if approvers := ", ".join(last_drill["approved_by"]):
+        yield f"      approved by {approvers}{'' if last_drill['signed'] else '; not signed'}"
+    for finding in last_drill["findings"]:
+        yield f"      ⚠ {one_line(finding)}"
+    if last_drill["run"] and not last_drill["tested"]:
+        yield f"      {command('drengine status {}', last_drill['run'])}"
     if hsm["missed"] and hsm["due"] > 1:
         yield f"      missed {hsm['missed']} of {hsm['due']} rounds"
 
 
-def _time(text: str) -> str:
-    return f"{text[:16].replace('T', ' ')}Z"
+def _format_minute(iso_time: str) -> str:
+    return f"{iso_time[:16].replace('T', ' ')}Z"

@@ -24,7 +24,7 @@ from drengine.runbook.in_words import role_in_words
 from drengine.shell import command
 from drengine.text import one_line, spell_ms
 
-_MOST_NEEDED: Final = 3
+_MAX_WAITS_SHOWN: Final = 3
 
 
 @click.command("status")
@@ -40,56 +40,61 @@ def status_command(*, everything: bool, output_format: str) -> int:
     home = Home.from_environment()
     now_ms = home.clock().now_ms()
     with open_fleet(home) as fleet, home.open(only_reads=True) as store:
-        found, ended = Overview(home.clock()).read(
+        summaries, ended_count = Overview(home.clock()).read(
             store, ended=sys.maxsize if everything else 0, with_routine=False
         )
         routine = routine_summary(store)
         board = read_board(fleet, store, now_ms, home.folder)
         released = fleet.holds.released() if everything else []
-    runs = [board.shown(run) for run in found]
+    runs = [board.shown(run) for run in summaries]
+    holds = [*board.holds.values(), *released]
     facts = {
         "workers": [asdict(worker) for worker in board.workers],
         "routine": routine,
         "campaigns": board.campaigns,
-        "holds": [asdict(each) for each in (*board.holds.values(), *released)],
-        "unreached": [asdict(each) for each in board.unreached],
-        "runs": [_facts(board, run) for run in runs],
+        "holds": list(map(asdict, holds)),
+        "unreached": list(map(asdict, board.unreached)),
+        "runs": [_run_facts(board, run) for run in runs],
     }
     lines = [*_fleet_lines(board, lab=home.lab is not None), "", *_run_lines(board, runs, now_ms)]
     lines += [
-        one_line(f"{it.name} was released by {it.released_by}: {it.reason}") for it in released
+        one_line(f"{hold.name} was released by {hold.released_by}: {hold.reason}")
+        for hold in released
     ]
-    if ended:
-        lines.append(f"Runs that have ended: {ended}. drengine fleet status --all lists them.")
+    if ended_count:
+        lines.append(
+            f"Runs that have ended: {ended_count}. drengine fleet status --all lists them."
+        )
     if routine["count"]:
         lines.append(f"Routine runs: {routine['count']}. drengine status --routine lists them.")
     return output.result(output_format, "drengine/fleet/v1", facts, *lines)
 
 
-def _facts(board: Board, run: Summary) -> dict[str, Any]:
-    mine = board.submitted.get(run.run)
+def _run_facts(board: Board, run: Summary) -> dict[str, Any]:
+    submission = board.submitted.get(run.run)
+    needed = [
+        {
+            "who": role_in_words(wait.who),
+            "people": wait.people,
+            "title": wait.title,
+            "step": step_name(wait.run, wait.step or ""),
+            "since_ms": wait.since_ms,
+            "commands": [str(answer) for answer in wait.commands],
+        }
+        for wait in run.needed
+    ]
     return {
         "run": run.run,
         "title": run.title,
         "hsm": run.hsm or None,
         "class": run.run_class,
         "status": run.status,
-        "due": bool(mine and mine.is_due),
+        "due": bool(submission and submission.is_due),
         "driven_by": run.owner,
-        "needed": [
-            {
-                "who": role_in_words(wait.who),
-                "people": wait.people,
-                "title": wait.title,
-                "step": step_name(wait.run, wait.step or ""),
-                "since_ms": wait.since_ms,
-                "commands": [str(answer) for answer in wait.commands],
-            }
-            for wait in run.needed
-        ],
+        "needed": needed,
         "copy": run.copy or None,
         "problem": board.problem(run.run) or None,
-        "submitted_by": mine.submitted_by if mine else None,
+        "submitted_by": submission.submitted_by if submission else None,
     }
 
 
@@ -99,15 +104,15 @@ def _fleet_lines(board: Board, *, lab: bool) -> Iterator[str]:
     if not board.workers:
         yield NO_WORKER
     for worker in board.workers:
-        ends = "; it leaves its runs and ends" if worker.drains else ""
-        yield f"Worker {worker.name} (--runs {worker.slots}, version {worker.version}){ends}"
+        draining = "; it leaves its runs and ends" if worker.drains else ""
+        yield f"Worker {worker.name} (--runs {worker.slots}, version {worker.version}){draining}"
         if worker.problem:
             yield f"    ✗ {one_line(worker.problem)}"
-    for each in board.campaigns:
-        why = f" ({one_line(each['why'])})" if each["why"] else ""
-        counts = f"{each['done']} of {each['hsms']} done, {each['failed']} failed"
-        yield f"Campaign {each['campaign']}: {each['state']}{why}; {counts}"
-    yield from dict.fromkeys(f"⚠ {one_line(str(missed))}" for missed in board.unreached)
+    for campaign in board.campaigns:
+        why = f" ({one_line(campaign['why'])})" if campaign["why"] else ""
+        counts = f"{campaign['done']} of {campaign['hsms']} done, {campaign['failed']} failed"
+        yield f"Campaign {campaign['campaign']}: {campaign['state']}{why}; {counts}"
+    yield from dict.fromkeys(f"⚠ {one_line(str(unreached))}" for unreached in board.unreached)
     for cause in dict.fromkeys(hold.why for hold in board.holds.values()):
         names = ", ".join(name for name, hold in board.holds.items() if hold.why == cause)
         text = f"✗ Held: {names} ({one_line(cause)}). {ADVICE}"
@@ -119,23 +124,23 @@ def _run_lines(board: Board, runs: Sequence[Summary], now_ms: int) -> Iterator[s
     if not runs:
         yield "No run is open."
     for run in runs:
-        word = f"{run.word}, driven by {run.owner}" if run.owner else run.word
-        what = one_line(run.hsm or run.title)
-        yield f"{run.symbol or ' '} {run.run}  {run.run_class.upper():8}  {what}: {word}"
+        status = f"{run.word}, driven by {run.owner}" if run.owner else run.word
+        subject = one_line(run.hsm or run.title)
+        yield f"{run.symbol or ' '} {run.run}  {run.run_class.upper():8}  {subject}: {status}"
         if run.copy:
             yield f"    ⚠ {run.copy}"
-        for each in run.needed[:_MOST_NEEDED]:
-            waits = spell_ms(max(now_ms - each.since_ms, 0))
-            yield f"    Needed: {role_in_words(each.who)}, for {waits}: {one_line(each.title)}"
-        if more := run.needed[_MOST_NEEDED:]:
-            yield f"    and for {counted(len(more), 'more step')}"
+        for wait in run.needed[:_MAX_WAITS_SHOWN]:
+            duration = spell_ms(max(now_ms - wait.since_ms, 0))
+            yield f"    Needed: {role_in_words(wait.who)}, for {duration}: {one_line(wait.title)}"
+        if hidden_waits := run.needed[_MAX_WAITS_SHOWN:]:
+            yield f"    and for {counted(len(hidden_waits), 'more step')}"
         if run.needed:
             yield f"    Next: {command('drengine status {}', run.run)}"
         if run.is_over or run.run in board.holds:
             continue
-        again = command("drengine fleet submit {}", run.run)
+        resubmit = command("drengine fleet submit {}", run.run)
         if problem := board.problem(run.run):
             yield f"    {one_line(problem)}"
-            yield f"    It is tried again by itself, or at once: {again}"
+            yield f"    It is tried again by itself, or at once: {resubmit}"
         elif not run.owner and (run.run not in board.submitted or run.word == "stopped"):
-            yield f"    To let the workers continue it: {again}"
+            yield f"    To let the workers continue it: {resubmit}"

@@ -51,7 +51,7 @@ def submit_command(
     from drengine.fleet.submit_plans import submit  # noqa: PLC0415 - loads Azure's libraries
 
     home = Home.from_environment()
-    show = output.talk if output_format == "json" else output.say
+    print_line = output.talk if output_format == "json" else output.say
     runs = submit(
         home,
         plans,
@@ -59,7 +59,7 @@ def submit_command(
         Outputs(**outputs),
         Start(initiator, approvers, standing),
         find=run_to_act_on,
-        on_submitted=lambda run: show(f"✓ Submitted {run}"),
+        on_submitted=lambda run: print_line(f"✓ Submitted {run}"),
         reporter=Terminal(home),
     )
     next_line = "Next: drengine fleet status"

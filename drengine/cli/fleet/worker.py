@@ -50,7 +50,7 @@ def worker_command(*, slots: int, name: str, heartbeat: str) -> int:
     people needs no worker. Ctrl-C or SIGTERM ends the worker cleanly, and other workers continue
     its runs. If it is killed, they do so half a minute later; a rehearsal then only cleans up.
     """
-    auth = _auth()
+    auth = _auth_from_environment()
     try:
         from drengine.fleet.celery_worker import serve  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
@@ -66,17 +66,17 @@ def worker_command(*, slots: int, name: str, heartbeat: str) -> int:
     return serve(setup, slots)
 
 
-def _auth() -> AuthKind | None:
-    """Return how this host signs in; None if each run signs in as it was submitted.
+def _auth_from_environment() -> AuthKind | None:
+    """Return how this host signs in; None if each run signs in the way it was submitted.
 
     Raises:
         InputError: `DRENGINE_AUTH` names no credential.
     """
-    named = os.environ.get("DRENGINE_AUTH")
-    if named and named not in AUTH_KINDS:
+    auth_name = os.environ.get("DRENGINE_AUTH")
+    if auth_name and auth_name not in AUTH_KINDS:
         raise InputError(
-            f"starting a worker: DRENGINE_AUTH is {named!r}, which is not a way to sign in",
+            f"starting a worker: DRENGINE_AUTH is {auth_name!r}, which is not a way to sign in",
             hint=f"Set it to one of {', '.join(AUTH_KINDS)}. Or unset it: each run then signs in"
             " the way it was submitted.",
         )
-    return next((kind for kind in AUTH_KINDS if kind == named), None)
+    return next((kind for kind in AUTH_KINDS if kind == auth_name), None)

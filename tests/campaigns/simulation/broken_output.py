@@ -22,7 +22,7 @@ def _broken(*, is_full: bool) -> io.TextIOWrapper:
         reads, writes = os.pipe()
         os.close(reads)
     stream = Stream(writes)
-    stream.goes_on = True
+    stream.ignores_errors = True
     return io.TextIOWrapper(io.BufferedWriter(stream), encoding="utf-8", line_buffering=True)
 
 

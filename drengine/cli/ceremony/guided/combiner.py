@@ -23,96 +23,124 @@ from drengine.kit.config import CONNECTED
 from drengine.model.canonical import sha256_hex
 from drengine.shell import command
 
-_FILE = "the operator's request"
+_REQUEST_NAME = "the operator's request"
 
 
-def guide_combiner(box: Mailbox, name: str, *, again: bool) -> int:
+def guide_combiner(mailbox: Mailbox, name: str, *, again: bool) -> int:
     """Hold ceremonies until one has a result for the run's current exchange certificate."""
     catch_ends()
-    need = questions.wait_for(box, box.refresh, "Waiting for the operator's request.", _FILE)
-    result, witness = None if again else finished_result(box, need), ""
+    need = questions.wait_for(
+        mailbox, mailbox.refresh, "Waiting for the operator's request.", _REQUEST_NAME
+    )
+    result = None if again else finished_result(mailbox, need)
+    witness = ""
     if result:
         output.talk("You have already completed this ceremony. To hold a new one, add --again.")
         output.talk("If the operator has sent you a newer request, add --file FILE.")
     while result is None:
-        prepared = box.need or need
-        domain = questions.find_domain(box)
-        witness = witness or _ask_witness(box, name, prepared)
-        with closing(KeyProcess()) as key:
-            accepted = _accepts_swap(key, prepared)
-            need = _confirmed_certificate(box)
-            if (need.domain, need.run_class) != (prepared.domain, prepared.run_class):
+        checked_need = mailbox.need or need
+        domain = questions.find_domain(mailbox)
+        witness = witness or _ask_witness(mailbox, name, checked_need)
+        with closing(KeyProcess()) as key_process:
+            swap_accepted = _confirm_swap(key_process, checked_need)
+            need = _confirm_certificate(mailbox)
+            if (need.domain, need.run_class) != (checked_need.domain, checked_need.run_class):
                 output.talk("⚠ The operator's request has changed, so the checks are repeated.")
                 continue
             session = open_session(
-                box, need, key, domain, name=name, witness=witness, swap_accepted=accepted
+                mailbox,
+                need,
+                key_process,
+                domain,
+                name=name,
+                witness=witness,
+                swap_accepted=swap_accepted,
             )
-            result = finished_result(box, need) if _collect(box, session) else None
-    _return(box, need, result)
+            if _collect_shares(mailbox, session):
+                result = finished_result(mailbox, need)
+    _send_result(mailbox, need, result)
     return 0
 
 
-def _ask_witness(box: Mailbox, name: str, need: Need) -> str:
-    is_needed = need.run_class == "incident"
-    question = f"Name of the witness who watches you{'' if is_needed else ' (optional)'}"
+def _ask_witness(mailbox: Mailbox, name: str, need: Need) -> str:
+    """Prompt until the witness is acceptable. Outside an incident, the name may be empty."""
+    is_required = need.run_class == "incident"
+    question = f"Name of the witness who watches you{'' if is_required else ' (optional)'}"
     while True:
         witness = str(click.prompt(question, "", show_default=False, err=True)).strip()
         try:
-            if witness or is_needed:
-                check_witness(box, name, witness)
+            if witness or is_required:
+                check_witness(mailbox, name, witness)
         except DrError as error:
             show_mistake(error)
         else:
             return witness
 
 
-def _accepts_swap(key: KeyProcess, need: Need) -> bool:
-    if key.memory_locked or not key.swap_active or need.run_class != "incident":
+def _confirm_swap(key_process: KeyProcess, need: Need) -> bool:
+    """Ask whether the one-time key of an incident may be swapped to disk; "no" aborts.
+
+    Returns False if there is no need to ask.
+    """
+    if key_process.memory_locked or not key_process.swap_active or need.run_class != "incident":
         return False
     output.talk(f"⚠ {SWAP_TEXT}.\n  To avoid that, run 'swapoff -a' and start again.")
     return click.confirm("Continue anyway? The evidence will say so.", abort=True, err=True)
 
 
-def _confirmed_certificate(box: Mailbox) -> Need:
-    def ready() -> Need | None:
-        return need if (need := box.refresh()) and need.certificate else None
+def _confirm_certificate(mailbox: Mailbox) -> Need:
+    """Wait for the new HSM's exchange certificate, and have its words confirmed by voice."""
 
-    def by_digest() -> dict[str, Need]:
-        need = ready()
+    def need_with_certificate() -> Need | None:
+        need = mailbox.refresh()
+        return need if need and need.certificate else None
+
+    def needs_by_digest() -> dict[str, Need]:
+        need = need_with_certificate()
         return {exchange_digest(need.exchange): need} if need else {}
 
-    first = questions.wait_for(box, ready, "Waiting for Azure to create the new HSM.", _FILE)
+    first = questions.wait_for(
+        mailbox, need_with_certificate, "Waiting for Azure to create the new HSM.", _REQUEST_NAME
+    )
     output.talk(f"The exchange certificate of {first.target} is here. Call {first.operator}.")
     return questions.ask_words(
-        box,
+        mailbox,
         "Type the twelve words that the operator reads aloud",
-        by_digest,
+        needs_by_digest,
         "These are not the certificate's words. Ask the operator to repeat them. If they still\n"
         "  don't match, it is outdated or was replaced: ask for request.json, and paste its path.",
     )
 
 
-def _collect(box: Mailbox, session: Session) -> bool:
-    """Serve a session; return False if a new one is needed for a new certificate."""
-    request, collector = session.request, Collector(box, session, _accepts_unenrolled)
+def _collect_shares(mailbox: Mailbox, session: Session) -> bool:
+    """Collect shares until the blob is created. Return False if the certificate has changed.
+
+    Raises:
+        CeremonyError: the ceremony has ended without a blob for another reason.
+    """
+    request = session.request
+    collector = Collector(mailbox, session, _confirm_unenrolled)
 
     def announce() -> None:
-        file = box.save("ceremony-request.json", request.to_bytes())
-        collector.is_sent = box.send(Reply.CEREMONY_REQUEST, request.to_bytes())
+        file = mailbox.save("ceremony-request.json", request.to_bytes())
+        collector.is_sent = mailbox.send(Reply.CEREMONY_REQUEST, request.to_bytes())
         output.talk(f"✓ The words match. The ceremony for {request.target} is open.")
-        who = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
-        output.talk(f"  {who} need this file:\n  {file}")
+        recipients = "Custodians who can't reach the kit" if collector.is_sent else "The custodians"
+        output.talk(f"  {recipients} need this file:\n  {file}")
         output.talk(for_someone_else(command("  They run: drengine ceremony --file {}", file.name)))
         output.talk("  A machine that has never read the kit also needs: --file request.json")
         output.talk(f"\nRead these words aloud to the custodians:\n  {request.words}\n")
-        names = ", ".join(one.name for one in request.custodians if one.name) or "the custodians"
+        names = (
+            ", ".join(custodian.name for custodian in request.custodians if custodian.name)
+            or "the custodians"
+        )
         output.talk(
             f"⏸ Waiting for {request.required} shares from {names}. Keep this terminal open."
         )
-        questions.say_how_to_carry(box, "a share")
+        questions.say_how_to_carry(mailbox, "a share")
 
     def poll() -> None:
-        questions.pause(box)
+        questions.pause(mailbox)
         collector.poll()
 
     session.serve(announce, poll)
@@ -126,18 +154,19 @@ def _collect(box: Mailbox, session: Session) -> bool:
     return not collector.is_outdated
 
 
-def _accepts_unenrolled(name: str) -> bool:
+def _confirm_unenrolled(name: str) -> bool:
     output.talk(f"⚠ {name} isn't enrolled in this machine's copy of the kit, which may be old.")
     return click.confirm(f"Did {name} give you this share?", err=True)
 
 
-def _return(box: Mailbox, need: Need, result: CeremonyResult) -> None:
-    file = box.save("ceremony-result.json", result.to_bytes())
+def _send_result(mailbox: Mailbox, need: Need, result: CeremonyResult) -> None:
+    """Save the result, send it through the kit if possible, and show the blob's words."""
+    file = mailbox.save("ceremony-result.json", result.to_bytes())
     output.say(f"✓ Created the restore blob for {need.target}.")
     if need.rejected:
         deliver = command("drengine deliver {} {} FILE", need.run, need.step)
         output.say(f"Next: send this file to {need.operator}, who runs: {deliver}")
-    elif box.channel == CONNECTED and box.send(Reply.CEREMONY_RESULT, result.to_bytes()):
+    elif mailbox.channel == CONNECTED and mailbox.send(Reply.CEREMONY_RESULT, result.to_bytes()):
         output.say("✓ Sent through the kit. If it doesn't arrive, send this file:")
     else:
         output.say(f"Next: take this file to {need.operator}, who saves it next to request.json:")

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from dataclasses import asdict, replace
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
 from drengine.app.ceremony.custodian import Requests, enrolment_of, send_share
-from drengine.app.ceremony.mailbox import Mailbox
+from drengine.app.ceremony.mailbox import Mailbox, Need
 from drengine.app.ceremony.own_files import OwnFiles, own_files, remember
 from drengine.app.kit.join import signing_key_file
 from drengine.ceremony.documents.register import Enrolment
+from drengine.ceremony.documents.request import CeremonyRequest
 from drengine.ceremony.register.enroll import Keys, check
 from drengine.ceremony.workers.hardening import harden
 from drengine.ceremony.workers.messages import KeySource
@@ -21,26 +23,40 @@ from drengine.cli.ceremony.prompts import ask_secret, protection_text
 from drengine.errors import ShareError
 
 
-def guide_custodian(box: Mailbox, name: str) -> int:
-    """Take a custodian from their files to a sealed share."""
-    domain, entry = find_domain(box), enrolment_of(box, name)
-    files, requests = _find_keys(box, entry), Requests(box, domain)
+class _UnlockedKeys(NamedTuple):
+    """A custodian's tested keys, and whether the key that opens their share is encrypted."""
+
+    keys: Keys
+    is_encrypted: bool
+
+
+def guide_custodian(mailbox: Mailbox, name: str) -> int:
+    """Find and test a custodian's files, wait for the ceremony, then seal and send their share."""
+    domain = find_domain(mailbox)
+    enrolment = enrolment_of(mailbox, name)
+    files = _find_key_files(mailbox, enrolment)
+    requests = Requests(mailbox, domain)
+
     # A passphrase must not wait for many minutes in memory that can be swapped out.
-    memory, unlocked = harden(may_write_files=True), None
+    memory = harden(may_write_files=True)
+    unlocked = None
     if memory.may_swap:
         output.talk(
             "⚠ This machine may swap memory to disk, so your key is checked after the code."
         )
     else:
-        unlocked = _unlock(box, files, entry)
-    # Ask now what can be asked now: after the words, everyone waits for this person.
-    is_incident = box.need is not None and box.need.run_class == "incident"
-    if has_accepted := is_incident and unlocked is not None and not unlocked[1]:
+        unlocked = _unlock_keys(mailbox, files, enrolment)
+    # Ask as much as possible now: after the words, everyone waits for this person.
+    is_incident = mailbox.need is not None and mailbox.need.run_class == "incident"
+    has_accepted_plain_key = False
+    if is_incident and unlocked is not None and not unlocked.is_encrypted:
         _confirm_plain_key()
-    waiting = "Waiting for the new HSM, and for the combiner to open the ceremony."
-    wait_for(box, requests.current, waiting, "the combiner's request")
+        has_accepted_plain_key = True
+
+    message = "Waiting for the new HSM, and for the combiner to open the ceremony."
+    wait_for(mailbox, requests.current, message, "the combiner's request")
     request = ask_words(
-        box,
+        mailbox,
         "Type the twelve words that the combiner reads aloud",
         lambda: {request.digest: request for request in requests.current()},
         "No request has these words, and nothing was opened. Ask the combiner to repeat them.\n"
@@ -52,19 +68,15 @@ def guide_custodian(box: Mailbox, name: str) -> int:
         f"✓ The words match: {request.run_class}, HSM {request.target}, combiner"
         f" {request.combiner}, witness {witnesses}."
     )
-    # The person has so far seen only the operator's call, if any.
-    if (
-        not box.need
-        or (box.need.target, box.need.run_class) != (request.target, request.run_class)
-        or box.need.exchange not in ("", request.exchange_x5t_256)
-    ):
+    if not _matches_operator_request(request, mailbox.need):
         output.talk("⚠ This machine has no matching request from the operator.")
         click.confirm(f"Open your share for {request.target}?", abort=True, err=True)
-    keys, is_encrypted = unlocked or _unlock(box, files, entry)
+
+    keys, is_encrypted = unlocked or _unlock_keys(mailbox, files, enrolment)
     is_plain = not is_encrypted and request.run_class == "incident"
-    if is_plain and not has_accepted:
+    if is_plain and not has_accepted_plain_key:
         _confirm_plain_key()
-    sent = send_share(box, request, domain, keys, name, accept_plain_key=is_plain)
+    sent = send_share(mailbox, request, domain, keys, name, accept_plain_key=is_plain)
     output.say(f"✓ A separate process sealed your share. Only {request.combiner} can open it.")
     output.say(protection_text(sent["gaps"], locked=sent["memory_locked"]))
     if sent["sent"]:
@@ -78,26 +90,43 @@ def guide_custodian(box: Mailbox, name: str) -> int:
     return 0
 
 
+def _matches_operator_request(request: CeremonyRequest, need: Need | None) -> bool:
+    """Return whether the combiner's request agrees with the operator's, which the custodian saw."""
+    if not need:
+        return False
+    if (need.target, need.run_class) != (request.target, request.run_class):
+        return False
+    # The operator's request has no exchange certificate until the new HSM exists.
+    return need.exchange in ("", request.exchange_x5t_256)
+
+
 def _confirm_plain_key() -> None:
     output.talk("⚠ You have two keys: a signing key, and the custodian key that opens your share.")
     question = "Your custodian key isn't encrypted, and the evidence will say so. Use it?"
     click.confirm(question, abort=True, err=True)
 
 
-def _find_keys(box: Mailbox, entry: Enrolment | None) -> OwnFiles:
-    files = own_files(box.kit.home)
-    if entry and entry.holder.kind == "pkcs11" and not (files.module or files.custodian_key):
-        module = _existing("", "your token's PKCS#11 module")
-        files = replace(files, module=module, token_label=entry.holder.token_label)
+def _find_key_files(mailbox: Mailbox, enrolment: Enrolment | None) -> OwnFiles:
+    """Return the custodian's remembered files, and ask for the path of each missing one."""
+    files = own_files(mailbox.kit.home)
+    if (
+        enrolment
+        and enrolment.holder.kind == "pkcs11"
+        and not (files.module or files.custodian_key)
+    ):
+        module = _ask_until_file_exists("", "your token's PKCS#11 module")
+        files = replace(files, module=module, token_label=enrolment.holder.token_label)
     if not files.module:
-        files = replace(files, custodian_key=_existing(files.custodian_key, "your custodian key"))
-    if entry and not Path(files.cert).is_file():
-        files = replace(files, cert=str(box.save("custodian.cer", entry.certificate)))
-    signing = files.signing_key or str(signing_key_file(box.kit.home))
-    return replace(files, signing_key=_existing(signing, "your signing key"))
+        files = replace(
+            files, custodian_key=_ask_until_file_exists(files.custodian_key, "your custodian key")
+        )
+    if enrolment and not Path(files.cert).is_file():
+        files = replace(files, cert=str(mailbox.save("custodian.cer", enrolment.certificate)))
+    signing_key = files.signing_key or str(signing_key_file(mailbox.kit.home))
+    return replace(files, signing_key=_ask_until_file_exists(signing_key, "your signing key"))
 
 
-def _existing(path: str, what: str) -> str:
+def _ask_until_file_exists(path: str, what: str) -> str:
     while not Path(path).is_file():
         if path:
             output.talk(f"✗ There is no file {path}. Is its drive connected?")
@@ -105,16 +134,22 @@ def _existing(path: str, what: str) -> str:
     return path
 
 
-def _unlock(box: Mailbox, files: OwnFiles, entry: Enrolment | None) -> tuple[Keys, bool]:
-    """Test the keys with a random challenge; return them, and whether the key is encrypted."""
-    home, passphrase, own = box.kit.home, ask_secret("Your passphrase"), None
-    while files.module and not own:
-        own = ask_secret("PIN of the token (one try)")
+def _unlock_keys(mailbox: Mailbox, files: OwnFiles, enrolment: Enrolment | None) -> _UnlockedKeys:
+    """Ask for the passphrases or the PIN, and test both keys with a random challenge.
+
+    Raises:
+        ShareError: a key can't be used, or the signing key is not the enrolled one.
+    """
+    home = mailbox.kit.home
+    passphrase = ask_secret("Your passphrase")
+    # The token's PIN, or the custodian key's passphrase if it differs from the signing key's.
+    custodian_secret = None
+    while files.module and not custodian_secret:
+        custodian_secret = ask_secret("PIN of the token (one try)")
     proof = keys = None
     while not (proof and keys):
-        keys = Keys(
-            files.holder(own or passphrase), KeySource(Path(files.signing_key), None, passphrase)
-        )
+        custodian_key = files.holder(custodian_secret or passphrase)
+        keys = Keys(custodian_key, KeySource(Path(files.signing_key), None, passphrase))
         try:
             proof = check(keys, at_ms=home.clock().now_ms())
         except ShareError as error:
@@ -124,12 +159,12 @@ def _unlock(box: Mailbox, files: OwnFiles, entry: Enrolment | None) -> tuple[Key
                 output.talk("✗ That passphrase is wrong.")
                 passphrase = ask_secret("Your passphrase")
             else:
-                own = ask_secret(f"Passphrase of {files.custodian_key}")
-    if entry and proof.key != entry.key and box.kit.problem is None:
+                custodian_secret = ask_secret(f"Passphrase of {files.custodian_key}")
+    if enrolment and proof.key != enrolment.key and mailbox.kit.problem is None:
         raise ShareError(
             f"{files.signing_key} is not the signing key that you enrolled",
             hint="Run 'drengine join --custodian-key FILE' again, and ask an owner to admit you.",
         )
     remember(home, **asdict(files))
     output.talk("✓ Your custodian key works. Your share has not been opened.")
-    return keys, proof.holder.encrypted
+    return _UnlockedKeys(keys, proof.holder.encrypted)

@@ -1,4 +1,4 @@
-"""Ask and wait: what the custodian's and the combiner's parts have in common."""
+"""Prompt and poll, in the steps that the custodian and the combiner have in common."""
 
 from __future__ import annotations
 
@@ -26,90 +26,105 @@ _POLL_SECONDS: Final = 1.0
 
 
 def ask_path(question: str) -> Path:
-    """Ask for a file."""
-    return _path(click.prompt(question, err=True))
+    """Prompt for a path, and return it as an absolute path."""
+    return _parse_pasted_path(click.prompt(question, err=True))
 
 
-def find_domain(box: Mailbox) -> bytes:
+def find_domain(mailbox: Mailbox) -> bytes:
     """Return the kit's security domain file or this person's; if there is none, ask for it."""
-    kit, known = box.kit, own_files(box.kit.home).sd_file
-    is_stored = kit.content.has_domain_file and kit.content.domain["sha256"] == box.domain
-    data = kit.get_object(box.domain) if is_stored else None
-    while data is None:
-        path = Path(known) if known else _ask_for_domain(box)
+    kit = mailbox.kit
+    remembered_path = own_files(kit.home).sd_file
+    is_stored = kit.content.has_domain_file and kit.content.domain["sha256"] == mailbox.domain
+    domain = kit.get_object(mailbox.domain) if is_stored else None
+    while domain is None:
+        path = Path(remembered_path) if remembered_path else _ask_for_domain(mailbox)
         try:
-            data = checked_domain(path, box.domain)
+            domain = checked_domain(path, mailbox.domain)
             remember(kit.home, sd_file=path)
         except DrError as error:
             show_mistake(error)
-            known = ""
+            remembered_path = ""
     output.talk("✓ The security domain file is the expected one.")
-    return data
+    return domain
 
 
-def _ask_for_domain(box: Mailbox) -> Path:
-    """Ask for the file, and say each time who has a copy."""
+def _ask_for_domain(mailbox: Mailbox) -> Path:
+    """Prompt for the path of the security domain file, and list each time who has a copy."""
     while True:
-        output.say_wrapped(_where_to_get_domain(box), err=True)
+        output.say_wrapped(_where_to_get_domain(mailbox), err=True)
         question = "Path of the security domain file"
         if typed := click.prompt(question, "", show_default=False, err=True).strip():
-            return _path(typed)
+            return _parse_pasted_path(typed)
 
 
-def _where_to_get_domain(box: Mailbox) -> Iterator[str]:
+def _where_to_get_domain(mailbox: Mailbox) -> Iterator[str]:
     yield (
         "You need the security domain file (JSON). If you have no copy, ask a custodian to send"
         " you that file, but never their key. Save it on this machine."
     )
-    # What custodians have shown is the kit's file, and a run can ask for another one.
-    is_of_kit = box.kit.content.domain["sha256"] == box.domain
-    for person in members(box.kit):
+    # `domain_shown` refers to the kit's file, but a run can ask for another one.
+    is_kit_domain = mailbox.kit.content.domain["sha256"] == mailbox.domain
+    for person in members(mailbox.kit):
         if person.custodian:
             contact = f" ({person.contact})" if person.contact else ""
             state = "is a custodian"
-            if is_of_kit and person.domain_shown:
+            if is_kit_domain and person.domain_shown:
                 state = f"had the file on {person.domain_shown[:10]}"
             yield "  " + one_line(f"{person.name}{contact} {state}.")
 
 
-def say_how_to_carry(box: Mailbox, what: str) -> None:
-    """Say where a carried file goes."""
-    output.talk(f"  If you get {what} as a file, paste its path here, or save it in\n  {box.inbox}")
+def say_how_to_carry(mailbox: Mailbox, what: str) -> None:
+    """Explain how to hand over a file that arrives by offline transfer."""
+    output.talk(
+        f"  If you get {what} as a file, paste its path here, or save it in\n  {mailbox.inbox}"
+    )
 
 
-def pause(box: Mailbox) -> None:
-    """Wait until the next poll, and take a path that is pasted meanwhile."""
+def pause(mailbox: Mailbox) -> None:
+    """Wait until the next poll, and read a file whose path is pasted meanwhile.
+
+    The end of the input counts as Ctrl-C.
+    """
     if has_input(_POLL_SECONDS):
-        if not (line := sys.stdin.readline()):
+        line = sys.stdin.readline()
+        if not line:
             raise KeyboardInterrupt
-        if line.strip() and not _carried(box, line):
+        if line.strip() and not _take_pasted_file(mailbox, line):
             output.talk("✗ That is not the path of a file. Still waiting.")
 
 
-def wait_for(box: Mailbox, find: Callable[[], T | None], line: str, file: str) -> T:
-    """Poll until `find` returns something; `file` names what could be carried instead."""
-    if not (found := find()):
-        output.talk(f"⏸ {line} Keep this terminal open.")
-        say_how_to_carry(box, file)
-    while not found:
-        pause(box)
-        found = find()
-    return found
+def wait_for(mailbox: Mailbox, find: Callable[[], T | None], message: str, file_name: str) -> T:
+    """Poll until `find` returns something, and return that.
+
+    If there is a wait, print `message`, and explain that `file_name` can also arrive as a file.
+    """
+    awaited = find()
+    if not awaited:
+        output.talk(f"⏸ {message} Keep this terminal open.")
+        say_how_to_carry(mailbox, file_name)
+    while not awaited:
+        pause(mailbox)
+        awaited = find()
+    return awaited
 
 
 def ask_words(
-    box: Mailbox,
+    mailbox: Mailbox,
     question: str,
     read_candidates: Callable[[], Mapping[str, T]],
     mismatch: str,
     *,
     accept_digits: bool = False,
 ) -> T:
-    """Ask for spoken words until they match a digest. The path of a newer file is accepted, too."""
+    """Prompt for spoken words until they match the digest of a candidate, and return that one.
+
+    `read_candidates` returns the candidates by digest, and is called for each attempt. The path of
+    a newer file can be pasted instead of words.
+    """
     attempt = 0
     while True:
         typed = click.prompt(f"{question} (four letters of each are enough)", err=True)
-        if _carried(box, typed):
+        if _take_pasted_file(mailbox, typed):
             continue
         attempt += 1
         by_digest = read_candidates()
@@ -119,13 +134,16 @@ def ask_words(
         output.talk(f"✗ {mismatch}\n  {comparison.describe_mistake(attempt)}".rstrip())
 
 
-def _carried(box: Mailbox, typed: str) -> bool:
-    if is_file := os.path.isfile(path := _path(typed)):  # noqa: PTH113 - never raises
-        box.carry(path)
-    return is_file
+def _take_pasted_file(mailbox: Mailbox, typed: str) -> bool:
+    """If the input is the path of a file, give that file to the mailbox and return True."""
+    path = _parse_pasted_path(typed)
+    if not os.path.isfile(path):  # noqa: PTH113 - never raises
+        return False
+    mailbox.carry(path)
+    return True
 
 
-def _path(typed: str) -> Path:
+def _parse_pasted_path(typed: str) -> Path:
     text = unquoted(typed.strip())
     if not os.path.lexists(text):
         text = text.replace("\\ ", " ")  # as a terminal pastes a dragged file

@@ -1,4 +1,4 @@
-"""Find the ceremony that waits, and this person's part in it."""
+"""Find the ceremony that is waiting, and whether this person is a custodian or the combiner."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from drengine.evidence.text import utc
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
-_LISTED: Final = ("run", "step", "target", "operator")
+_LISTED_FIELDS: Final = ("run", "step", "target", "operator")
 
 
 def guide(
@@ -50,62 +50,71 @@ def guide(
             hint="Run 'drengine join KIT'. For a ceremony without a kit: drengine ceremony --help",
         )
     with open_with_files(home, kit, SignIn(auth), Terminal(home), files, offline=offline) as opened:
-        box = Mailbox(opened)
+        mailbox = Mailbox(opened)
         for file in files:
-            box.carry(file)
-        needs, part = box.needs(), "custodian" if is_custodian(box, me.name) else "combiner"
-        if not (can_ask(output_format) and (needs or files or box.kit.problem)):
-            listed = [{key: getattr(one, key) for key in _LISTED} for one in needs]
-            words = {} if needs else words_to_approve(box)
-            unconfirmed = [] if needs else _unconfirmed_gates(box)
-            facts = {
-                "part": part,
-                "channel": box.channel,
-                "waiting": listed,
-                "kit_reachable": box.kit.problem is None,
-                "blob_words": words,
-                "unverified_run_waits": bool(unconfirmed),
-            }
-            last = (
-                "Next: run 'drengine ceremony' in a terminal."
-                if needs or box.kit.problem
-                else "No ceremony is waiting. If you have a file: drengine ceremony --file FILE"
-            )
-            if unconfirmed:
-                last = _before_first_approval(unconfirmed, me.name)
-            lines = [_title(box, one) for one in needs]
-            for target, spoken in words.items():
-                lines += [
-                    f"The words of your restore blob for {target}, for the approver:",
-                    f"  {spoken}",
-                ]
-            return output.result(output_format, "drengine/ceremonies/v1", facts, *lines, last)
+            mailbox.carry(file)
+        needs = mailbox.needs()
+        part = "custodian" if is_custodian(mailbox, me.name) else "combiner"
+        # If the kit can't be read, a ceremony may be waiting that this machine doesn't know of.
+        may_be_waiting = needs or files or mailbox.kit.problem
+        if not (can_ask(output_format) and may_be_waiting):
+            return _list_ceremonies(mailbox, needs, part, me.name, output_format)
+
         if part == "combiner":
             require_linux_to_combine()
-        box.need = _choose(box, needs)
+        mailbox.need = _choose_ceremony(mailbox, needs)
         role = "a custodian" if part == "custodian" else "the combiner"
-        output.talk(f"{me.name}, you are {role} in this {box.channel} ceremony.")
+        output.talk(f"{me.name}, you are {role} in this {mailbox.channel} ceremony.")
         warn_of_tracing()
         if part == "custodian":
             try:
-                return guide_custodian(box, me.name)
+                return guide_custodian(mailbox, me.name)
             except (click.Abort, KeyboardInterrupt):
                 output.talk("\nTo send your share, repeat this command.")
                 raise
-        return guide_combiner(box, me.name, again=again)
+        return guide_combiner(mailbox, me.name, again=again)
 
 
-def _unconfirmed_gates(box: Mailbox) -> list[OpenGate]:
-    """Return the first gates of unverified people's runs, which can't call a ceremony yet."""
+def _list_ceremonies(
+    mailbox: Mailbox, needs: list[Need], part: str, name: str, output_format: str
+) -> int:
+    """Print the ceremonies that are waiting or, if there are none, what else concerns `name`."""
+    words_by_hsm = {} if needs else words_to_approve(mailbox)
+    unconfirmed = [] if needs else _unconfirmed_gates(mailbox)
+    facts = {
+        "part": part,
+        "channel": mailbox.channel,
+        "waiting": [{field: getattr(need, field) for field in _LISTED_FIELDS} for need in needs],
+        "kit_reachable": mailbox.kit.problem is None,
+        "blob_words": words_by_hsm,
+        "unverified_run_waits": bool(unconfirmed),
+    }
+    lines = [_describe_need(mailbox, need) for need in needs]
+    for target, words in words_by_hsm.items():
+        lines += [f"The words of your restore blob for {target}, for the approver:", f"  {words}"]
+    if unconfirmed:
+        lines.append(_first_approval_advice(unconfirmed, name))
+    elif needs or mailbox.kit.problem:
+        lines.append("Next: run 'drengine ceremony' in a terminal.")
+    else:
+        lines.append("No ceremony is waiting. If you have a file: drengine ceremony --file FILE")
+    return output.result(output_format, "drengine/ceremonies/v1", facts, *lines)
+
+
+def _unconfirmed_gates(mailbox: Mailbox) -> list[OpenGate]:
+    """Return the first gates of unverified people's runs, which can't start a ceremony yet."""
     try:
-        gates, _ = open_gates(box.kit, None)
+        gates, _ = open_gates(mailbox.kit, None)
     except KitUnavailable:
         return []
     return [gate for gate in gates if gate.needs_code]
 
 
-def _before_first_approval(gates: list[OpenGate], name: str) -> str:
-    """Return what to do meanwhile. It shows nothing of a request, which anyone could have added."""
+def _first_approval_advice(gates: list[OpenGate], name: str) -> str:
+    """Return what to do until an unverified person's run has its first approval.
+
+    The text quotes nothing from the request, because anyone could have added that to the kit.
+    """
     lines = [
         "⏸ Someone without an operator's key asks for the first approval of a run.",
         "  It needs an approver and a second person. No ceremony can start before that.",
@@ -118,21 +127,24 @@ def _before_first_approval(gates: list[OpenGate], name: str) -> str:
     return "\n".join([*lines, "  After that approval, run again: drengine ceremony"])
 
 
-def _title(box: Mailbox, need: Need) -> str:
-    banner = output.banner(need.run_class, lab=box.kit.home.lab is not None)
+def _describe_need(mailbox: Mailbox, need: Need) -> str:
+    banner = output.banner(need.run_class, lab=mailbox.kit.home.lab is not None)
     text = f"{banner}  {need.operator} needs a restore blob for {need.target} (run {need.root})."
     if need.rejected:
         text += f"\n  The last blob was rejected. Ask {need.operator} whether a new one is wanted."
-    if box.kit.problem:
+    if mailbox.kit.problem:
         text += f"\n  That was at {utc(need.at_ms)}. Ask {need.operator} whether it still applies."
     return text
 
 
-def _choose(box: Mailbox, needs: list[Need]) -> Need | None:
+def _choose_ceremony(mailbox: Mailbox, needs: list[Need]) -> Need | None:
+    """Show the waiting ceremonies, and ask for one if there are several; None if there is none."""
+    if not needs:
+        return None
+    if len(needs) == 1:
+        output.talk(_describe_need(mailbox, needs[0]))
+        return needs[0]
     for number, need in enumerate(needs, 1):
-        output.talk(f"{f'{number}. ' if needs[1:] else ''}{_title(box, need)}")
-    if not needs[1:]:
-        return next(iter(needs), None)
-    return needs[
-        int(click.prompt("Which one", 1, type=click.IntRange(1, len(needs)), err=True)) - 1
-    ]
+        output.talk(f"{number}. {_describe_need(mailbox, need)}")
+    choice = int(click.prompt("Which one", 1, type=click.IntRange(1, len(needs)), err=True))
+    return needs[choice - 1]
