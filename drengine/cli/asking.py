@@ -1,4 +1,8 @@
-"""Ask again after a mistake, so that a typo neither ends a command nor loses earlier answers."""
+"""Prompt for values and confirmations.
+
+A value is asked for again after a mistake, so that a typo neither ends a command nor loses earlier
+answers.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,11 @@ from typing import TypeVar
 import click
 
 from drengine.cli import output
-from drengine.errors import DrError
+from drengine.cli.terminal import typed_words
+from drengine.errors import DrError, InputError
+from drengine.shell import command
+from drengine.system import discard_input
+from drengine.text import shorten
 
 T = TypeVar("T")
 
@@ -73,3 +81,24 @@ def read_or_ask(
             raise
         show_mistake(error)
     return ask(question, read, mistake=mistake)
+
+
+def confirm(kind: str, *, can_ask: bool) -> None:
+    """Ask the person to type the name of the command before the decision is sent.
+
+    Raises:
+        InputError: something else was typed, or no one can be asked.
+    """
+    if not can_ask:
+        raise InputError(
+            f"{kind} needs a confirmation, but there is no terminal; nothing was sent",
+            hint="To decide without a confirmation: "
+            + command("drengine {}", [*(typed_words() or [kind]), "--yes"]),
+        )
+    discard_input()
+    answer = click.prompt(f"To {kind}, type {kind}", default="", show_default=False, err=True)
+    if answer.strip() != kind:
+        raise InputError(
+            f"you typed '{shorten(answer, 20)}', not '{kind}'; nothing was sent",
+            hint=f"Run the command again and type {kind}, or use --yes.",
+        )

@@ -83,32 +83,32 @@ COMMANDS: Final[dict[str, Lazy]] = {
         "decisions.deliver:deliver_command", "Submit the file that a run waits for.", DECIDE
     ),
     "resolve": Lazy(
-        "decisions.resolve:resolve_command",
+        "decisions.override:resolve_command",
         "Report whether an uncertain request took effect.",
         DECIDE,
     ),
-    "skip": Lazy("decisions.skip:skip_command", "Skip a step, with a reason.", DECIDE),
+    "skip": Lazy("decisions.override:skip_command", "Skip a step, with a reason.", DECIDE),
     "mark-done": Lazy(
-        "decisions.skip:mark_done_command", "Report that a step was done manually.", DECIDE
+        "decisions.override:mark_done_command", "Report that a step was done manually.", DECIDE
     ),
     "rollback": Lazy(
-        "decisions.skip:rollback_command", "Undo what a run has done, and end it.", DECIDE
+        "decisions.control:rollback_command", "Undo what a run has done, and end it.", DECIDE
     ),
     "take-over": Lazy(
-        "decisions.skip:take_over_command", "Force-unlock a run by ending its process.", DECIDE
+        "decisions.control:take_over_command", "Force-unlock a run by ending its process.", DECIDE
     ),
     "approval": Lazy(
         "decisions.approval:approval", "Sign decisions on another machine; withdraw them.", DECIDE
     ),
     "incident-time": Lazy(
-        "decisions.incident_time:incident_time_command", "Record when the incident began.", DECIDE
+        "decisions.note:incident_time_command", "Record when the incident began.", DECIDE
     ),
     "note": Lazy(
         "decisions.note:note_command", "Record what people saw or did during a run.", DECIDE
     ),
-    "pause": Lazy("decisions.cancel:pause_command", "Pause a run: it starts nothing new.", DECIDE),
-    "continue": Lazy("decisions.cancel:continue_command", "Continue a paused run.", DECIDE),
-    "cancel": Lazy("decisions.cancel:cancel_command", "Cancel a run permanently.", DECIDE),
+    "pause": Lazy("decisions.control:pause_command", "Pause a run: it starts nothing new.", DECIDE),
+    "continue": Lazy("decisions.control:continue_command", "Continue a paused run.", DECIDE),
+    "cancel": Lazy("decisions.control:cancel_command", "Cancel a run permanently.", DECIDE),
     "init": Lazy("kit.init:init_command", "Set up the protection of an HSM.", PREPARE),
     "join": Lazy("kit.join:join_command", "Create your key, and ask to be admitted.", PREPARE),
     "people": Lazy("kit.people:people_command", "Admit people, and give them roles.", PREPARE),

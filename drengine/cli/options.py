@@ -100,6 +100,9 @@ auth_option = options(record_answers_option, _auth_option)
 """For every command that signs in to Azure: `--auth` and `--record-answers`."""
 
 
+reason_option = click.option("--reason", default="", help="Why, for the journal.")
+
+
 test_every_option = click.option(
     "--test-every",
     metavar="TIME",

@@ -35,19 +35,21 @@ from drengine.app.status.result import Ended
 from drengine.app.status.view import RunView, step_name
 from drengine.app.status.waits import waits_of
 from drengine.cli.output import banner, styled, unstyled, wrapped
-from drengine.cli.rto_text import rto_text
 from drengine.evidence.text import hsm_names
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.run import (
     RunState,
+    RunStatus,
     StepState,
 )
 from drengine.model.runbook import RunClass
 from drengine.shell import command
-from drengine.text import clock_ms, one_line, shorten
+from drengine.text import clock_ms, one_line, shorten, spell_ms
 
 _NAME_WIDTH: Final = 30
+
+_BAR_WIDTH: Final = 10
 
 
 def render(
@@ -152,20 +154,6 @@ def _height_on_terminal(line: str, width: int) -> int:
     return max(math.ceil(len(prefixed(unstyled(line))) / width), 1)
 
 
-def _phase_row(line: Line, name_width: int, width: int) -> str:
-    symbol = styled(line.symbol, fg=line.colour or None)
-    if line.depth:
-        text = ": ".join(filter(None, (line.name, line.word, line.note)))
-        return f"   {symbol} {_shorten_at_word(text, width - 5)}"
-    name = _shorten_at_word(line.name, name_width).ljust(name_width)
-    note = _shorten_at_word(line.note, width - name_width - 13)
-    return f" {symbol} {name} {line.took:>7}  {note}".rstrip()
-
-
-def _shorten_at_word(text: str, width: int) -> str:
-    return textwrap.shorten(text, max(width, 1), placeholder="…", break_on_hyphens=False)
-
-
 def fold_rows(rows: list[Line], max_rows: int) -> list[Line]:
     """Shorten a board that has more than `max_rows` rows, as far as possible.
 
@@ -192,10 +180,60 @@ def _header_lines(view: RunView, now_ms: int, ended: Ended | None) -> tuple[str,
     virtual = " virtual" if view.lab else ""
     parts = [styled(f"{symbol} {word}", fg=colour, bold=True), f"{clock_ms(elapsed_ms)}{virtual}"]
     if state.run_class is not RunClass.TABLETOP and not is_abandoned(view):
-        parts.append(rto_text(state, elapsed_ms, ended))
+        parts.append(_rto_text(state, elapsed_ms, ended))
     parts.append(one_line(hsm_names(state.first_record["inputs"])))
     title = f"{label}  {state.run}  {state.first_record['title']}"
     return title, "  ".join(part for part in parts if part)
+
+
+def _rto_text(state: RunState, elapsed_ms: int, ended: Ended | None) -> str:
+    """Return the recovery time objective (RTO) and the share of it that the run has used.
+
+    The text is empty if the run has no RTO. A finished run has also watched the databases after
+    they were online again, so only its evidence (`ended`) has the recovery time.
+    """
+    rto_ms = state.first_record["objectives"].get("rto_ms")
+    if not rto_ms:
+        return ""
+    label = f"RTO {spell_ms(rto_ms)}"
+    if ended is None:
+        suffix = _missed_label(elapsed_ms, rto_ms)
+        if suffix and state.status is RunStatus.FINISHED:
+            suffix = " to its end; the report has the verdict and the recovery time"
+        return f"{label} {_progress_bar(elapsed_ms, rto_ms)}{suffix}"
+    if ended.recovery_ms is None:
+        return f"{label}: no recovery time"
+    took = spell_ms(ended.recovery_ms)
+    if ended.is_rto_open:
+        return f"{label}: not met when the run ended, because a consumer lacked its key"
+    if any(objective.startswith("RTO") for objective in ended.unknown):
+        return f"{label}: not known, it took {took} or more"
+    bar = _progress_bar(ended.recovery_ms, rto_ms)
+    return f"{label} {bar} ({took}){_missed_label(ended.recovery_ms, rto_ms)}"
+
+
+def _progress_bar(used_ms: int, rto_ms: int) -> str:
+    percent = max(used_ms, 0) * 100 // rto_ms
+    filled = min(_BAR_WIDTH, percent * _BAR_WIDTH // 100)
+    return f"{'▓' * filled}{'░' * (_BAR_WIDTH - filled)} {percent}%"
+
+
+def _missed_label(used_ms: int, rto_ms: int) -> str:
+    return styled(" MISSED", fg="red", bold=True) if used_ms > rto_ms else ""
+
+
+def _phase_row(line: Line, name_width: int, width: int) -> str:
+    symbol = styled(line.symbol, fg=line.colour or None)
+    if line.depth:
+        text = ": ".join(filter(None, (line.name, line.word, line.note)))
+        return f"   {symbol} {_shorten_at_word(text, width - 5)}"
+    name = _shorten_at_word(line.name, name_width).ljust(name_width)
+    note = _shorten_at_word(line.note, width - name_width - 13)
+    return f" {symbol} {name} {line.took:>7}  {note}".rstrip()
+
+
+def _shorten_at_word(text: str, width: int) -> str:
+    return textwrap.shorten(text, max(width, 1), placeholder="…", break_on_hyphens=False)
 
 
 def _step_row(line: Line, width: int) -> str:

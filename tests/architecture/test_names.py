@@ -24,7 +24,7 @@ EXCEPTIONS = {
         "app/init/roles.py": "lists the runbooks that each custom role must allow",
         "app/decisions/standing.py": "the default of `approval standing --runbook`",
         "app/check/run.py": "the runbook of `drengine check`",
-        "cli/ceremony/script.py": "the default of `ceremony script --runbook`",
+        "cli/ceremony/open.py": "the default of `ceremony script --runbook`",
         "drills/situations.py": "each shipped runbook has its own drill",
         "drills/rehearsal.py": "suggests a shipped runbook for a disaster in the lab",
         "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",

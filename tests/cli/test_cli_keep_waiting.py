@@ -30,8 +30,8 @@ from drengine import clock
 from drengine.app.decisions import waiting
 passed_ms = clock._passed_ms
 clock._passed_ms = lambda: passed_ms() + 60_000 * int(pathlib.Path("slept").read_text())
-from drengine.cli.decisions import answering
-answering.POLL_SECONDS, waiting._POLLS = 0.05, 0
+from drengine.cli.decisions import approve_waiting
+approve_waiting._POLL_SECONDS, waiting._POLLS = 0.05, 0
 runpy.run_module("drengine", run_name="__main__")
 """
 

@@ -47,7 +47,7 @@ from drengine.cli.main import ON_WINDOWS, run
 for name, only in ON_WINDOWS.items():
     for words in [[name, one] for one in only] or [[name]]:
         assert run([*words, "--help"]) == 0, words
-for late in "cli.crash cli.decisions.waiting app.keys azure.auth azure.kit_container".split():
+for late in "cli.crash cli.decisions.approve_waiting app.keys azure.auth azure.kit_container".split():
     importlib.import_module(f"drengine.{late}")
 for line in ("explain H04", "ceremony contribute --help", "verify bundle --trust trust"):
     assert run(line.split()) == 0, line

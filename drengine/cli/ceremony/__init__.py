@@ -25,7 +25,7 @@ COMMANDS: Final = {
         "Activate an HSM and save its security domain.",
     ),
     "keep": ("verify:keep_command", "Save the security domain that a run downloaded."),
-    "script": ("script:script_command", "Write the script of a ceremony, for printing."),
+    "script": ("open:script_command", "Write the script of a ceremony, for printing."),
     "open": ("open:open_command", "Combiner: open a ceremony."),
     "contribute": (
         "contribute:contribute_command",

@@ -1,10 +1,11 @@
-"""Run the daily check of an estate."""
+"""Run the daily check of an estate, and set up and test its scheduled jobs: `drengine check`."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,21 +20,48 @@ from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving_hsm
 from drengine.app.sign_in import SignIn
 from drengine.cli import output
-from drengine.cli.check.schedule import job_options, run_job_option
 from drengine.cli.evidence.ready import TO_DO, print_findings
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.kit.person import Person
-from drengine.cli.options import auth_option
-from drengine.cli.runs.foreground import home_for_driving
+from drengine.cli.options import auth_option, options
+from drengine.cli.runs import foreground
 from drengine.cli.terminal import Terminal
-from drengine.errors import UsageError
+from drengine.errors import StepFailed, UsageError
 from drengine.model.records import Record, RecordType
 
 if TYPE_CHECKING:
+    from drengine.app.kit.kit import Kit
+    from drengine.app.schedule.write import Schedule
     from drengine.app.status.view import RunView
     from drengine.azure.ports import AuthKind
     from drengine.engine.environment import Listener
     from drengine.model.plan import Plan
+
+_job_options = options(
+    click.option(
+        "--schedule",
+        type=click.Choice(["systemd", "cron", "github"], case_sensitive=False),
+        help="Write the daily job's files next to drengine.yaml, and print the commands that"
+        " install them. With a standby, its refresh is a second job.",
+    ),
+    click.option("--overwrite", is_flag=True, help="With --schedule: also replace edited files."),
+    click.option(
+        "--test-notify",
+        is_flag=True,
+        help="Send a test message to each address in drengine.yaml, and one heartbeat.",
+    ),
+    click.option(
+        "--refresh-standby",
+        is_flag=True,
+        help="Replace the standby's keys with the HSM's, under the approval that someone signed"
+        " with 'drengine approval standing'.",
+    ),
+    click.option(
+        "--if-due",
+        is_flag=True,
+        help="With --refresh-standby: only if the standby lacks a key version that is in use.",
+    ),
+)
 
 
 @click.command("check")
@@ -53,7 +81,7 @@ if TYPE_CHECKING:
     help="Your monitoring's URL, as env:NAME or file:PATH. It is requested after a complete check"
     " that found nothing that would make a recovery fail. Overrides drengine.yaml.",
 )
-@job_options
+@_job_options
 @click.option(
     "--accept",
     "accepted",
@@ -90,7 +118,7 @@ def check_command(
       drengine check --schedule systemd                  write the files that run it every day
       drengine check --accept old-sql --note "retired"   a consumer is gone on purpose
     """
-    home = home_for_driving()
+    home = foreground.home_for_driving()
     sign_in = SignIn(auth)
     if heartbeat and (accepted or job["schedule"] or job["refresh_standby"]):
         hint = "For a scheduled job, add 'heartbeat: env:NAME' to drengine.yaml."
@@ -106,7 +134,7 @@ def check_command(
     if any(job.values()):
         with open_kit(home, kit, sign_in, Use.UNATTENDED, Terminal(home)) as opened:
             sign_in = follow_hsm(sign_in, opened.config.hsm, Terminal(home))
-            return run_job_option(opened, sign_in, job_key, output_format, heartbeat, **job)
+            return _run_job_option(opened, sign_in, job_key, output_format, heartbeat, **job)
     check_result, incidents = check_estate(
         Job(home, sign_in, _StepReporter(home)), kit, job_key, heartbeat
     )
@@ -152,3 +180,82 @@ def _accept_findings(
     document = {"accepted": [finding.to_json() for finding in findings]}
     lines = (f"✓ Accepted: {finding.message}" for finding in findings)
     return output.result(output_format, "drengine/check-accepted/v1", document, *lines)
+
+
+def _run_job_option(
+    kit: Kit,
+    sign_in: SignIn,
+    job_key_ref: str,
+    output_format: str,
+    heartbeat: str,
+    *,
+    schedule: str | None,
+    **flags: bool,
+) -> int:
+    """Do what one of `_job_options` asks for, and return the exit code."""
+    if bool(schedule) + flags["test_notify"] + flags["refresh_standby"] > 1:
+        raise UsageError("give only one of --schedule, --test-notify and --refresh-standby")
+    if flags["overwrite"] and not schedule:
+        raise UsageError("--overwrite needs --schedule")
+    if flags["if_due"] and not flags["refresh_standby"]:
+        raise UsageError("--if-due needs --refresh-standby")
+    if schedule:
+        from drengine.app.schedule.write import write_schedule  # noqa: PLC0415 - not for --help
+
+        job_files = write_schedule(
+            kit, schedule, sign_in, job_key_ref, overwrite=flags["overwrite"]
+        )
+        return _show_schedule(job_files, output_format)
+    if flags["refresh_standby"]:
+        return _refresh_standby(kit, sign_in, output_format, if_due=flags["if_due"])
+    return _test_notify(kit, heartbeat, output_format)
+
+
+def _show_schedule(schedule: Schedule, output_format: str) -> int:
+    return output.result(
+        output_format,
+        "drengine/schedule/v1",
+        {
+            "files": [*map(str, schedule.files)],
+            "install": schedule.install,
+            "notes": schedule.notes,
+        },
+        *(f"✓ Wrote {path.name}" for path in schedule.files),
+        *(f"⚠ {note}" for note in schedule.notes),
+        "",
+        "Nothing is installed yet. Next, run these commands in bash:",
+        *schedule.install.splitlines(),
+    )
+
+
+def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
+    from drengine.app.schedule.notify import send_test  # noqa: PLC0415 - not for --help
+
+    attempts = send_test(kit, heartbeat)
+    has_failed = any(error for _, error in attempts)
+    addresses = [{"to": name, "sent": not error, "why": error} for name, error in attempts]
+    lines = [f"✗ {name}: {error}" if error else f"✓ {name}: accepted" for name, error in attempts]
+    if has_failed:
+        lines.append(
+            "Next: correct the address or its secret; see 'drengine explain notifications'."
+        )
+    else:
+        lines.append("Next: confirm that the message has arrived.")
+    output.result(output_format, "drengine/test-notify/v1", {"addresses": addresses}, *lines)
+    return StepFailed.exit_code if has_failed else 0
+
+
+def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: bool) -> int:
+    from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
+
+    home = foreground.home_for_driving()
+    stop = foreground.StopOnSignals()
+    kit = replace(kit, home=home, reporter=Terminal(home, quiet=output_format == "json"))
+    run_result = refresh_standby(kit, sign_in, stop, if_due=if_due)
+    if run_result is None:
+        line = "✓ No refresh is due: the standby has every key version that was found in use."
+        return output.result(output_format, "drengine/refresh-due/v1", {"due": False}, line)
+    exit_code = foreground.exit_code(run_result, stop.exit_code)
+    with home.open(only_reads=True) as store:
+        foreground.show_result(store, run_result, exit_code, output_format)
+    return exit_code

@@ -1,9 +1,14 @@
-"""Decide on a gate from another machine: `approval request`, `sign`, `import`, `withdraw`."""
+"""Exchange signed decisions as files, and withdraw them: `drengine approval`.
+
+`request`, `sign` and `import` take one decision to another machine and back. `show` displays a
+decision on the approver's own machine. `standing` approves every refresh of a standby in advance.
+"""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,16 +22,18 @@ from drengine.app.decisions.offline import (
     sign_request,
 )
 from drengine.app.decisions.question import read_question
+from drengine.app.decisions.show import Shown, describe_signer, read_decision
 from drengine.app.decisions.signed import submit_signed
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
+from drengine.app.kit.find import find_kit
+from drengine.app.kit.options import KitOptions
+from drengine.app.sign_in import SignIn
 from drengine.app.status.next_commands import after_signal
 from drengine.app.status.view import read_run
 from drengine.cli import output
-from drengine.cli.decisions.approve import reason_option
 from drengine.cli.decisions.request_text import details_option, request_text
 from drengine.cli.decisions.sent import NOT_ACCEPTED
-from drengine.cli.decisions.show import show_command
 from drengine.cli.decisions.signer import (
     DEFAULT_VALID,
     check_keys,
@@ -34,15 +41,22 @@ from drengine.cli.decisions.signer import (
     signer_options,
     with_own_key,
 )
-from drengine.cli.decisions.standing import standing_command
-from drengine.cli.options import option_ms
+from drengine.cli.kit.options import kit_options
+from drengine.cli.options import auth_option, option_ms, reason_option
 from drengine.cli.runs.arguments import find_step, run_argument
 from drengine.cli.terminal import Terminal
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 from drengine.model.run import TO_KIT
+from drengine.model.times import typed_ms, typed_time, utc_seconds
 from drengine.shell import command
+from drengine.trust.approval import Standing
+from drengine.trust.dsse import Envelope
+
+if TYPE_CHECKING:
+    from drengine.app.decisions.standing import StandingRequest
+    from drengine.azure.ports import AuthKind
 
 _out_option = click.option(
     "--out",
@@ -55,10 +69,6 @@ _out_option = click.option(
 @click.group("approval")
 def approval() -> None:
     """Sign a decision on another machine, or for many runs; withdraw an approval."""
-
-
-approval.add_command(standing_command)
-approval.add_command(show_command)
 
 
 @approval.command("request", short_help="Write the request of a gate to a file.")
@@ -84,20 +94,6 @@ def request_command(*, run: str, step: str, out: Path, output_format: str) -> in
         )
     facts = {"file": str(out), "run": asked.run, "step": asked.step, "digest": asked.digest}
     return _show_result(f"{out}", facts, "on the machine with the key", next_command, output_format)
-
-
-def _show_result(
-    message: str, facts: dict[str, Any], where: str, next_command: str, output_format: str
-) -> int:
-    """Print a success and the next command; `where` names the machine for it, if it is another."""
-    label = f"Next, {where}" if where else "Next"
-    return output.result(
-        output_format,
-        "drengine/approval/v1",
-        {**facts, "next": next_command},
-        f"✓ {message}",
-        f"{label}: {next_command}",
-    )
 
 
 @approval.command("sign")
@@ -165,7 +161,6 @@ def sign_command(
 
 
 def _signing_time_ms(home: Home, at: str | None) -> int:
-    from drengine.model.times import typed_ms, typed_time  # noqa: PLC0415 - on this path only
 
     if at is None:
         return home.clock().now_ms()
@@ -214,10 +209,6 @@ def import_command(*, file: Path, output_format: str) -> int:
     return NOT_ACCEPTED if refusal else 0
 
 
-def _next_command(home: Home, store: JournalStore, run: RunId) -> str:
-    return after_signal(read_run(store, run, home.clock()))
-
-
 @approval.command("withdraw", short_help="Withdraw your approval before it is used.")
 @run_argument
 @click.argument("step")
@@ -242,3 +233,213 @@ def withdraw_command(
     facts = {"run": run_id, "step": step, "decision": "withdraw", "by": person.name}
     message = f"withdrawal of {run_id} {step} sent as {sent.signal.actor}"
     return _show_result(message, facts, "", next_command, output_format)
+
+
+@approval.command("show")
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.option(
+    "--trust",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Your own trust folder, to check the signature.",
+)
+@details_option
+@output.output_option
+def show_command(*, file: Path, trust: Path | None, details: bool, output_format: str) -> int:
+    """Show the decision in FILE and its code. Works without a network.
+
+    If you decide with a passkey, the page comes from the operator's machine. So check it on your
+    own machine. Before you sign, save the file that the page offers, and show it here: code and
+    facts must be the same as on the page. After you signed, save the signed decision, and show it
+    with your trust folder: this is what your passkey signed. It shows a standing approval, too.
+
+    \b
+      drengine approval show decision.json
+      drengine approval show signed.json --trust trust/
+    """
+    decision = read_decision(file)
+    if not isinstance(decision, Shown):
+        return _show_standing(*decision, trust, output_format)
+    payload = decision.approval
+    signed_by = describe_signer(decision.envelope, payload.asked, payload.by, trust)
+    if output_format == "json":
+        facts = {"run": payload.asked.run, "step": payload.asked.step, "by": payload.by}
+        facts |= {"decision": payload.decision, "code": decision.code, "signed": signed_by}
+        return output.emit("drengine/approval-shown/v1", facts)
+    output.say(output.banner(payload.asked.run_class, lab=payload.asked.lab))
+    for line in decision.lines(details=details):
+        output.say(line)
+    output.say(f"Signed    {signed_by}")
+    output.say(f"Code      {decision.code}")
+    return 0
+
+
+def _show_standing(
+    envelope: Envelope, standing: Standing, trust: Path | None, output_format: str
+) -> int:
+    """Print what a standing approval allows, and until when."""
+    # It belongs to no run. Only a passkey's signature needs one, and passkeys don't sign these.
+    signed_by = describe_signer(envelope, None, standing.by, trust)
+    runbook_name = standing.runbook["name"]
+    until = utc_seconds(standing.expires_ms)
+    if output_format == "json":
+        facts = {"runbook": standing.runbook, "step": standing.step, "inputs": standing.inputs}
+        facts |= {"by": standing.by, "until": until, "decision": "approve", "signed": signed_by}
+        return output.emit("drengine/approval-shown/v1", {**facts, "lab": standing.lab})
+    has_expired = standing.expires_ms < Home.from_environment().clock().now_ms()
+    expiry_note = ": ENDED" if has_expired else ""
+    lab_note = ", only in a lab" if standing.lab else ""
+    lines = (
+        f"Standing approval of {runbook_name} {standing.step}{lab_note}",
+        *(f"For       {name} {text}" for name, text in sorted(standing.inputs.items())),
+        f"Runbook   SHA-256 {standing.runbook['sha256']}",
+        f"By        {standing.by} as {standing.role}",
+        f"Reason    {standing.reason}",
+        f"Counts    from {utc_seconds(standing.issued_ms)} until {until}{expiry_note}",
+        f"Signed    {signed_by}",
+    )
+    for line in lines:
+        output.say(" ".join(line.splitlines()))
+    return 0
+
+
+@approval.command("standing", short_help="Approve all refreshes of a standby HSM until a date.")
+@click.argument("source_hsm", default="")
+@click.argument("standby_hsm", default="")
+@click.option(
+    "--until",
+    default="",
+    metavar="UTC",
+    help="Its last day, or a time: at most a year from now, which is the default with a kit.",
+)
+@click.option("--as", "name", help="Who approves; by default the current user.")
+@click.option("--role", default="", help="The role of the approver that the gate asks for.")
+@click.option(
+    "--runbook",
+    metavar="FILE",
+    help="Your copy of the refresh runbook, if the schedule runs that one.",
+)
+@reason_option
+@signer_options
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Write it to this new file, and don't use a kit.",
+)
+@kit_options
+@auth_option
+@output.output_option
+def standing_command(
+    *,
+    source_hsm: str,
+    standby_hsm: str,
+    until: str,
+    name: str | None,
+    role: str,
+    runbook: str | None,
+    reason: str,
+    out: Path | None,
+    kit: KitOptions,
+    auth: AuthKind | None,
+    output_format: str,
+    **keys: Any,
+) -> int:
+    """Approve that STANDBY_HSM gets the keys of SOURCE_HSM again and again, until a date.
+
+    Each refresh replaces every key and role of the standby, without asking a person. Only a
+    refresh with a warning still asks. The approval is for this pair of HSMs and this version of the
+    runbook mhsm-standby-refresh, or of your copy of it.
+
+    With a kit, give no arguments: drengine asks for your passphrase, and stores the approval in the
+    kit for the scheduled refresh. Without a kit, give both HSMs, --until, --role, a key and --out;
+    that works without a network.
+
+    To end it early, revoke the key that signed it, or stop the schedule.
+    """
+    from drengine.app.decisions.standing import StandingRequest, write_standing  # noqa: PLC0415 - loads the runbooks
+
+    check_keys(**keys)
+    request = StandingRequest(source_hsm, standby_hsm, until, role, name or "", reason, runbook)
+    home = Home.from_environment()
+    if out is None:
+        located_kit = find_kit(home, kit, Terminal(home), source_hsm or "")
+        if located_kit or not source_hsm:
+            return _store_standing_in_kit(
+                home, located_kit or kit, SignIn(auth), request, output_format, keys
+            )
+    required = {
+        "SOURCE_HSM": source_hsm,
+        "STANDBY_HSM": standby_hsm,
+        "--until": until,
+        "--role": role,
+    }
+    if out is None or not all(required.values()):
+        missing = ", ".join(
+            name for name, argument in {**required, "--out": out}.items() if not argument
+        )
+        raise click.UsageError(f"Missing {missing}. With a kit, leave out the HSMs and --out.")
+    standing, keyid = write_standing(home, request, out, lambda: signer_of(**keys))
+    until_text = utc_seconds(standing.expires_ms)
+    next_command = command("drengine run PLAN --approvers FOLDER --standing {} --no-copy", out)
+    facts = {"file": str(out), "by": standing.by, "until": until_text, "keyid": keyid}
+    return output.result(
+        output_format,
+        "drengine/approval/v1",
+        {**facts, **standing.inputs, "next": next_command},
+        f"✓ {out}: {standing.by} approves until {until_text}",
+        f"  that each refresh replaces all keys of {standby_hsm} by those of {source_hsm}",
+        f"  {command('To check it: drengine approval show {} --trust FOLDER', out)}",
+        f"Next, each night: {next_command}",
+    )
+
+
+def _store_standing_in_kit(
+    home: Home,
+    kit_choice: KitOptions,
+    sign_in: SignIn,
+    request: StandingRequest,
+    output_format: str,
+    keys: dict[str, Any],
+) -> int:
+    from drengine.app.kit.open import Use, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.app.schedule.standing import approve_refreshes  # noqa: PLC0415 - as above
+    from drengine.cli.kit.person import Person as KeyOwner  # noqa: PLC0415 - as above
+
+    person = KeyOwner(home, keys["passphrase"])
+    with open_kit(home, kit_choice, sign_in, Use.CHANGE, Terminal(home)) as kit:
+        standing, keyid = approve_refreshes(
+            kit,
+            replace(request, by=request.by or person.joined().name),
+            lambda: signer_of(**keys) or person.signer(person.joined()),
+        )
+    until_text = utc_seconds(standing.expires_ms)
+    return output.result(
+        output_format,
+        "drengine/approval/v1",
+        {
+            "kit": kit.address,
+            "by": standing.by,
+            "until": until_text,
+            "keyid": keyid,
+            **standing.inputs,
+        },
+        f"✓ {standing.by} approves each refresh of {kit.config.standby} until {until_text}",
+        "The refresh reads the approval from the kit. The daily check says when to renew it.",
+    )
+
+
+def _show_result(
+    message: str, facts: dict[str, Any], where: str, next_command: str, output_format: str
+) -> int:
+    """Print a success and the next command; `where` names the machine for it, if it is another."""
+    label = f"Next, {where}" if where else "Next"
+    return output.result(
+        output_format,
+        "drengine/approval/v1",
+        {**facts, "next": next_command},
+        f"✓ {message}",
+        f"{label}: {next_command}",
+    )
+
+
+def _next_command(home: Home, store: JournalStore, run: RunId) -> str:
+    return after_signal(read_run(store, run, home.clock()))

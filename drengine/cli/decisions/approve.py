@@ -1,7 +1,7 @@
 """Approve or reject the request of a gate: `drengine approve`, `reject`.
 
 With RUN and STEP, `_decide_local_gate` answers a gate of a run on this machine. Without them,
-`decisions.waiting` answers the requests in the kit or in a file.
+`approve_waiting` answers the requests in the kit or in a file.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from drengine.app.home import Home
 from drengine.app.status.next_commands import ANSWERS, after_signal
 from drengine.app.status.notices import signal_text
 from drengine.cli import output
+from drengine.cli.asking import confirm
 from drengine.cli.decisions.request_text import details_option, request_text
 from drengine.cli.decisions.sent import show_sent
 from drengine.cli.decisions.signer import (
@@ -33,16 +34,9 @@ from drengine.cli.decisions.signer import (
     with_own_key,
 )
 from drengine.cli.kit.options import kit_options
-from drengine.cli.options import auth_option, option_ms, options
+from drengine.cli.options import auth_option, option_ms, options, reason_option
 from drengine.cli.runs.arguments import complete_run, find_step
-from drengine.cli.terminal import typed_words
-from drengine.errors import InputError
 from drengine.shell import command
-from drengine.system import discard_input
-from drengine.text import shorten
-
-reason_option = click.option("--reason", default="", help="Why, for the journal.")
-
 
 _person_options = options(
     click.option("--as", "name", help="Who decides; by default the current user."),
@@ -82,6 +76,68 @@ _KIT_FORM_OPTIONS: Final = (
 _KEY_OPTIONS: Final = ("key", "passphrase", "ssh_key", "certificate", "certificate_key")
 
 
+_ENDS_RUN_WARNING: Final = (
+    "⚠ A reject ends this run: it deletes and purges the HSM that it has created meanwhile. To"
+    " recover after all, you need a new plan"
+)
+_UNDO_REJECT_HINT: Final = (
+    "If it was a mistake, before anything else: drengine pause {}   # then resume, continue and"
+    " resume: nothing is deleted, and the gate asks again"
+)
+
+
+@click.command("approve")
+@_target_options
+@reason_option
+@_person_options
+@signer_options
+@click.option(
+    "--valid", default=DEFAULT_VALID, show_default=True, help="How long the approval can be used."
+)
+@click.option(
+    "--break-glass",
+    is_flag=True,
+    help="Emergency: one approval is enough, in any role. It needs a reason, and every report"
+    " shows it.",
+)
+@click.option("--blob-words", default="", help="The restore blob's words, from the combiner.")
+@click.option("--accept-failed-checks", is_flag=True, help="Approve although a check has failed.")
+@kit_options
+@auth_option
+@output.output_option
+def approve_command(*, valid: str, **params: Any) -> int:
+    """Show what waits for your approval, ask you, and send your signed answer.
+
+    The approval applies to the facts of the request: drengine reads them again before it acts,
+    and asks again if they have changed. At a terminal, the command offers to keep waiting until
+    the incident ends. You confirm each request, and type your passphrase once.
+
+    \b
+      drengine approve                # what waits for you in the kit
+      drengine approve request.json   # the kit is down: writes an answer file
+      drengine approve -o json        # lists the requests, and signs nothing
+      drengine approve RUN STEP       # a gate of a run on this machine
+    """
+    return _dispatch("approve", option_ms("--valid", valid), **params)
+
+
+@click.command("reject")
+@_target_options
+@click.option("--reason", help="Why, for the journal and the report. Required with RUN STEP.")
+@_person_options
+@signer_options
+@kit_options
+@auth_option
+@output.output_option
+def reject_command(**params: Any) -> int:
+    """Show what waits for your approval, and reject it. It takes the arguments of 'approve'.
+
+    The run stops at the gate, and asks again when it is resumed. A recovery that has created its
+    HSM while people decide deletes and purges it instead, and ends. The command warns you first.
+    """
+    return _dispatch("reject", VALID_MS, **params)
+
+
 def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -> int:
     """Check which form of the command was typed, and call the function for it."""
     context = click.get_current_context()
@@ -103,8 +159,7 @@ def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -
     if params["sure"] and not kit_params["request"]:
         context.fail("--yes needs RUN and STEP, or --request ID; '-o json' lists the ids.")
     from drengine.app.sign_in import SignIn  # noqa: PLC0415 - only this form opens the kit
-    from drengine.cli.decisions.answering import Choices  # noqa: PLC0415 - as above
-    from drengine.cli.decisions.waiting import answer_waiting  # noqa: PLC0415 - as above
+    from drengine.cli.decisions.approve_waiting import Choices, answer_waiting  # noqa: PLC0415
 
     keys = {name: params[name] for name in _KEY_OPTIONS}
     person = Person(params["name"] or "", params["role"])
@@ -161,37 +216,6 @@ def _decide_local_gate(
     return show_sent(sent, after_signal(sent.view), output_format, notes=hints)
 
 
-_ENDS_RUN_WARNING: Final = (
-    "⚠ A reject ends this run: it deletes and purges the HSM that it has created meanwhile. To"
-    " recover after all, you need a new plan"
-)
-_UNDO_REJECT_HINT: Final = (
-    "If it was a mistake, before anything else: drengine pause {}   # then resume, continue and"
-    " resume: nothing is deleted, and the gate asks again"
-)
-
-
-def confirm(kind: str, *, can_ask: bool) -> None:
-    """Ask the person to type the name of the command before the decision is sent.
-
-    Raises:
-        InputError: something else was typed, or no one can be asked.
-    """
-    if not can_ask:
-        raise InputError(
-            f"{kind} needs a confirmation, but there is no terminal; nothing was sent",
-            hint="To decide without a confirmation: "
-            + command("drengine {}", [*(typed_words() or [kind]), "--yes"]),
-        )
-    discard_input()
-    answer = click.prompt(f"To {kind}, type {kind}", default="", show_default=False, err=True)
-    if answer.strip() != kind:
-        raise InputError(
-            f"you typed '{shorten(answer, 20)}', not '{kind}'; nothing was sent",
-            hint=f"Run the command again and type {kind}, or use --yes.",
-        )
-
-
 def _earlier_answers(question: Question) -> Iterator[str]:
     """Yield the approvals that the gate already has, and the answers that it hasn't read yet."""
     view = question.view
@@ -201,55 +225,3 @@ def _earlier_answers(question: Question) -> Iterator[str]:
         yield f"Approvals {len(gate.approvers)} of {needed}: {', '.join(gate.approvers)}"
     for signal in view.handed_in(question.run, question.step, *ANSWERS):
         yield f"Submitted {signal_text(signal)}; not read yet: {after_signal(view)}"
-
-
-@click.command("approve")
-@_target_options
-@reason_option
-@_person_options
-@signer_options
-@click.option(
-    "--valid", default=DEFAULT_VALID, show_default=True, help="How long the approval can be used."
-)
-@click.option(
-    "--break-glass",
-    is_flag=True,
-    help="Emergency: one approval is enough, in any role. It needs a reason, and every report"
-    " shows it.",
-)
-@click.option("--blob-words", default="", help="The restore blob's words, from the combiner.")
-@click.option("--accept-failed-checks", is_flag=True, help="Approve although a check has failed.")
-@kit_options
-@auth_option
-@output.output_option
-def approve_command(*, valid: str, **params: Any) -> int:
-    """Show what waits for your approval, ask you, and send your signed answer.
-
-    The approval applies to the facts of the request: drengine reads them again before it acts,
-    and asks again if they have changed. At a terminal, the command offers to keep waiting until
-    the incident ends. You confirm each request, and type your passphrase once.
-
-    \b
-      drengine approve                # what waits for you in the kit
-      drengine approve request.json   # the kit is down: writes an answer file
-      drengine approve -o json        # lists the requests, and signs nothing
-      drengine approve RUN STEP       # a gate of a run on this machine
-    """
-    return _dispatch("approve", option_ms("--valid", valid), **params)
-
-
-@click.command("reject")
-@_target_options
-@click.option("--reason", help="Why, for the journal and the report. Required with RUN STEP.")
-@_person_options
-@signer_options
-@kit_options
-@auth_option
-@output.output_option
-def reject_command(**params: Any) -> int:
-    """Show what waits for your approval, and reject it. It takes the arguments of 'approve'.
-
-    The run stops at the gate, and asks again when it is resumed. A recovery that has created its
-    HSM while people decide deletes and purges it instead, and ends. The command warns you first.
-    """
-    return _dispatch("reject", VALID_MS, **params)

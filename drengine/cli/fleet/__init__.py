@@ -13,9 +13,9 @@ COMMANDS: Final = {
     "status": ("status:status_command", "Show the workers, the runs, and who is needed."),
     "worker": ("worker:worker_command", "Start a worker on this host."),
     "campaign": ("campaign:campaign", "Run the same drill for many HSMs."),
-    "drain": ("drain:drain_command", "End workers; others continue their runs."),
-    "hold": ("release:hold_command", "Hold all open runs and campaigns."),
-    "release": ("release:release_command", "Continue what was held after a database restore."),
+    "drain": ("control:drain_command", "End workers; others continue their runs."),
+    "hold": ("control:hold_command", "Hold all open runs and campaigns."),
+    "release": ("control:release_command", "Continue what was held after a database restore."),
 }
 
 

@@ -28,7 +28,7 @@ from drengine.app.sign_in import USUAL_AUTH, SignIn
 from drengine.app.status.result import exit_of_evidence
 from drengine.app.status.view import read_run
 from drengine.cli import output, streams
-from drengine.cli.decisions.resolve import ask_for_outcomes
+from drengine.cli.decisions.override import ask_for_outcomes
 from drengine.cli.recover import show
 from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.foreground import StopOnSignals, exit_code, result_json, show_result

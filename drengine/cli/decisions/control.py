@@ -1,4 +1,4 @@
-"""Pause, continue or cancel a run: `drengine pause`, `continue`, `cancel`."""
+"""Control a whole run: `drengine pause`, `continue`, `cancel`, `rollback` and `take-over`."""
 
 from __future__ import annotations
 
@@ -8,17 +8,24 @@ from typing import Final
 
 import click
 
-from drengine.app.decisions.control import Cancellation, cancel_run, continue_run, pause_run
+from drengine.app.decisions.control import (
+    Cancellation,
+    cancel_run,
+    continue_run,
+    pause_run,
+    roll_back,
+    take_over,
+)
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
 from drengine.app.status.changes import Left, left_by
-from drengine.app.status.next_commands import adopting, after_signal
+from drengine.app.status.next_commands import adopting, after_signal, resume_command
 from drengine.app.status.notices import signal_json, signal_text
 from drengine.app.status.view import RunView, read_run
 from drengine.cli import output
-from drengine.cli.decisions.approve import confirm, reason_option
+from drengine.cli.asking import confirm
 from drengine.cli.decisions.sent import show_sent
-from drengine.cli.options import record_answers_option
+from drengine.cli.options import reason_option, record_answers_option
 from drengine.cli.runs.arguments import run_argument, run_or_latest, run_to_act_on
 from drengine.cli.terminal import Terminal
 from drengine.journal.store import JournalStore
@@ -151,3 +158,56 @@ def _leftover_lines(
             for adopt_command in adopting(view.root)
         ]
     return tuple(lines)
+
+
+@click.command("rollback")
+@run_argument
+@click.option("--reason", required=True, help="Why, for the report.")
+@click.option("--as", "name", help="Who reports this; by default the current user.")
+@output.output_option
+def rollback_command(*, run: str, reason: str, name: str | None, output_format: str) -> int:
+    """Undo what RUN has done, as far as possible, and end it.
+
+    Steps that may have taken effect are undone, the last one first, and each result is checked.
+    The HSM that the run created is soft-deleted, unless an instance uses one of its keys. Only
+    the copy of a rehearsal is purged, too. The output lists what stays, and why.
+    """
+    home = Home.from_environment()
+    with home.open() as store:
+        run_id = run_to_act_on(store, run)
+        sent, to_undo = roll_back(home, store, run_id, Person(name or home.user), reason)
+    notes = tuple(f"Will be undone, if possible: {change}" for change in to_undo)
+    facts = {"to_undo": [change.to_json() for change in to_undo]}
+    next_command = after_signal(sent.view)
+    return show_sent(sent, next_command, output_format, notes=notes, facts=facts)
+
+
+@click.command("take-over")
+@run_argument
+@click.option("--reason", required=True, help="Why, for the report.")
+@output.output_option
+def take_over_command(*, run: str, reason: str, output_format: str) -> int:
+    """End the process that has locked RUN, so that you can resume the run here.
+
+    A request of the old process may still take effect, so 'resume' checks Azure before it sends
+    anything. If it cannot find out, the outcome is unknown and a person decides. A run that was
+    handed over to another host but never imported there can be taken back with this command.
+    """
+    home = Home.from_environment()
+    with home.open() as store:
+        run_id = run_to_act_on(store, run)
+        takeover = take_over(home, store, run_id, Person(home.user), reason, Terminal(home))
+    ended_process = takeover.ended
+    next_command = resume_command(takeover.view).text
+    facts = {
+        "run": run_id,
+        "ended": ended_process,
+        "taken_back_from": takeover.taken_back_from or None,
+        "next": next_command,
+    }
+    summary = "ended " + ended_process if ended_process else "no process had locked it"
+    lines = [f"✓ {run_id}: {summary}"]
+    if takeover.taken_back_from:
+        lines.append(f"  Taken back from {takeover.taken_back_from}")
+    lines.append(f"Next: {next_command}")
+    return output.result(output_format, "drengine/take-over/v1", facts, *lines)

@@ -1,4 +1,4 @@
-"""Define the `fleet hold` and `fleet release` commands."""
+"""Stop and continue the work of a fleet: `fleet hold`, `release` and `drain`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import click
 from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.output import output_option
+from drengine.fleet.open import drain
 from drengine.fleet.release import hold_all, release
 
-_NEXT = "Next: drengine fleet status"
+_NEXT_LINE = "Next: drengine fleet status"
 
 
 @click.command("hold")
@@ -27,7 +28,9 @@ def hold_command(*, reason: str, output_format: str) -> int:
     """
     held = hold_all(Home.from_environment(), reason)
     lines = [f"Held {name}" for name in held] or ["No run or campaign is open."]
-    return output.result(output_format, "drengine/fleet-held/v1", {"held": held}, *lines, _NEXT)
+    return output.result(
+        output_format, "drengine/fleet-held/v1", {"held": held}, *lines, _NEXT_LINE
+    )
 
 
 @click.command("release")
@@ -53,4 +56,25 @@ def release_command(
     released = release(Home.from_environment(), names, by, reason)
     lines = [f"✓ Released {name}" for name in released] or ["Nothing is held."]
     facts = {"released": released}
-    return output.result(output_format, "drengine/fleet-released/v1", facts, *lines, _NEXT)
+    return output.result(output_format, "drengine/fleet-released/v1", facts, *lines, _NEXT_LINE)
+
+
+@click.command("drain")
+@click.argument("workers", nargs=-1, metavar="WORKER…")
+@click.option("--all", "everyone", is_flag=True, help="All workers.")
+@output_option
+def drain_command(*, workers: tuple[str, ...], everyone: bool, output_format: str) -> int:
+    """End each WORKER cleanly; other workers continue its runs.
+
+    To upgrade, drain the workers of one host, upgrade it and start them again; then do the next
+    host. While there is no worker at all, the runs wait.
+
+    \b
+      drengine fleet drain dr-host-2-1217
+    """
+    if everyone == bool(workers):
+        raise click.UsageError("Name workers, as in 'drengine fleet status', or give --all.")
+    drained = drain(Home.from_environment(), None if everyone else workers)
+    lines = [f"Worker {name} leaves its runs and ends." for name in drained]
+    lines = lines or ["No worker is running."]
+    return output.result(output_format, "drengine/fleet-drained/v1", {"workers": drained}, *lines)

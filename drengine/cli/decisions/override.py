@@ -1,16 +1,25 @@
-"""Report whether a request with an unknown outcome had its effect: `drengine resolve`.
+"""Set the outcome of a step manually: `drengine skip`, `mark-done` and `resolve`.
 
-The answer applies only to the last request, never to a later one. It is shown again, because a
-wrong "found" would be believed and acted on.
+`resolve` applies only to the step's last request, never to a later one. The command shows that
+request again, because the run would believe a wrong "found" and act on it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 import click
 
-from drengine.app.decisions.override import Resolution, resolve
+from drengine.app.decisions.override import (
+    Resolution,
+    SkipImpact,
+    mark_done,
+    read_evidence,
+    resolve,
+    skip,
+)
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
 from drengine.app.status.next_commands import after_signal
@@ -25,11 +34,91 @@ from drengine.model.times import utc_seconds
 from drengine.system import discard_input
 from drengine.text import one_line
 
+_reporter_option = click.option(
+    "--as", "name", help="Who reports this; by default the current user."
+)
+
 _OUTCOME_CHOICES: Final = (
     "found: it took effect. drengine verifies that, and continues.",
     "absent: it had no effect. The step starts again.",
     "later: exit, and answer with 'drengine resolve', which can also --set the step's outputs.",
 )
+
+
+@click.command("skip")
+@run_argument
+@click.argument("step")
+@click.option(
+    "--reason", required=True, help="Why, for the report; it is listed there as a deviation."
+)
+@_reporter_option
+@output.output_option
+def skip_command(*, run: str, step: str, reason: str, name: str | None, output_format: str) -> int:
+    """Skip STEP of RUN. It must not have started, or must have failed or been refused.
+
+    Steps that depend on it continue as if it were done. Gates and deliveries cannot be skipped,
+    nor a step whose request may have taken effect.
+    """
+    home = Home.from_environment()
+    with home.open() as store:
+        run_id, step = find_step(store, run, step)
+        sent, impact = skip(home, store, run_id, step, Person(name or home.user), reason)
+    next_command = after_signal(sent.view)
+    if impact is None:
+        return show_sent(sent, next_command, output_format)
+    facts = {
+        "behind": [dependent.id for dependent in impact.dependents],
+        "read_by": [reader.id for reader in impact.readers],
+    }
+    return show_sent(sent, next_command, output_format, notes=[*_impact_lines(impact)], facts=facts)
+
+
+def _impact_lines(impact: SkipImpact) -> Iterator[str]:
+    if impact.took_effect:
+        yield f"It took effect, but the result will not be checked: {impact.title}"
+    else:
+        yield f"This run will not do: {impact.title}"
+    if impact.dependents:
+        listed = ", ".join(
+            f"{step.id} ({step.title})" if step.title else step.id for step in impact.dependents
+        )
+        yield f"These steps continue as if it were done: {listed}"
+    if impact.readers:
+        listed = ", ".join(step.id for step in impact.readers)
+        yield f"⚠ These steps need its outputs and will fail: {listed}"
+
+
+@click.command("mark-done")
+@run_argument
+@click.argument("step")
+@click.option(
+    "--evidence",
+    type=click.Path(path_type=Path),
+    required=True,
+    help="A file that shows it, such as a transcript or a screenshot; it is stored with the"
+    " journal.",
+)
+@click.option("--reason", default="", help="Why it was done manually.")
+@_reporter_option
+@output.output_option
+def mark_done_command(
+    *, run: str, step: str, evidence: Path, reason: str, name: str | None, output_format: str
+) -> int:
+    """Report that STEP of RUN was done manually.
+
+    drengine checks the result in Azure, as it does for its own steps. If it cannot check it,
+    the step fails. Then a second person gives the same command with the same evidence, and the
+    step is accepted as attested by two people.
+
+    For a script that drengine has written (see 'drengine request'), the evidence is its output.
+    Output that does not show that the step is done is refused, and not stored.
+    """
+    file = read_evidence(evidence)
+    home = Home.from_environment()
+    with home.open() as store:
+        run_id, step = find_step(store, run, step)
+        sent = mark_done(home, store, run_id, step, file, Person(name or home.user), reason)
+    return show_sent(sent, after_signal(sent.view), output_format, kind="mark-done")
 
 
 @click.command("resolve")

@@ -1,0 +1,614 @@
+"""Answer the requests that wait for a person: `approve` and `reject` without RUN and STEP.
+
+`answer_waiting` finds the requests in the kit or in a file. `_ApproverSession.decide` shows one of
+them, asks for the decision, signs it and sends it. At a terminal, the command can then keep waiting
+for further requests of the same incident.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from drengine.app.decisions import waiting
+from drengine.app.decisions.approve import Answer
+from drengine.app.decisions.offline import check_offline_answer, signed_answer
+from drengine.app.decisions.submit import Person
+from drengine.app.decisions.waiting import OpenGate, Outcome
+from drengine.app.home import Home
+from drengine.app.incident.unlocked_key import IDLE_MS, LONGEST_MS, UnlockedKey, elapsed_ms
+from drengine.app.incident.watch import IncidentWatch, find_open_run
+from drengine.app.kit.carried import open_with_files
+from drengine.app.kit.kit import Kit
+from drengine.app.kit.options import KitOptions
+from drengine.app.sign_in import SignIn
+from drengine.ceremony.documents.spoken import compare_words
+from drengine.cli import output
+from drengine.cli.asking import show_mistake
+from drengine.cli.decisions.request_text import request_text
+from drengine.cli.decisions.sent import NOT_ACCEPTED
+from drengine.cli.decisions.signer import signer_of
+from drengine.cli.kit.options import can_ask
+from drengine.cli.kit.person import Person as KeyOwner
+from drengine.cli.terminal import Terminal
+from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable
+from drengine.kit.call import Call
+from drengine.model.times import SKEW_MS, describe_clock_ahead
+from drengine.system import discard_input, has_input
+from drengine.text import spell_ms
+from drengine.trust.approvers import Approver
+from drengine.trust.signatures import Signer
+
+_OFFER_TIMEOUT_MS: Final = 60_000
+"""A program at a pseudo-terminal may not expect the offer to keep waiting, and must not hang."""
+_WAITING_NOTICE: Final = (
+    "⏸ Waiting for the next request. Ctrl+C stops waiting; the run isn't affected."
+)
+_KEY_LIMITS_NOTICE: Final = (
+    "  An unlocked key signs only for the same incident and sender, and is locked after an hour"
+    " without a decision. To see a request again that you left open, press Enter."
+)
+_UNVERIFIED_NOTICE: Final = (
+    "⚠ Someone without an operator's key asks for approval. If you expect that, press Ctrl+C, and"
+    " run: drengine approve"
+)
+
+_OLD_MINUTES: Final = 60
+_MAX_ATTEMPTS: Final = 3
+_POLL_SECONDS: Final = 2.0
+_WITHDRAWN_TEXTS: Final = {
+    Outcome.CLOSED: "· The run no longer waits for this answer. Nothing was signed.",
+    Outcome.CHANGED: "⚠ This request was replaced by a new one. Nothing was signed.",
+}
+_NOUNS: Final = {"approve": "approval", "reject": "rejection"}
+_OUTCOME_TEXTS: Final = {
+    Outcome.WRITTEN: "✓ Your {noun} is signed, but not sent. Give the operator this file: {file}",
+    Outcome.SENT: "· Your {noun} is sent, but the run hasn't taken it up yet. If that lasts, ask"
+    " the operator whether drengine is still running, or has refused it.",
+    Outcome.TAKEN: "✓ The run has accepted your {noun}, and waits for another approver.",
+    Outcome.CLOSED: "✓ Your {noun} is sent, and the run no longer waits at this gate.",
+    Outcome.CHANGED: "⚠ Your {noun} is sent, but the gate asks again: drengine approve",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """The command's options.
+
+    Attributes:
+        file: a request that arrived by offline transfer. Its answer is written to a file, too.
+        request: the id of the one request that a script answers. No question is asked then.
+        again: also show the requests that the person has already answered.
+    """
+
+    file: Path | None
+    output_format: str
+    valid_ms: int
+    details: bool
+    request: str
+    again: bool
+    blob_words: str = ""
+    accept_failed_checks: bool = False
+    operator_code: str = ""
+
+
+@dataclass(eq=False)
+class _QuestionEndedError(Exception):
+    """The request on the screen was withdrawn or replaced."""
+
+    change: Outcome
+
+
+class NoAnswerError(InputError):
+    """A question was not answered in time, so probably no one is at the terminal."""
+
+
+def answer_waiting(
+    intended: Answer,
+    choices: Choices,
+    kit_options: KitOptions,
+    sign_in: SignIn,
+    keys: dict[str, Any],
+) -> int:
+    """Find the gates that wait for this person, and have each one decided; return the exit code."""
+    home = Home.from_environment()
+    name = intended.person.name.strip() or KeyOwner(home, None).joined().name
+    files = [choices.file] if choices.file else []
+    with open_with_files(home, kit_options, sign_in, Terminal(home), files) as kit:
+        # The gates are read first, because a request file can bring a newer list of people.
+        gates, calls = waiting.open_gates(kit, choices.file)
+        me = waiting.approver_in(kit, name)
+        session = _ApproverSession(kit, me, intended, choices, _key_for_session(kit, keys))
+        my_gates = [gate for gate in gates if gate.is_for(me, intended)]
+        if choices.request:
+            return session.decide(_find_requested_gate(my_gates, choices))
+
+        answered = [gate for gate in my_gates if session.has_answered(gate)]
+        unanswered = [gate for gate in my_gates if gate not in answered]
+        others = [gate for gate in gates if gate not in my_gates]
+        if not unanswered and not (choices.file and gates):
+            waiting.check_nothing_is_hidden(kit, gates, calls)
+        if choices.output_format == "json":
+            groups = {"waiting": unanswered, "answered": answered, "others": others}
+            listing = {key: [gate.to_json() for gate in group] for key, group in groups.items()}
+            return output.emit("drengine/waiting/v1", {"person": me.name, **listing})
+
+        if not unanswered:
+            _say(f"Nothing waits for {me.name}.", *_describe_other_waits(answered, others, calls))
+            _suggest_where_to_look(gates, calls, choices.file)
+        elif len(unanswered) > 1:
+            _say(f"{len(unanswered)} requests wait for {me.name}.")
+
+        exit_codes = [session.decide(gate) for gate in unanswered if not gate.needs_code]
+        if unverified := [gate for gate in unanswered if gate.needs_code]:
+            exit_codes += [session.decide(gate) for gate in _ask_for_code(unverified, choices)]
+        if run := _offer_to_wait(session):
+            return _keep_waiting(session, run)
+        return max(exit_codes, default=0)
+
+
+@dataclass(slots=True)
+class _ApproverSession:
+    """The state of one `approve` or `reject` command, which can answer several requests.
+
+    Attributes:
+        intended: the answer that the command line names. A prompt can still change it.
+        shown: the requests that this command has shown, except those that were withdrawn.
+    """
+
+    kit: Kit
+    me: Approver
+    intended: Answer
+    choices: Choices
+    key: UnlockedKey
+    shown: list[OpenGate] = field(default_factory=list)
+
+    def decide(self, gate: OpenGate) -> int:
+        """Show a request, ask for the decision, sign it and send it; return the exit code.
+
+        Raises:
+            GuardError: a confirmation has failed, or the person may not sign with this key.
+            InputError: the answer is incomplete, or no one answers the question.
+        """
+        kit = self.kit
+        choices = self.choices
+        person = Person(self.me.name, gate.role_of(self.me, self.intended))
+        intended = replace(self.intended, person=person)
+        check_offline_answer(gate.request, intended)
+
+        # Show the request.
+        if choices.output_format == "text":
+            notes = _describe_age(gate.call, kit.home.clock().now_ms())
+            _say("", *request_text(gate.request, details=choices.details, notes=notes))
+        self.shown.append(gate)
+
+        # Ask, and unlock the key. The run can withdraw or replace the request meanwhile.
+        prompt = partial(_read_answer, check=partial(self._require_open, gate))
+        try:
+            answer = intended if choices.request else _ask_for_decision(gate, intended, prompt)
+            if answer is None:
+                _say("Nothing was signed. The request keeps waiting.")
+                return 0
+            if answer.kind == "approve":
+                _confirm_failed_checks(gate, choices, prompt)
+                _confirm_blob_words(gate, choices, prompt)
+            elif not answer.reason.strip():
+                raise InputError("a rejection needs a reason", hint="Add --reason TEXT.")
+            signer = self.key.signer_for(gate)
+            self._require_open(gate)
+        except _QuestionEndedError as ended:
+            self.shown.pop()  # a paused run withdraws its request, and later sends the same one
+            _say("", _WITHDRAWN_TEXTS[ended.change])
+            return NOT_ACCEPTED if ended.change is Outcome.CHANGED else 0
+
+        # Sign, but only with a key that the kit lists as valid for this person.
+        name = self.me.name
+        now_ms = kit.home.clock().now_ms()
+        valid_keyids = {key.keyid for key in self.me.keys if not key.refuses(now_ms)}
+        if signer.keyid not in valid_keyids:
+            hint = "Use the key that you joined with, or ask an owner to admit this one."
+            raise GuardError(f"the kit has another key for {name}; nothing was signed", hint=hint)
+        envelope = signed_answer(
+            gate.request, answer, signer, at_ms=now_ms, valid_ms=choices.valid_ms
+        )
+
+        # Send the answer through the kit, or else write it to a file for offline transfer.
+        answer_file = None
+        if choices.file is None and waiting.send_answer(kit, gate, envelope):
+            output.talk("Waiting for the run to read your answer…")
+            outcome = waiting.await_outcome(kit, gate, name)
+        else:
+            folder = choices.file.parent if choices.file else Path()
+            answer_file = str(waiting.write_answer(name, envelope, folder))
+            outcome = Outcome.WRITTEN
+        self._show_outcome(gate, answer, outcome, answer_file)
+        return NOT_ACCEPTED if outcome is Outcome.CHANGED else 0
+
+    def has_answered(self, gate: OpenGate) -> bool:
+        """Return whether the kit has an answer by this person that the run can still accept.
+
+        An earlier approval doesn't count if the person now wants to reject.
+        """
+        if self.choices.again or self.choices.file or self.intended.break_glass:
+            return False
+        pending = waiting.pending_answer(self.kit, gate, self.me)
+        return pending is not None and pending.decision in (self.intended.kind, "reject")
+
+    def refresh_person(self) -> None:
+        """Read the kit's newest version, and raise if it no longer admits this person."""
+        if self.kit.is_reachable():
+            self.kit.refresh()
+        self.me = waiting.approver_in(self.kit, self.me.name)
+
+    def _require_open(self, gate: OpenGate) -> None:
+        """Lock an expired key, and raise if the request on the screen can no longer be answered."""
+        self.key.drop_if_expired()
+        if self.choices.file or self.choices.request:
+            return
+        self.refresh_person()
+        change = waiting.read_change(self.kit, gate, self.me.name)
+        if change in (Outcome.CLOSED, Outcome.CHANGED):
+            raise _QuestionEndedError(change)
+
+    def _show_outcome(
+        self, gate: OpenGate, answer: Answer, outcome: Outcome, answer_file: str | None
+    ) -> None:
+        facts = {
+            "request": gate.id,
+            "run": gate.request.asked.run,
+            "step": gate.request.asked.step,
+            "by": self.me.name,
+            "file": answer_file,
+            "decision": answer.kind,
+            "outcome": str(outcome),
+        }
+        lines = [_OUTCOME_TEXTS[outcome].format(noun=_NOUNS[answer.kind], file=answer_file)]
+        if answer_file and gate.call:
+            lines.append("  They save it next to request.json, where the run reads it.")
+        output.result(self.choices.output_format, "drengine/answer/v1", facts, *lines)
+
+
+def _describe_age(call: Call | None, now_ms: int) -> Iterator[str]:
+    """Yield notes on how old a request is, because a run that was killed can't withdraw it."""
+    if call is None:
+        return
+    if call.at_ms > now_ms + SKEW_MS:
+        advice = describe_clock_ahead(call.operator, call.at_ms, now_ms)
+        yield f"⚠ Sent by {call.operator}, and dated in the future: {advice}."
+        return
+    minutes = (now_ms - call.at_ms) // 60_000
+    age = spell_ms(minutes * 60_000) if minutes > 0 else "less than a minute"
+    text = f"Sent by {call.operator} {age} ago."
+    if minutes >= _OLD_MINUTES:
+        yield f"⚠ {text} Ask whether the run still needs it."
+    else:
+        yield f"  {text}"
+    if now_ms > call.at_ms + SKEW_MS:
+        yield (
+            f"  If it was sent just now, this machine's clock is {age} ahead of the operator's."
+            " Correct the clock that is wrong first, or the run refuses your answer."
+        )
+
+
+def _ask_for_decision(
+    gate: OpenGate, answer: Answer, prompt: Callable[[str], str]
+) -> Answer | None:
+    """Prompt for the decision and return it; None if the person leaves the request open.
+
+    An intended approval can become a rejection, except with break-glass.
+
+    Raises:
+        InputError: there is no terminal.
+    """
+    if not can_ask("text"):
+        raise InputError(
+            f"{answer.kind} needs a confirmation, but there is no terminal; nothing was signed",
+            hint=f"To {answer.kind} exactly this request, add: --request {gate.id}",
+        )
+    role = f" as {answer.person.role}" if answer.person.role else ""
+    alone = " alone (BREAK-GLASS)" if answer.break_glass else ""
+    can_reject = answer.kind == "approve" and not answer.break_glass
+    choices = "y/N, or r to reject" if can_reject else "y/N"
+    discard_input()
+    typed = prompt(f"{answer.kind.capitalize()}{role}{alone}? [{choices}]").lower()
+    if can_reject and typed in ("r", "reject"):
+        answer = replace(answer, kind="reject", reason="")
+    elif typed not in ("y", "yes", answer.kind):
+        return None
+    if answer.kind == "reject" and gate.request.shown.get("context", {}).get("reject_ends_run"):
+        _say("⚠ If this run has already created its HSM, a rejection purges it and ends the run.")
+        if prompt("To reject, type reject:").lower() != "reject":
+            return None
+    while answer.kind == "reject" and not answer.reason.strip():
+        answer = replace(answer, reason=prompt("Reason, for the operator and the report:"))
+    return answer
+
+
+def _confirm_failed_checks(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
+    """Raise `GuardError` if a check of the request has failed and the person doesn't accept it."""
+    if not gate.request.prose.failed_checks or choices.accept_failed_checks:
+        return
+    question = "A check has failed (✗). To approve anyway, type approve:"
+    if choices.request or prompt(question).lower() != "approve":
+        raise GuardError(
+            "a check of this request has failed; nothing was signed",
+            hint="Ask the operator to correct it. To approve anyway, add --accept-failed-checks.",
+        )
+
+
+def _confirm_blob_words(gate: OpenGate, choices: Choices, prompt: Callable[[str], str]) -> None:
+    """Raise `GuardError` unless the person gives the words of the blob that the gate approves.
+
+    The words are never shown here, because people would copy them.
+    """
+    if not gate.blob:
+        return
+    comparison = compare_words(choices.blob_words, [gate.blob])
+    if comparison.matches:
+        return
+    if choices.request and not choices.blob_words:
+        hint = "Ask the combiner to read them aloud, and add --blob-words WORDS."
+        raise GuardError("this approval needs the blob's words; nothing was signed", hint=hint)
+    if not choices.blob_words:
+        for _ in range(_MAX_ATTEMPTS):
+            typed = prompt("Ask the combiner to read the blob's words aloud. Type them:")
+            comparison = compare_words(typed, [gate.blob])
+            if comparison.matches:
+                return
+            output.talk(f"✗ The words don't match. {comparison.describe_mistake()}".strip())
+    warning = "If you typed them correctly, the blob was swapped. Tell the operator now."
+    raise GuardError(
+        "these are not the words of the blob that the run would upload; nothing was signed",
+        hint=f"{comparison.describe_mistake()} {warning}".strip(),
+    )
+
+
+def _key_for_session(kit: Kit, keys: dict[str, Any]) -> UnlockedKey:
+    """Return the person's key, which is opened only when the first answer is signed."""
+
+    def open_signer() -> Signer:
+        owner = KeyOwner(kit.home, keys["passphrase"])  # a new one, because it keeps the passphrase
+        return signer_of(**keys) or owner.signer(owner.joined())
+
+    if keys["passphrase"] and not keys["passphrase"].startswith("prompt:"):
+        # No one could be asked again, and fd:N can be read only once.
+        return UnlockedKey(kit, cache(open_signer), lambda _: None)
+    return UnlockedKey(kit, open_signer, _say)
+
+
+def _find_requested_gate(gates: list[OpenGate], choices: Choices) -> OpenGate:
+    """Return the gate that --request names. An unverified operator's gate needs their code."""
+    request_id = choices.request.strip().lower()
+    matching = [gate for gate in gates if gate.id == request_id]
+    if not matching:
+        raise InputError(
+            f"request {choices.request[:40]} doesn't wait for you, or has changed; nothing was"
+            " signed",
+            hint="List what waits now: drengine approve -o json",
+        )
+    if matching[0].needs_code:
+        return _match_operator_code(matching, choices.operator_code)[0]
+    return matching[0]
+
+
+def _ask_for_code(gates: list[OpenGate], choices: Choices) -> list[OpenGate]:
+    """Ask for an unverified operator's code, and return their requests; empty if skipped.
+
+    Nothing of a request is shown before that, because anyone who can write to the kit can add one.
+    """
+    _say("⚠ Someone without an operator's key asks for approval. Continue only if you know them.")
+    if choices.operator_code or not can_ask("text"):
+        return _match_operator_code(gates, choices.operator_code)
+    for attempt in range(1, _MAX_ATTEMPTS + 1):
+        typed = _read_answer("Ask them to read their code aloud. Type it, or press Enter to skip:")
+        if not typed:
+            _say("Nothing was signed. The request keeps waiting.")
+            break
+        try:
+            return _match_operator_code(gates, typed, attempt)
+        except GuardError as error:
+            if attempt == _MAX_ATTEMPTS:
+                raise
+            output.talk(f"✗ {error.hint}")
+    return []
+
+
+def _match_operator_code(gates: list[OpenGate], code: str, attempt: int = 1) -> list[OpenGate]:
+    """Return the requests of the unverified operator with this code.
+
+    Raises:
+        GuardError: the code is empty, or matches no request.
+    """
+    by_digest: dict[str, list[OpenGate]] = {}
+    for gate in gates:
+        if gate.call and gate.call.unverified:
+            by_digest.setdefault(gate.call.unverified.code_digest, []).append(gate)
+    if not code:
+        raise GuardError(
+            "the request is from an unverified person, and needs their code; nothing was signed",
+            hint="Ask them to read it aloud, and add --operator-code WORDS.",
+        )
+    comparison = compare_words(code, by_digest)
+    if not comparison.matches:
+        raise GuardError(
+            "no waiting request is from the person with this code; nothing was signed",
+            hint=f"{comparison.describe_mistake(attempt)} Have the code read again. If it is"
+            " right, ask them for their request file, and run: drengine approve FILE".strip(),
+        )
+    return by_digest[comparison.digest]
+
+
+def _describe_other_waits(
+    answered: list[OpenGate], others: list[OpenGate], calls: list[Call]
+) -> Iterator[str]:
+    """Yield what the open runs are waiting for, without the requests of unverified people."""
+    verified_others = [gate for gate in others if not gate.needs_code]
+    for gate in answered + verified_others:
+        asked = gate.request.asked
+        if gate in answered:
+            state = (
+                f"hasn't taken up your answer to {asked.step} yet. To answer again, add --again."
+            )
+        else:
+            people = ", ".join(gate.people) or "a role that no one has"
+            state = f"waits at {asked.step} for {people}."
+        yield f"The {asked.run_class} {asked.run} {state}"
+    for call in calls:
+        if call.ceremonies:
+            yield f"The {call.run_class} {call.run} needs its custodians: drengine ceremony"
+
+
+def _suggest_where_to_look(gates: list[OpenGate], calls: list[Call], file: Path | None) -> None:
+    """Print where a request may come from, to a person for whom nothing is waiting."""
+    if any(not call.needs_code for call in calls) and not gates:
+        _say("The run may ask you soon.")
+    if not file:  # the operator may be unable to write to the kit
+        _say("If the operator has sent you a file, run: drengine approve FILE")
+    if not (file or calls):  # the owners may have started a new kit
+        _say("If the operator's first line names another kit, run: drengine join ADDRESS")
+
+
+def _offer_to_wait(session: _ApproverSession) -> str:
+    """Offer to wait for further requests. Return the incident's run if accepted, otherwise ""."""
+    if session.choices.file or session.intended.kind != "approve" or session.intended.break_glass:
+        return ""
+    if not _is_terminal():
+        return ""
+    shown_runs = (gate.root_run for gate in session.shown)
+    run = next(shown_runs, "") or find_open_run(session.kit)
+    if not run:
+        return ""
+    discard_input()
+    question = "Keep waiting here for further requests, until the incident ends? [Y/n]"
+    try:
+        typed = _read_answer(question, timeout_ms=_OFFER_TIMEOUT_MS)
+    except (NoAnswerError, click.Abort):
+        _say("Not waiting. For the next request, run: drengine approve")
+        return ""
+    return run if typed.lower() in ("", "y", "yes") else ""
+
+
+def _keep_waiting(session: _ApproverSession, run: str) -> int:
+    """Have each new request decided, until the run's incident ends or none comes for hours."""
+    # The options applied only to the requests that were waiting when the command started.
+    session.intended = Answer("approve", Person(session.me.name))
+    session.choices = replace(
+        session.choices, again=False, blob_words="", accept_failed_checks=False
+    )
+    inbox = _Inbox(session)
+    incident = IncidentWatch(session.kit, run)
+    last_request_ms = elapsed_ms()
+    _say(_WAITING_NOTICE, _KEY_LIMITS_NOTICE)
+    while elapsed_ms() - last_request_ms < LONGEST_MS:
+        # The pause also keeps a late answer to a withdrawn request from reaching the next one.
+        time.sleep(_POLL_SECONDS)
+        if not _is_terminal():  # the terminal was closed
+            raise KeyboardInterrupt
+        if has_input(0):
+            discard_input()  # on Windows, reading would block until Enter
+            inbox.forgotten_count = len(session.shown)
+        session.key.drop_if_expired()
+        if gate := inbox.next_request():
+            click.echo("\a", nl=False, err=True)
+            session.decide(gate)
+            last_request_ms = elapsed_ms()
+            _say(_WAITING_NOTICE)
+        elif ending := incident.read_ending():
+            _say(f"{ending} Your key is locked.")
+            return 0
+    _say("No request has come for eight hours. To wait again, run: drengine approve")
+    return 0
+
+
+@dataclass(slots=True)
+class _Inbox:
+    """The requests that arrive while a person waits.
+
+    Attributes:
+        forgotten_count: how many of the session's first requests may be shown again.
+    """
+
+    session: _ApproverSession
+    forgotten_count: int = 0
+    _is_unreadable: bool = False
+
+    def next_request(self) -> OpenGate | None:
+        """Return a request that the person hasn't seen; None if there is none.
+
+        An outage of the kit is only reported. A refusal to read it is raised.
+        """
+        try:
+            gates = self._read_new_gates()
+        except KitUnavailable as error:
+            if isinstance(self.session.kit.problem, KitRefused):  # this is not transient
+                raise
+            if not self._is_unreadable:
+                show_mistake(error)
+                _say("Still waiting, and trying the kit again.")
+            self._is_unreadable = True
+            return None
+        if self._is_unreadable:
+            _say("✓ The kit can be read again.")
+        self._is_unreadable = False
+        known_senders = {gate.sender for gate in self.session.shown}
+        for gate in gates:
+            if not gate.needs_code or gate.sender in known_senders:
+                return gate
+            # Anyone who can write to the kit can send this, so it must not block other requests.
+            self.session.kit.reporter.notice(_UNVERIFIED_NOTICE)
+        return None
+
+    def _read_new_gates(self) -> list[OpenGate]:
+        session = self.session
+        session.refresh_person()
+        gates, calls = waiting.open_gates(session.kit, None)
+        shown = {(gate.id, gate.sender) for gate in session.shown[self.forgotten_count :]}
+        new_gates = [gate for gate in gates if (gate.id, gate.sender) not in shown]
+        my_gates = [gate for gate in new_gates if gate.is_for(session.me, session.intended)]
+        if not my_gates:
+            waiting.check_nothing_is_hidden(session.kit, gates, calls)
+        return [gate for gate in my_gates if not session.has_answered(gate)]
+
+
+def _read_answer(
+    question: str, *, check: Callable[[], None] = lambda: None, timeout_ms: int = IDLE_MS
+) -> str:
+    """Print a question, and return the line that is typed.
+
+    `check` is called repeatedly during the wait, and can end it by raising.
+
+    Raises:
+        NoAnswerError: nothing was typed within `timeout_ms`.
+        click.Abort: the input has ended.
+    """
+    asked_ms = elapsed_ms()
+    click.echo(output.shown(output.fitted(f"{question} ", sys.stderr)), nl=False, err=True)
+    while _is_terminal() and not has_input(_POLL_SECONDS):
+        check()
+        if elapsed_ms() - asked_ms >= timeout_ms:
+            output.talk()
+            raise NoAnswerError(
+                "no one has answered the question; the request keeps waiting",
+                hint="To see it again, run: drengine approve",
+            )
+    line = sys.stdin.readline()
+    if not line:
+        raise click.Abort
+    return line.strip()
+
+
+def _is_terminal() -> bool:
+    """Return whether both stdin and stdout are a terminal."""
+    return sys.stdin.isatty() and sys.stdout.isatty()
+
+
+def _say(*lines: str) -> None:
+    """Print lines to stdout, wrapped at words."""
+    output.say_wrapped(lines)
