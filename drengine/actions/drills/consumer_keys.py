@@ -30,11 +30,11 @@ _MOST_FINDINGS: Final = 50
 
 @dataclass(frozen=True, slots=True)
 class ConsumerCheck:
-    """What the check found of the consumers.
+    """The result of checking the consumers.
 
     Attributes:
-        stranded: those that still use an HSM which this one has replaced.
-        unread: what the searches of those HSMs could not read.
+        stranded: the consumers that still use a predecessor of the checked HSM.
+        unread: the scopes that the searches for those consumers could not read.
     """
 
     findings: Sequence[Finding]
@@ -55,22 +55,27 @@ class ConsumerCheck:
 
 
 async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> ConsumerCheck:
-    """Ask the consumers of the run's HSM, and those that a recovery left on a predecessor.
+    """Check that the source HSM's consumers, and those left on a predecessor, have their key.
 
-    The rules of a recovery report the HSM's own managed instances, with their deadlines.
+    The HSM's own managed instances are left out: the rules of a recovery report them, with their
+    deadlines.
     """
     inventory = inventory_of(ctx)
-    own = recorded_consumers(ctx)
+    own_consumers = recorded_consumers(ctx)
     regions = regions_of(find_named(hsms, ctx.source.name))
     # A standby has its primary as predecessor, and has replaced nothing.
-    is_in_production = bool(own or inventory.get("instances"))
+    is_in_production = bool(own_consumers or inventory.get("instances"))
     predecessors = [
         hsm
         for hsm in _list_predecessors(ctx, hsms)
         if is_in_production or not find_named(hsms, hsm.name)
     ]
-    entries = (*(inventory.get("instances") or ()), *(inventory.get("consumers") or ()))
-    identities = {str(name).lower() for entry in entries for name in entry.get("principals") or ()}
+    recorded = (*(inventory.get("instances") or ()), *(inventory.get("consumers") or ()))
+    identities = {
+        str(principal).lower()
+        for resource in recorded
+        for principal in resource.get("principals") or ()
+    }
     reader = KeyStateReader.of_step(ctx, ctx.source, *predecessors, no_groups=frozenset(identities))
 
     findings: list[Finding] = []
@@ -80,9 +85,13 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
         search = await find_users(ctx.cloud, ctx.where, hsm.name)
         unread += search.unread
         candidates = [*search.consumers]
-        left = search.protected_by_hsm()
-        protectors = [(seen.instance, seen.protector.uri) for seen in left.instances]
-        protectors += [(stopped.instance, stopped.protector_uri) for stopped in left.stopped]
+        still_protected = search.protected_by_hsm()
+        protectors = [
+            (current.instance, current.protector.uri) for current in still_protected.instances
+        ]
+        protectors += [
+            (stopped.instance, stopped.protector_uri) for stopped in still_protected.stopped
+        ]
         candidates += [instance_as_consumer(instance.id, uri) for instance, uri in protectors]
         states = await each(reader.read_consumer, candidates)
         for consumer, state in zip(candidates, states, strict=True):
@@ -90,26 +99,30 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
                 continue
             stranded.append(consumer)
             is_down = state.answer is HasKey.NO and not find_named(hsms, hsm.name)
-            findings.append(_describe(ctx, regions, consumer, state, is_down=is_down))
+            findings.append(_consumer_finding(ctx, regions, consumer, state, is_down=is_down))
     # The inventory keeps stranded consumers, too.
     reported = {consumer.id.lower() for consumer in stranded}
-    own = [consumer for consumer in own if consumer.id.lower() not in reported]
-    findings[:0] = [
-        _describe(ctx, regions, consumer, state, is_down=state.answer is HasKey.NO)
-        for consumer, state in zip(own, await each(reader.read_consumer, own), strict=True)
+    own_consumers = [consumer for consumer in own_consumers if consumer.id.lower() not in reported]
+    own_states = await each(reader.read_consumer, own_consumers)
+    own_findings = [
+        _consumer_finding(ctx, regions, consumer, state, is_down=state.answer is HasKey.NO)
+        for consumer, state in zip(own_consumers, own_states, strict=True)
         if state.is_open
     ]
+    findings = own_findings + findings
     reader.raise_if_passing()
 
     findings.sort(key=lambda finding: finding.severity is Severity.INFO)
-    if more := findings[_MOST_FINDINGS:]:
-        text = f"{len(more)} more consumers lack their key, or could not be checked"
-        findings[_MOST_FINDINGS:] = [replace(more[0], message=text, advice="Check again later.")]
+    if overflow := findings[_MOST_FINDINGS:]:
+        text = f"{len(overflow)} more consumers lack their key, or could not be checked"
+        findings[_MOST_FINDINGS:] = [
+            replace(overflow[0], message=text, advice="Check again later.")
+        ]
     return ConsumerCheck(findings, stranded, unread)
 
 
 def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[NamedHsm]:
-    """Return the HSMs that this one has replaced, except names that another HSM has taken since."""
+    """Return the HSMs that the source has replaced, except those whose name was reused since."""
     names = []
     for name, _, until_ms in lineage_of(inventory_of(ctx)).periods(ctx.source.name):
         existing = find_named(hsms, name)
@@ -119,20 +132,23 @@ def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[Na
     return [NamedHsm(name, ctx.where.hsm_suffix) for name in dict.fromkeys(names)]
 
 
-def _describe(
+def _consumer_finding(
     ctx: StepContext, regions: set[str], consumer: Consumer, state: KeyState, *, is_down: bool
 ) -> Finding:
-    """Return the finding. An unknown answer is only information: it can be the same every day."""
+    """Return the finding for a consumer that lacks its key, or may lack it.
+
+    An unknown state is only information, because it can be the same every day.
+    """
     remedy = find_remedy(consumer, state, ctx.source, ctx.where.subscription, regions)
     advice = f"{remedy.advice[0].upper()}{remedy.advice[1:]}: {remedy.command}"
-    what = f"the {kind_of(consumer.type).singular} {consumer.name}"
+    subject = f"the {kind_of(consumer.type).singular} {consumer.name}"
     if is_down:
-        text = f"{what} is without its key: {state.reason}"
-        return warn(CONSUMER_KEY, text, advice, **{STOPS: True, SUBJECT: what})
+        text = f"{subject} is without its key: {state.reason}"
+        return warn(CONSUMER_KEY, text, advice, **{STOPS: True, SUBJECT: subject})
     if state.answer is HasKey.NO:
-        text = f"{what} was not switched to {ctx.source.name}: {state.reason}"
-        return warn(CONSUMER_KEY, text, advice, **{SUBJECT: what})
-    text = f"whether {what} has its key is not known: {state.reason}"
+        text = f"{subject} was not switched to {ctx.source.name}: {state.reason}"
+        return warn(CONSUMER_KEY, text, advice, **{SUBJECT: subject})
+    text = f"whether {subject} has its key is not known: {state.reason}"
     if state.cause is Cause.STOPPED:
-        text = f"{what} is stopped, and was not switched to {ctx.source.name}"
+        text = f"{subject} is stopped, and was not switched to {ctx.source.name}"
     return replace(warn(CONSUMER_KEY, text, advice), severity=Severity.INFO)

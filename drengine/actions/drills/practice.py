@@ -46,90 +46,97 @@ from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.shell import command
 
 _KEYS: Final = {"practice-rsa": "RSA-HSM", "practice-ec": "EC-HSM", "practice-aes": "oct-HSM"}
-"""What an HSM to practise with holds: a key of each kind."""
+"""The keys of a practice HSM: one of each type."""
 
-_OURS: Final = {
+_PRACTICE_ACTIONS: Final = {
     CREATE_ACTION: "practice.create",
     DELETE_ACTION: "practice.delete",
     "practice.activate": "practice.activate",
 }
-"""The action that the proofs before a delete look for -> the one that does it here."""
+"""Each action that the proofs before a delete look for -> its counterpart for the practice HSM."""
 
 
-def _as_target(ctx: StepContext) -> StepContext:
-    """Return the context in which the HSM to practise with is the one that the run works on."""
+def _source_as_target(ctx: StepContext) -> StepContext:
+    """Return a context with source and target swapped, so that the practice HSM is the target."""
     names = {"target_hsm": ctx.source.name, "source_hsm": ctx.target.name}
-    made = {action: ctx.by_action[ours] for action, ours in _OURS.items() if ours in ctx.by_action}
-    return replace(ctx, inputs={**ctx.inputs, **names}, by_action=made)
+    steps = {
+        action: ctx.by_action[practice_action]
+        for action, practice_action in _PRACTICE_ACTIONS.items()
+        if practice_action in ctx.by_action
+    }
+    return replace(ctx, inputs={**ctx.inputs, **names}, by_action=steps)
 
 
 async def observe_practice(ctx: StepContext) -> dict[str, Any]:
-    """What is left of the HSM to practise with."""
-    return await observe_copy(_as_target(ctx))
+    """Read whether the practice HSM still exists, or is soft-deleted."""
+    return await observe_copy(_source_as_target(ctx))
 
 
 @dataclass(frozen=True)
 class OnSource(Action):
-    """Do with the run's source what another action does with its target."""
+    """Apply another action to the run's source HSM instead of its target."""
 
     action: Action
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        return await self.action.probe(_as_target(ctx))
+        return await self.action.probe(_source_as_target(ctx))
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        return await self.action.before(_as_target(ctx))
+        return await self.action.before(_source_as_target(ctx))
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        return await self.action.start(_as_target(ctx))
+        return await self.action.start(_source_as_target(ctx))
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        return await self.action.poll(_as_target(ctx), operation)
+        return await self.action.poll(_source_as_target(ctx), operation)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         return self.action.outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        return await self.action.verify(_as_target(ctx))
+        return await self.action.verify(_source_as_target(ctx))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Say whether the other action's effect could be taken away."""
-        return await self.action.may_undo(_as_target(ctx))
+        return await self.action.may_undo(_source_as_target(ctx))
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
-        return await self.action.undo(_as_target(ctx))
+        return await self.action.undo(_source_as_target(ctx))
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
-        return await self.action.verify_undone(_as_target(ctx))
+        return await self.action.verify_undone(_source_as_target(ctx))
 
     def manual(self, ctx: StepContext) -> str:
-        return self.action.manual(_as_target(ctx))
+        return self.action.manual(_source_as_target(ctx))
 
 
 class Activate(security_domain.DownloadDomain):
-    """Activate a new HSM of this run: the first download of its security domain does it."""
+    """Activate a new HSM of this run by downloading its security domain for the first time."""
 
     async def _hsm(self, ctx: StepContext) -> HsmResource:
         return await our_target(ctx)
 
 
 class MakeKeys(Action):
-    """Create a key of each kind, one a request. Policies can deny keys without an expiry date."""
+    """Create a key of each type, one per request.
+
+    Each gets an expiry date, because policies can deny keys without one.
+    """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if missing := await _missing(ctx):
+        if missing := await _missing_keys(ctx):
             return Absent(f"{missing[0]} does not exist")
         return Present({}, "all keys exist")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        target, missing = await our_target(ctx), await _missing(ctx)
+        target = await our_target(ctx)
+        missing = await _missing_keys(ctx)
         if missing:
             expires = expiry_after(DEFAULT_VALIDITY_SECONDS, ctx.now_ms)
             await ctx.cloud.hsm(target.uri).create_key(missing[0], _KEYS[missing[0]], expires)
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        missing = await _missing(ctx)
+        missing = await _missing_keys(ctx)
         text = f"{len(_KEYS) - len(missing)} of {len(_KEYS)} keys exist"
         return Verified((ok("practice-keys", text),), more=bool(missing))
 
@@ -141,15 +148,18 @@ class MakeKeys(Action):
         )
 
 
-async def _missing(ctx: StepContext) -> Sequence[str]:
+async def _missing_keys(ctx: StepContext) -> Sequence[str]:
     names = await ctx.cloud.hsm(ctx.target.uri).key_names()
     return [key for key in _KEYS if key not in names]
 
 
 def _on_source(action: Action, name: str, title: str) -> OnSource:
+    """Wrap an action for the practice HSM, with a spec that names the source as its input."""
     parameters = tuple(
-        replace(each, is_input="source_hsm") if each.is_input == "target_hsm" else each
-        for each in action.spec.parameters
+        replace(parameter, is_input="source_hsm")
+        if parameter.is_input == "target_hsm"
+        else parameter
+        for parameter in action.spec.parameters
     )
     spec = replace(
         action.spec,

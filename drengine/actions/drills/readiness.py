@@ -1,7 +1,7 @@
-"""Back up a living HSM, take its inventory, and find what a recovery would lack today.
+"""Back up the production HSM, take its inventory, and find what a recovery would lack today.
 
-A check that finds something has succeeded: each finding is a warning, and the run continues to its
-end. What would stop a recovery, or stops databases now, carries the fact `STOPS`.
+A check that finds a problem still succeeds: each finding is a warning, and the run continues to its
+end. A finding that would stop a recovery, or that stops databases now, has the fact `STOPS`.
 """
 
 from __future__ import annotations
@@ -70,28 +70,35 @@ _FACTS: Final = {
     fact.name: fact
     for fact in (*general.FACTS, *storage_facts.FACTS, *switching.FACTS, *permissions.FACTS)
 }
-_OF_STORAGE: Final = ("H05", "storage-identity")
-_OF_INSTANCES: Final = ("K09", "switch", "T02")
-_SEVERE: Final = {"K09": False, "T02": True}
-"""Where a finding weighs otherwise than in a recovery: without purge protection one succeeds all
-the same, and a database that has lost its key has lost it now."""
+_STORAGE_RULES: Final = ("H05", "storage-identity")
+_INSTANCE_RULES: Final = ("K09", "switch", "T02")
+_STOPS_OVERRIDES: Final = {"K09": False, "T02": True}
+"""Rule -> whether its finding counts as `STOPS` here, if that differs from a recovery.
+
+A recovery succeeds without purge protection (K09). A database that has lost its key is down (T02).
+"""
 
 
-def _stops(rule: str, message: str, advice: str) -> Finding:
+def _stopping_warning(rule: str, message: str, advice: str) -> Finding:
     return warn(rule, message, advice, **{STOPS: True})
 
 
 def _as_target(ctx: StepContext, resource_group: str = "") -> StepContext:
-    """Return the context in which code for a run's target HSM looks at the living one."""
-    given = {**ctx.inputs, "target_hsm": ctx.source.name, "resource_group": resource_group}
-    return replace(ctx, inputs=given)
+    """Return a context in which the production HSM is the target, for code that reads a target."""
+    inputs = {**ctx.inputs, "target_hsm": ctx.source.name, "resource_group": resource_group}
+    return replace(ctx, inputs=inputs)
 
 
 def _is_finding(ctx: StepContext, error: DrError) -> bool:
-    """Whether an error says something of the HSM or its storage, and does not pass by itself."""
+    """Whether an error is reported as a finding instead of failing the step.
+
+    That applies to a lasting problem of the HSM or its storage, unless the step is `required`.
+    """
     if ctx.values.get("required"):
         return False
-    return isinstance(error, Waiting) or (isinstance(error, AzureError) and not error.transient)
+    if isinstance(error, Waiting):
+        return True
+    return isinstance(error, AzureError) and not error.transient
 
 
 def ended(status: OperationStatus) -> OperationStatus:
@@ -108,10 +115,10 @@ def problem_of(status: OperationStatus) -> JsonObject:
 
 
 class BackUpSource(BackupTarget):
-    """Take a full backup of the living HSM; one that fails is a finding where it isn't required."""
+    """Take a full backup of the production HSM. A failure is only a finding unless `required`."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Ask the recorded job, then look for a folder younger than the intent."""
+        """Poll the recorded job, then look for a folder that is newer than the request."""
         return await super().probe(_as_target(ctx))
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -128,7 +135,7 @@ class BackUpSource(BackupTarget):
         return status if ctx.values.get("required") else ended(status)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
-        """Return the folder's name from the job's answer, or why there is none."""
+        """Return the folder's name from the job's response, or the problem if the job failed."""
         return problem_of(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -136,23 +143,24 @@ class BackUpSource(BackupTarget):
         try:
             if not problem:
                 return await super().verify(_as_target(ctx))
-            last = await _last_backup(ctx)
+            last_backup = await _describe_last_backup(ctx)
         except DrError as error:
             if not _is_finding(ctx, error):
                 raise
-            problem, last = problem or error.message, f"whether there is another: {error.message}"
-        text = f"{ctx.source.name} could not be backed up: {problem}; {last}"
+            problem = problem or error.message
+            last_backup = f"whether there is another: {error.message}"
+        text = f"{ctx.source.name} could not be backed up: {problem}; {last_backup}"
         advice = (
             "Correct what the other findings say of the storage. Where its container is full, make"
             f" room or plan with another; then: {self.manual(ctx)}"
         )
-        return Verified((_stops("backup", text, advice),), {"folder": "", "taken_ms": 0})
+        return Verified((_stopping_warning("backup", text, advice),), {"folder": "", "taken_ms": 0})
 
     def manual(self, ctx: StepContext) -> str:
         return super().manual(_as_target(ctx))
 
 
-async def _last_backup(ctx: StepContext) -> str:
+async def _describe_last_backup(ctx: StepContext) -> str:
     name = ctx.source.name
     folders = await ctx.cloud.storage.list_folders(
         await place_of(writable(ctx)), folder_prefix(name)
@@ -162,17 +170,18 @@ async def _last_backup(ctx: StepContext) -> str:
 
 
 class CheckBackup(Action):
-    """Let the service check whether the living HSM's backup could be restored.
+    """Let the service check whether the production HSM's backup could be restored.
 
-    It is asked of the living HSM itself, and changes nothing there. Source: PUT /prerestore.
+    The request goes to the production HSM itself, and changes nothing. Source: PUT /prerestore.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         return await known_operation(ctx, self) or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the check, where there is a backup and the HSM has the check."""
-        data, folder = ctx.cloud.hsm(ctx.source.uri), str(ctx.values["folder"])
+        """PUT the check, if there is a backup and the HSM's API version supports the check."""
+        data = ctx.cloud.hsm(ctx.source.uri)
+        folder = str(ctx.values["folder"])
         if not folder or not data.checks_restores():
             return {}
         try:
@@ -186,7 +195,7 @@ class CheckBackup(Action):
         return ended(await super().poll(ctx, operation))
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
-        """Return why the backup could not be restored, if so."""
+        """Return why the backup could not be restored; empty if the check passed."""
         return problem_of(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -194,7 +203,7 @@ class CheckBackup(Action):
         if problem := ctx.outputs[ctx.step].get("problem"):
             text = f"the service would not restore {folder}: {problem}"
             advice = "Find out what changed in the container, then back up again."
-            return Verified((_stops("restore-check", text, advice),))
+            return Verified((_stopping_warning("restore-check", text, advice),))
         text = f"the service would restore {folder}"
         if ctx.operation is None:
             text = "there is no new backup, or the API of this HSM has no check before a restore"
@@ -206,7 +215,7 @@ class CheckBackup(Action):
 
 
 class TakeInventory(Action):
-    """Take the inventory that a recovery is proved against; it is kept in drengine's home."""
+    """Take the inventory that a recovery is proved against, and store it in the state directory."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         return await self.take(ctx, ctx.source.name, str(ctx.inputs["container_url"]))
@@ -227,48 +236,59 @@ class TakeInventory(Action):
             skipped=ctx.values.get("written_off") or (),
             previous=self.previous(ctx),
         )
-        taken = (str(one.get("folder")) for one in ctx.outputs.values() if one.get("taken_ms"))
-        own = (folder for folder in taken if is_folder_of(hsm_name, folder))
-        inventory = with_reported(inventory, container_url, own)
-        kept = ctx.objects.put_object(inventory_bytes(self.completed(ctx, inventory)))
+        new_folders = (
+            str(outputs.get("folder"))
+            for outputs in ctx.outputs.values()
+            if outputs.get("taken_ms")
+        )
+        own_folders = (folder for folder in new_folders if is_folder_of(hsm_name, folder))
+        inventory = with_reported(inventory, container_url, own_folders)
+        sha256 = ctx.objects.put_object(inventory_bytes(self.completed(ctx, inventory)))
         unread: dict[str, Any] = {}
         if notes:
-            unread = {"count": len(notes), "first": min(notes), "notes": sorted(notes)[:_MOST_GAPS]}
-            unread["checksum"] = _checksum(sorted(notes)[_MOST_GAPS:])
-            unread["subjects"] = {note: notes[note] for note in unread["notes"]}
-        return {"sha256": kept, "keys": len(inventory["keys"]), "unread": unread}
+            sorted_notes = sorted(notes)
+            listed_notes = sorted_notes[:_MOST_GAPS]
+            unread = {
+                "count": len(notes),
+                "first": sorted_notes[0],
+                "notes": listed_notes,
+                "checksum": _checksum(sorted_notes[_MOST_GAPS:]),
+                "subjects": {note: notes[note] for note in listed_notes},
+            }
+        return {"sha256": sha256, "keys": len(inventory["keys"]), "unread": unread}
 
     def previous(self, ctx: StepContext) -> Inventory:
-        """Return the inventory from which the new one keeps what can't be read; it may be empty."""
+        """Return the earlier inventory, whose values replace unreadable ones; it may be empty."""
         return earlier_inventory(ctx, given_object(ctx.inputs, "previous_inventory"))
 
     def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
-        """Return the inventory as it is stored."""
+        """Return the inventory to store. A subclass can add to it."""
         del ctx
         return inventory
 
     async def verify(self, ctx: StepContext) -> Verified:
-        taken = ctx.outputs[ctx.step]
-        found = ok("inventory", f"{taken['keys']} key versions are recorded")
-        if not (unread := taken["unread"]):
-            return Verified((found,))
+        outputs = ctx.outputs[ctx.step]
+        summary = ok("inventory", f"{outputs['keys']} key versions are recorded")
+        unread = outputs["unread"]
+        if not unread:
+            return Verified((summary,))
         notes = list(unread.get("notes") or [unread["first"]])  # earlier versions kept the first
-        if more := unread["count"] - len(notes):
-            text = f"{counted(more, 'more item')} could not be read for the inventory"
-            notes.append(
-                f"{text} (checksum {unread['checksum']})" if "checksum" in unread else text
-            )
+        if unlisted_count := unread["count"] - len(notes):
+            text = f"{counted(unlisted_count, 'more item')} could not be read for the inventory"
+            if "checksum" in unread:
+                text += f" (checksum {unread['checksum']})"
+            notes.append(text)
         advice = "Make it readable. A recovery can't restore or verify what no inventory records."
         subjects = unread.get("subjects", {})  # earlier versions have none
         findings = (warn(UNREAD, note, advice, **{SUBJECT: subjects.get(note)}) for note in notes)
-        return Verified((found, *findings))
+        return Verified((summary, *findings))
 
     def manual(self, ctx: StepContext) -> str:
         return command("drengine inventory --hsm {} --out inventory.json", ctx.source.name)
 
 
 class CheckReadiness(ReadAction):
-    """Find what a recovery of the living HSM would lack, and what ends soon."""
+    """Find what a recovery of the production HSM would lack, and what expires soon."""
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Check rules on the storage and the instances, dates, and the custodians."""
@@ -276,33 +296,34 @@ class CheckReadiness(ReadAction):
         hsms = await ctx.cloud.hsms.all()
         hsm = find_named(hsms, ctx.source.name)
         standbys = standbys_for(ctx.source.name, hsms)
-        kept = {"sha256": ctx.values["inventory"], "path": "the inventory of this run"}
+        own_inventory = {"sha256": ctx.values["inventory"], "path": "the inventory of this run"}
         ctx = _as_target(ctx, hsm.resource_group if hsm else "")
-        ctx = replace(ctx, inputs={**ctx.inputs, "inventory": kept})
+        ctx = replace(ctx, inputs={**ctx.inputs, "inventory": own_inventory})
         # The inventory step has just searched the tenant, so only its subscriptions are read again.
         groups = await discover_groups(
-            replace(ctx, values={"hsm": ctx.source.name, "inventory": kept})
+            replace(ctx, values={"hsm": ctx.source.name, "inventory": own_inventory})
         )
         ctx = replace(ctx, plan={**ctx.plan, "groups": groups})
-        found: list[Finding] = []
-        for rule in (*_OF_STORAGE, *(_OF_INSTANCES if groups else ()), "LOCKOUT"):
-            found += await _checked(ctx, RULES[rule])
-        found = _without_repeated_gaps(ctx, groups, found)
+        findings: list[Finding] = []
+        instance_rules = _INSTANCE_RULES if groups else ()
+        for rule in (*_STORAGE_RULES, *instance_rules, "LOCKOUT"):
+            findings += await _check_rule(ctx, RULES[rule])
+        findings = _without_repeated_gaps(ctx, groups, findings)
         consumers = await check_consumers(ctx, hsms)
-        found += [
+        findings += [
             *consumers.findings,
             *await survival_findings(ctx),
-            *_without_role(ctx, groups),
+            *_missing_role_findings(ctx, groups),
             *await permissions.restriction_findings(ctx, hsm.id if hsm else ""),
             *await permissions.operator_findings(ctx, hsm.id if hsm else ""),
-            *_external(ctx),
+            *_external_key_findings(ctx),
             *undated(ctx),
             *expiring(ctx),
-            *_custodians(ctx),
-            *_after_loss(ctx),
-            *_gaps(ctx),
-            *_kept_values(ctx),
-            *_never_read(ctx),
+            *_custodian_findings(ctx),
+            *_after_loss_findings(ctx),
+            *_gap_findings(ctx),
+            *_kept_value_findings(ctx),
+            *_stopped_instance_findings(ctx),
             *await rebuild_findings(ctx, hsm),
             *await standby_findings(ctx, standbys),
         ]
@@ -311,15 +332,16 @@ class CheckReadiness(ReadAction):
         inventory = inventory_of(ctx)
         standby_ids = [standby.id for standby in standbys]
         standby_ids += [standby["id"] for standby in inventory.get("standbys") or ()]
-        seen = protected_in(inventory, ctx.source, standby_ids)
-        protected = ctx.objects.put_object(canonical(consumers.add_to(seen).to_json()))
-        outputs: dict[str, Any] = {PROTECTED: protected}
+        resources = protected_in(inventory, ctx.source, standby_ids)
+        protected_sha256 = ctx.objects.put_object(canonical(consumers.add_to(resources).to_json()))
+        outputs: dict[str, Any] = {PROTECTED: protected_sha256}
         if unreadable := kept_resources(inventory):
             outputs[KEPT_RESOURCES] = unreadable
         if unsearched := unsearched_users(inventory):
             outputs[UNSEARCHED_USERS] = unsearched
-        nothing = ok("readiness", "nothing is known that is missing")
-        return Verified(tuple(found) or (nothing,), outputs)
+        if not findings:
+            findings.append(ok("readiness", "nothing is known that is missing"))
+        return Verified(tuple(findings), outputs)
 
     def manual(self, ctx: StepContext) -> str:
         return command(
@@ -327,33 +349,44 @@ class CheckReadiness(ReadAction):
         )
 
 
-async def _checked(ctx: StepContext, rule: Rule) -> Findings:
-    """Return what a rule of a recovery has against this HSM; nothing where it holds."""
+async def _check_rule(ctx: StepContext, rule: Rule) -> Findings:
+    """Check a rule of a recovery against the production HSM, and return its problems as warnings.
+
+    An error during the check is a finding too, unless it is transient or an error of the journal.
+    """
     try:
         facts = {need: await _FACTS[need].read(ctx) for need in rule.needs}
-        found = rule.check(facts, ctx)
+        findings = rule.check(facts, ctx)
     except JournalError:
         raise
     except DrError as error:
         if isinstance(error, AzureError) and error.transient:
             raise
-        return (_stops(rule.id, f"{rule.title}: {error.message}", error.hint),)
-    return tuple(
-        (_stops if _SEVERE.get(one.rule, not one.holds) else warn)(
-            one.rule, one.message, one.advice
-        )
-        for one in found
-        # Whether it is this principal that keeps access matters in a recovery, not here.
-        if one.severity is not Severity.OK and (rule.id != "LOCKOUT" or not one.holds)
-    )
+        return (_stopping_warning(rule.id, f"{rule.title}: {error.message}", error.hint),)
+    warnings = []
+    for finding in findings:
+        if finding.severity is Severity.OK:
+            continue
+        if rule.id == "LOCKOUT" and finding.holds:
+            # Whether it is this principal that keeps access matters in a recovery, not here.
+            continue
+        if _STOPS_OVERRIDES.get(finding.rule, not finding.holds):
+            warnings.append(_stopping_warning(finding.rule, finding.message, finding.advice))
+        else:
+            warnings.append(warn(finding.rule, finding.message, finding.advice))
+    return tuple(warnings)
 
 
 def _without_repeated_gaps(
     ctx: StepContext, groups: Iterable[Mapping[str, Any]], findings: Iterable[Finding]
 ) -> list[Finding]:
-    """Leave out that a group can't be switched, where the cause is a gap with its own finding."""
+    """Drop the findings that a group can't be switched, if an unchecked scope is the cause.
+
+    That scope has a finding of its own.
+    """
     inventory = inventory_of(ctx)
-    unread_ids, causes = kept_resources(inventory), []
+    unread_ids = kept_resources(inventory)
+    causes = []
     for group in groups:
         cause = str(group.get("unread") or "")
         is_gap = any(gap in cause for gap in inventory.get("gaps") or ())
@@ -365,42 +398,52 @@ def _without_repeated_gaps(
     ]
 
 
-def _without_role(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Yield which instances miss their databases, and a role on their keys.
+def _missing_role_findings(
+    ctx: StepContext, groups: Iterable[Mapping[str, Any]]
+) -> Iterator[Finding]:
+    """Report the instances that have inaccessible databases and no role on their keys.
 
-    An identity may have its role by a group of Microsoft Entra, which isn't read: where the
-    databases are well, nothing is found.
+    An identity may have its role through a Microsoft Entra group, whose members aren't read. So an
+    instance whose databases are all accessible is not reported.
     """
     for group in groups:
         for member in group["members"]:
-            if all(one["status"] != "Inaccessible" for one in member["databases"]):
+            if all(database["status"] != "Inaccessible" for database in member["databases"]):
                 continue
             for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}])):
                 text = f"{member['name']} may not use its key: its identity has no role at {scope}"
-                yield _stops("I03", text, grant_command(ctx.source.name, principal, scope))
+                yield _stopping_warning(
+                    "I03", text, grant_command(ctx.source.name, principal, scope)
+                )
 
 
-def _external(ctx: StepContext) -> Iterator[Finding]:
-    if names := sorted({str(k["name"]) for k in inventory_of(ctx)["keys"] if k.get("external")}):
+def _external_key_findings(ctx: StepContext) -> Iterator[Finding]:
+    if names := sorted(
+        {str(key["name"]) for key in inventory_of(ctx)["keys"] if key.get("external")}
+    ):
         text = f"the backup holds external keys: {named(names)}; it cannot be restored"
-        yield _stops("H04", text, "Move them to another HSM, or ask Microsoft's support first.")
+        yield _stopping_warning(
+            "H04", text, "Move them to another HSM, or ask Microsoft's support first."
+        )
 
 
-def _after_loss(ctx: StepContext) -> Iterable[Finding]:
-    """Return which other users of the keys may not take another HSM's, once this one is lost.
+def _after_loss_findings(ctx: StepContext) -> Iterable[Finding]:
+    """Report the consumers that may not accept another HSM's keys once this HSM is lost.
 
-    It is no work for today: where it were, the check would never again find nothing to do.
+    These findings are only information: as warnings, they would appear in every check.
     """
-    kinds: dict[str, list[str]] = {}
-    for one in inventory_of(ctx).get("consumers") or ():
-        kinds.setdefault(kind_of(str(one["type"])).title, []).append(str(one["name"]))
-    return [replace(one, severity=Severity.INFO) for one in after_loss("consumers", kinds)]
+    names_by_kind: dict[str, list[str]] = {}
+    for consumer in inventory_of(ctx).get("consumers") or ():
+        kind = kind_of(str(consumer["type"])).title
+        names_by_kind.setdefault(kind, []).append(str(consumer["name"]))
+    findings = after_loss("consumers", names_by_kind)
+    return [replace(finding, severity=Severity.INFO) for finding in findings]
 
 
-def _gaps(ctx: StepContext) -> Iterator[Finding]:
-    """Yield what may hide a consumer.
+def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
+    """Report the unchecked scopes and unknown principals, which may hide a consumer.
 
-    What can't be read is a finding until it is readable or accepted. An application that uses a key
+    An unchecked scope is a warning until it is readable or accepted. An application that uses a key
     directly is an unknown principal every day, so that is only information here: `drengine ready`
     makes it a finding on the day when it first appears.
     """
@@ -410,9 +453,9 @@ def _gaps(ctx: StepContext) -> Iterator[Finding]:
     principals = [gap for gap in gaps if principal_of(gap)]
     unread = [gap for gap in gaps if not principal_of(gap)]
     for texts, severity in ((unread, Severity.WARN), (principals, Severity.INFO)):
-        if more := texts[_MOST_GAPS:]:
-            text = f"the inventory of this check lists {len(more)} more gaps"
-            texts[_MOST_GAPS:] = [f"{text} (checksum {_checksum(more)})"]
+        if overflow := texts[_MOST_GAPS:]:
+            text = f"the inventory of this check lists {len(overflow)} more gaps"
+            texts[_MOST_GAPS:] = [f"{text} (checksum {_checksum(overflow)})"]
         for text in texts:
             advice = f"{why} {gap_remedy(text) or 'Make it readable.'}"
             facts = {SUBJECT: subjects[text]} if text in subjects else None
@@ -424,8 +467,8 @@ def _checksum(texts: Iterable[str]) -> str:
     return sha256_hex("\n".join(texts).encode())[:8]
 
 
-def _kept_values(ctx: StepContext) -> Iterator[Finding]:
-    """Yield what the inventory keeps from earlier days. Why it is unread is its own finding."""
+def _kept_value_findings(ctx: StepContext) -> Iterator[Finding]:
+    """Report the values kept from earlier inventories. Why they are unread is another finding."""
     advice = "A recovery uses these values, and doesn't know of later changes."
     if kept_resources(inventory_of(ctx)):
         accept = "drengine ready --accept RESOURCE --by NAME --note WHY"
@@ -436,8 +479,8 @@ def _kept_values(ctx: StepContext) -> Iterator[Finding]:
         yield replace(warn(UNREAD, text, advice), severity=Severity.INFO)
 
 
-def _never_read(ctx: StepContext) -> Iterator[Finding]:
-    """Yield the consumers that were stopped whenever an inventory was taken."""
+def _stopped_instance_findings(ctx: StepContext) -> Iterator[Finding]:
+    """Report the instances that were stopped whenever an inventory was taken."""
     advice = "Run the check once while it is running, so that the inventory records them."
     for instance in inventory_of(ctx)["instances"]:
         if is_stopped(instance["state"]) and not instance["keys"]:
@@ -445,12 +488,14 @@ def _never_read(ctx: StepContext) -> Iterator[Finding]:
             yield replace(warn(UNREAD, text, advice), severity=Severity.INFO)
 
 
-def _custodians(ctx: StepContext) -> Iterator[Finding]:
-    """Yield whose proof of possession is missing, and whether a quorum is left."""
+def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
+    """Report whether a quorum can be reached, and each custodian who is not ready."""
     from drengine.ceremony.register.readiness import judge  # noqa: PLC0415 - loads cryptography
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - as above
 
-    rule, domain, folder = "custodians", ctx.plan["domain"], str(ctx.inputs.get("register") or "")
+    rule = "custodians"
+    domain = ctx.plan["domain"]
+    folder = str(ctx.inputs.get("register") or "")
     if not folder:
         text = "whether a quorum can be reached is not known: no register of custodians is named"
         advice = "Have them enroll (drengine explain ceremony), and name the folder: input register"
@@ -459,21 +504,23 @@ def _custodians(ctx: StepContext) -> Iterator[Finding]:
     try:
         register = read_register(Path(folder))
     except DrError as error:
-        yield _stops(rule, f"whether a quorum can be reached: {error.message}", error.hint)
+        yield _stopping_warning(
+            rule, f"whether a quorum can be reached: {error.message}", error.hint
+        )
         return
     days = int(ctx.inputs["practise_every"]) // DAY_MS
-    custodians = [str(one) for one in domain["custodians"]]
-    found = judge(domain["required"], custodians, register, now_ms=ctx.now_ms, max_days=days)
-    if not found.reached:
-        text = f"no quorum can be reached: {found.ready} custodians are ready"
+    custodians = [str(thumbprint) for thumbprint in domain["custodians"]]
+    quorum = judge(domain["required"], custodians, register, now_ms=ctx.now_ms, max_days=days)
+    if not quorum.reached:
+        text = f"no quorum can be reached: {quorum.ready} custodians are ready"
         advice = (
             "Have the others practise; where some left, run custodian-rekey while the HSM lives."
         )
-        yield _stops(rule, f"{text}, {found.required} are needed", advice)
-    for one in found.custodians:
-        if not one.is_ready:
-            who = one.name or f"the custodian with the certificate {one.x5t_256}"
-            text = f"{who}: {one.standing}"
+        yield _stopping_warning(rule, f"{text}, {quorum.required} are needed", advice)
+    for custodian in quorum.custodians:
+        if not custodian.is_ready:
+            who = custodian.name or f"the custodian with the certificate {custodian.x5t_256}"
+            text = f"{who}: {custodian.standing}"
             advice = "drengine ceremony check; where this person left: runbook custodian-rekey"
             yield warn(rule, text, advice)
 

@@ -1,7 +1,7 @@
-"""Prove a copy of a living HSM against it, and check beforehand that it can be removed.
+"""Prove a rehearsal HSM against the production HSM, and check beforehand that it can be removed.
 
-The source is at work: it is read, and asked to wrap a few bytes with each key, at a limited rate.
-Nothing in it changes.
+The source is in production: it is read, and asked to wrap a few bytes with each key, at a limited
+rate. Nothing in it changes.
 """
 
 from __future__ import annotations
@@ -33,40 +33,40 @@ from drengine.model.run import PROVED_BY_USE
 
 _LIST_INSTANCES: Final = "Microsoft.Sql/managedInstances/read"
 _PER_SECOND: Final = 5
-"""Keys of the source that are used in a second. An HSM unwraps 160 to 1,100 times in one."""
+"""How many keys of the source are used per second. An HSM unwraps 160 to 1,100 times a second."""
 
 _AT_ONCE: Final = 4
 """A key takes four requests, one after the other: with fewer keys at once it would be slower."""
 
 _PAUSES_SECONDS: Final = (5.0, 20.0, 60.0, 120.0)
-"""How long a key waits for an HSM that does not answer. Thousands of keys take a quarter of an
-hour, and are not all proved again because the network was away for a moment."""
+"""The pauses before a key is tried again after a transient error. Thousands of keys take a quarter
+of an hour, so a short network outage must not restart the whole proof."""
 
 _AGAIN_MS: Final = 60_000
-"""When a proof that failed is made again: a role may not count everywhere yet."""
+"""The wait before a failed proof is repeated: a role may not be in effect everywhere yet."""
 
 
 class ProveCopy(ReadAction):
-    """Prove the newest version of each key of the living source on its copy.
+    """Prove that the newest version of each key of the production HSM works on its copy.
 
-    The source wraps, and the copy unwraps. Of keys that only sign, the copy signs, and the
+    The source wraps, and the copy unwraps. With a key that only signs, the copy signs, and the
     signature is checked with the source's public key.
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Use the keys, so many a second."""
+        """Prove each key, at a limited rate, and retry it after transient errors."""
         source, copy = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
         backup = str(ctx.values.get("backup") or "")
         taken_ms = folder_time_ms(backup) or ctx.now_ms
         use = partial(prove_key, source, copy, taken_ms=taken_ms, now_ms=ctx.now_ms)
-        turn = 0.0
+        next_start = 0.0
 
         async def prove(name: str) -> dict[str, Any] | None:
-            nonlocal turn
+            nonlocal next_start
             now = time.monotonic()
-            mine = max(turn, now)
-            turn = mine + 1 / _PER_SECOND
-            await asyncio.sleep(mine - now)
+            start = max(next_start, now)
+            next_start = start + 1 / _PER_SECOND
+            await asyncio.sleep(start - now)
             for pause in _PAUSES_SECONDS:
                 try:
                     return await use(name=name)
@@ -78,8 +78,8 @@ class ProveCopy(ReadAction):
 
         proved = await each(prove, await source.key_names(), at_once=_AT_ONCE)
         rows = [row for row in proved if row is not None]
-        seen = {"live_keys": rows}
-        return Verified(_findings(rows), evidence=seen, again_ms=_AGAIN_MS, watches=True)
+        evidence = {"live_keys": rows}
+        return Verified(_proof_findings(rows), evidence=evidence, again_ms=_AGAIN_MS, watches=True)
 
     def manual(self, ctx: StepContext) -> str:
         return (
@@ -93,57 +93,65 @@ class ProveCopy(ReadAction):
 async def prove_key(
     source: HsmData, copy: HsmData, name: str, *, taken_ms: int, now_ms: int, host: str = ""
 ) -> dict[str, Any] | None:
-    """Prove one key; None where it was deleted since it was listed.
+    """Prove that a key's newest version works on the copy, and return a row with the `outcome`.
+
+    The result is None if the key was deleted from the source since it was listed.
 
     Parameters:
-        host: the name under which `copy` is asked, where its keys are listed under another one.
+        taken_ms: when the backup was taken. A newer version need not be on the copy.
+        host: the host name at which `copy` is reached, if its keys are listed under another one.
     """
     key = await source.newest(name)
     if key is None:
         return None
     row: dict[str, Any] = {"name": key.name, "version": key.version, "kty": key.kty}
-    found = await copy.newest(name)
-    if found is None or found.version != key.version:
+    copied_key = await copy.newest(name)
+    if copied_key is None or copied_key.version != key.version:
         if 1000 * (key.created or 0) > taken_ms:
             return {**row, "outcome": "newer than the backup"}
         return {**row, "outcome": "missing"}
-    if public_digest(found) != public_digest(key):
+    if public_digest(copied_key) != public_digest(key):
         return {**row, "outcome": "different", "why": "it has another public key"}
     if not key.enabled:
         return {**row, "outcome": "unprovable", "why": "it is disabled"}
     try:
         canary = await make_canary(source, key, secrets.token_bytes, now_ms)
-        found = replace(found, kid=kid_on(found.kid, host)) if host else found
-        outcome, why = await use_canary(copy, found, key_entry(key), canary, now_ms)
+        if host:
+            copied_key = replace(copied_key, kid=kid_on(copied_key.kid, host))
+        outcome, why = await use_canary(copy, copied_key, key_entry(key), canary, now_ms)
     except AzureError as error:
         outcome, why = outcome_of_refusal(error, key, now_ms)
-    return {**row, "outcome": outcome, **({"why": why} if why else {})}
+    row["outcome"] = outcome
+    if why:
+        row["why"] = why
+    return row
 
 
-def _findings(rows: Sequence[Mapping[str, Any]]) -> tuple[Finding, ...]:
-    """Return what the proofs of all keys come to."""
+def _proof_findings(rows: Sequence[Mapping[str, Any]]) -> tuple[Finding, ...]:
+    """Report the keys that failed, are too new or can't be proved, then a summary."""
     findings = []
     rule = "live-keys"
 
-    def of(*outcomes: str) -> list[Mapping[str, Any]]:
+    def rows_with(*outcomes: str) -> list[Mapping[str, Any]]:
         return [row for row in rows if row["outcome"] in outcomes]
 
-    def names(some: Sequence[Mapping[str, Any]]) -> str:
-        return named([f"{row['name']}/{row['version'][:8]}" for row in some])
+    def names(key_rows: Sequence[Mapping[str, Any]]) -> str:
+        return named([f"{row['name']}/{row['version'][:8]}" for row in key_rows])
 
-    if bad := of("missing", "different", "failed"):
-        why = str(bad[0].get("why") or bad[0]["outcome"])
-        some = counted(len(bad), "key of the source does", "keys of the source do")
-        text = f"{some} not work on the copy: {names(bad)}: {why}"
+    if failed := rows_with("missing", "different", "failed"):
+        why = str(failed[0].get("why") or failed[0]["outcome"])
+        subject = counted(len(failed), "key of the source does", "keys of the source do")
+        text = f"{subject} not work on the copy: {names(failed)}: {why}"
         findings.append(block(rule, text, "A recovery from this backup would lack them."))
-    if young := of("newer than the backup"):
-        some = counted(len(young), "key is", "keys are")
-        text = f"{some} newer than the backup, and not proved: {names(young)}"
+    if newer := rows_with("newer than the backup"):
+        subject = counted(len(newer), "key is", "keys are")
+        text = f"{subject} newer than the backup, and not proved: {names(newer)}"
         findings.append(warn(rule, text, "The next rehearsal proves them."))
-    if unprovable := of("unprovable"):
+    if unprovable := rows_with("unprovable"):
         text = f"{counted(len(unprovable), 'key')} cannot be proved by use: {names(unprovable)}"
         findings.append(warn(rule, text, "Their public keys are equal, where they have one."))
-    text = f"{len(of(*PROVED_BY_USE))} of {len(rows)} keys were used on the source and on the copy"
+    proved_count = len(rows_with(*PROVED_BY_USE))
+    text = f"{proved_count} of {len(rows)} keys were used on the source and on the copy"
     return (*findings, ok(rule, text))
 
 
@@ -163,10 +171,10 @@ PROVE_COPY = ProveCopy(
 
 
 async def observe_removal_rights(ctx: StepContext) -> dict[str, Any]:
-    """May this principal delete and purge the HSM that the run creates?
+    """Check that this principal may delete and purge the HSM that the run creates.
 
-    Before each of the two, the instances are asked whether they use it. Listing them would prove
-    nothing here, because Azure filters that list by permission.
+    Both requests first list the instances that may use the HSM, so that permission is checked too.
+    Trying the listing would prove nothing, because Azure filters the list by permission.
     """
     group = group_id(ctx.where.subscription, str(ctx.inputs["resource_group"]))
     subscription = group.partition("/resourceGroups/")[0]

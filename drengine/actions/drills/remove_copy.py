@@ -78,23 +78,26 @@ _DELETE_MS: Final = 12 * 60_000
 """How far the time of a deletion may be from its request. Recorded deletes took up to 9 minutes;
 to purge the HSM, create another and delete that, too, takes about as long again."""
 
-_ACTIVATES: Final = ("securitydomain.upload", "practice.activate")
+_ACTIVATING_ACTIONS: Final = ("securitydomain.upload", "practice.activate")
 """The actions that give an HSM its security domain."""
 
 
 def against_name(ctx: StepContext) -> Iterator[str]:
-    """Yield why an HSM of this name is never deleted, no matter who created it."""
+    """Yield why an HSM with the target's name must never be deleted, whoever created it."""
     name = ctx.target.name.lower()
-    protected = [hsm_name(each).lower() for each in as_names(ctx.inputs.get("protected_names"))]
-    inventory = (inventory_if_any(ctx).get("hsm") or {}).get("name")
-    if name in (ctx.source.name.lower(), str(inventory).lower()):
+    protected = [
+        hsm_name(protected_name).lower()
+        for protected_name in as_names(ctx.inputs.get("protected_names"))
+    ]
+    recorded_name = (inventory_if_any(ctx).get("hsm") or {}).get("name")
+    if name in (ctx.source.name.lower(), str(recorded_name).lower()):
         yield "it is the source"
     if name in protected:
         yield "its name is protected"
 
 
 def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
-    """Yield why it isn't proved that an HSM is this run's copy, and nothing but that."""
+    """Yield each reason to doubt that an HSM is this run's copy, and is used for nothing else."""
     yield from against_name(ctx)
     if not hsm.tags and hsm.created_at and was_sent(ctx.by_action.get(TRIAL_ACTION)):
         # The run's own trial update may have cleared the tags. Id and time of creation must match.
@@ -104,17 +107,17 @@ def against_delete(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
         return
     if hsm.purge_protection:
         yield "it has purge protection, which a copy never has"
-    if hsm.activation_status == "Active" and not any(
-        was_sent(ctx.by_action.get(action)) for action in _ACTIVATES
-    ):
+    was_given_domain = any(was_sent(ctx.by_action.get(action)) for action in _ACTIVATING_ACTIONS)
+    if hsm.activation_status == "Active" and not was_given_domain:
         yield "it has a security domain that this run has not given it"
-    planned = {one.id.lower() for one in planned_endpoints(ctx).endpoints}
-    if others := [one for one in hsm.private_endpoints if one.lower() not in planned]:
+    planned = {endpoint.id.lower() for endpoint in planned_endpoints(ctx).endpoints}
+    others = [endpoint for endpoint in hsm.private_endpoints if endpoint.lower() not in planned]
+    if others:
         yield f"the private endpoint {others[0]} uses it"
 
 
 def against_purge(ctx: StepContext, deleted: DeletedHsm) -> Iterator[str]:
-    """Yield why it isn't proved that a soft-deleted HSM is the copy that this run deleted."""
+    """Yield each reason to doubt that a soft-deleted HSM is the copy that this run deleted."""
     yield from against_name(ctx)
     step = ctx.by_action.get(DELETE_ACTION)
     if step is None or not was_sent(step):
@@ -151,58 +154,62 @@ def _was_deleted_by(step: StepState, deleted: DeletedHsm) -> bool:
     return abs(deleted_ms - sent_ms) <= _DELETE_MS
 
 
-async def _uses(ctx: StepContext) -> list[str]:
-    """Return what uses a key of the copy. Gaps don't count: the journal proves whose it is."""
+async def _linked_consumers(ctx: StepContext) -> list[str]:
+    """Return a reason not to remove the copy for each consumer that has one of its keys linked.
+
+    Unchecked scopes are no reason: the journal proves that the copy belongs to this run.
+    """
     users = await users_of(ctx, ctx.target, roles=False)
     return [f"{user} has a key of it linked" for user in users.names]
 
 
-def _refuse(ctx: StepContext, what: str, why: list[str], remedy: str) -> None:
-    """Stop a request that is not proved to be right.
+def _refuse_if_unproved(ctx: StepContext, request: str, reasons: list[str], remedy: str) -> None:
+    """Refuse a delete or a purge if there is any reason against it.
 
     Raises:
-        GuardError: there is a reason.
+        GuardError: `reasons` is not empty.
     """
-    if why:
+    if reasons:
         raise GuardError(
-            f"{what} {ctx.target.name}: it is not proved to be this run's copy: {'; '.join(why)}."
-            " Nothing was sent",
+            f"{request} {ctx.target.name}: it is not proved to be this run's copy:"
+            f" {'; '.join(reasons)}. Nothing was sent",
             hint=f"Look at it in Azure. If it has to go: {remedy}"
             + command("   # then drengine resume {}", ctx.root),
         )
 
 
-async def _own_copy(ctx: StepContext) -> HsmResource:
-    """Read the copy again, with what uses it, and prove that it is this run's.
+async def _copy_to_delete(ctx: StepContext) -> HsmResource:
+    """Read the copy and its consumers again, bypassing the cache, and prove that it may be deleted.
 
     Raises:
-        GuardError: it isn't there, or not proved to be this run's.
-        HandedOver: another host took the run over.
+        GuardError: the copy doesn't exist, is in use, or is not proved to be this run's.
+        HandedOver: another host has continued the run.
+        Waiting: the source is lost, so a person must decide.
     """
     ctx = replace(ctx, cloud=later(ctx.cloud))
-    used = await _uses(ctx)
-    await _proved_copy(ctx, used)
+    uses = await _linked_consumers(ctx)
+    await _read_and_prove_copy(ctx, uses)
     await stop_if_source_is_lost(ctx, remove=f"{_delete_command(ctx)} && {_purge_command(ctx)}")
     # Finding the source may take a while, and the proof must be the last read before the request.
-    return await _proved_copy(replace(ctx, cloud=later(ctx.cloud)), used)
+    return await _read_and_prove_copy(replace(ctx, cloud=later(ctx.cloud)), uses)
 
 
-async def _proved_copy(ctx: StepContext, used: list[str]) -> HsmResource:
+async def _read_and_prove_copy(ctx: StepContext, uses: list[str]) -> HsmResource:
     hsm = await target_hsm(ctx)
     if hsm is None:
         raise GuardError(
             f"deleting {ctx.target.name}: it is not there; nothing was sent",
             hint=command("drengine resume {}   # reads it again", ctx.root),
         )
-    _refuse(ctx, "deleting", [*against_delete(ctx, hsm), *used], _delete_command(ctx))
+    _refuse_if_unproved(ctx, "deleting", [*against_delete(ctx, hsm), *uses], _delete_command(ctx))
     refuse_if_superseded(hsm, ctx.holder)
     return hsm
 
 
 async def _trace_copy(ctx: StepContext) -> HsmTrace:
-    """Find the copy, with the place at which this run created it."""
-    made = ctx.by_action.get(CREATE_ACTION)
-    outputs = made.outputs if made else {}
+    """Find the copy, also by the id and region with which this run created it."""
+    create_step = ctx.by_action.get(CREATE_ACTION)
+    outputs = create_step.outputs if create_step else {}
     resource_id, region = str(outputs.get("id") or ""), str(outputs.get("location") or "")
     return await find_hsm(ctx, ctx.target.name, resource_id, region)
 
@@ -211,16 +218,18 @@ def _describe_unknown(ctx: StepContext, trace: HsmTrace) -> str:
     return f"whether {ctx.target.name} is soft-deleted is not known: {trace.why_unknown}"
 
 
-async def _own_deleted(ctx: StepContext) -> DeletedHsm:
-    """Read the soft-deleted copy again, and prove that this run deleted it.
+async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
+    """Read the soft-deleted copy again, bypassing the cache, and prove that it may be purged.
 
     Raises:
-        GuardError: it isn't there, or not proved to be this run's.
+        GuardError: the copy isn't soft-deleted, has purge protection, is in use, or is not proved
+            to be this run's.
+        Waiting: the source is lost, so a person must decide.
     """
     ctx = replace(ctx, cloud=later(ctx.cloud))
-    used = await _uses(ctx)
+    reasons = await _linked_consumers(ctx)
     if await target_hsm(ctx) is not None:
-        used.append("an HSM of that name is alive")
+        reasons.append("an HSM of that name is alive")
     trace = await _trace_copy(ctx)
     deleted = trace.deleted
     if deleted is None:
@@ -236,7 +245,9 @@ async def _own_deleted(ctx: StepContext) -> DeletedHsm:
             hint=f"Azure does it on {deleted.scheduled_purge_date}. After that: "
             + command("drengine resume {}", ctx.root),
         )
-    _refuse(ctx, "purging", [*against_purge(ctx, deleted), *used], _purge_command(ctx))
+    _refuse_if_unproved(
+        ctx, "purging", [*against_purge(ctx, deleted), *reasons], _purge_command(ctx)
+    )
     recover = command(
         "az keyvault recover --hsm-name {} -l {}", deleted.name, deleted.location
     ) + subscription_option(ctx.inputs.get("resource_group"))
@@ -244,24 +255,29 @@ async def _own_deleted(ctx: StepContext) -> DeletedHsm:
     return deleted
 
 
-async def _copy_now(ctx: StepContext) -> HsmResource | None:
-    """Return the HSM that has the copy's name, None where there is none or it is another one."""
-    hsm, made = await target_hsm(ctx), ctx.by_action.get(CREATE_ACTION)
-    is_other = hsm is not None and made and is_newer(hsm, made.outputs.get("created_at"))
-    return None if is_other else hsm
+async def _current_copy(ctx: StepContext) -> HsmResource | None:
+    """Return the HSM with the copy's name; None if there is none, or it is a newer HSM."""
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        return None
+    create_step = ctx.by_action.get(CREATE_ACTION)
+    if create_step and is_newer(hsm, create_step.outputs.get("created_at")):
+        return None
+    return hsm
 
 
 async def observe_copy(ctx: StepContext) -> dict[str, Any]:
-    """What is left of the HSM that this run has created; not another one of its name."""
-    hsm = await _copy_now(ctx)
+    """Read whether the run's copy is active, kept or soft-deleted. Another HSM doesn't count."""
+    hsm = await _current_copy(ctx)
     trace = HsmTrace(live=hsm) if hsm else await _trace_copy(ctx)
     is_ours = hsm is not None and hsm.tags.get(RUN_TAG) == ctx.root
     until = trace.deleted.scheduled_purge_date if trace.deleted else ""
     facts = {"name": ctx.target.name, "alive": is_ours, "soft_deleted_until": until}
     if trace.why_unknown:
         return {**facts, "unknown": _describe_unknown(ctx, trace)}
-    is_protected = hsm is not None and hsm.purge_protection and could_replace_source(ctx)
-    return {**facts, "kept": True} if is_ours and is_protected else facts
+    if hsm is not None and is_ours and hsm.purge_protection and could_replace_source(ctx):
+        return {**facts, "kept": True}
+    return facts
 
 
 def _delete_command(ctx: StepContext) -> str:
@@ -276,29 +292,32 @@ def _purge_command(ctx: StepContext) -> str:
     ) + subscription_option(ctx.inputs.get("resource_group"))
 
 
-async def _is_taken(ctx: StepContext, *, if_unknown: bool) -> bool:
-    """Whether the copy's name is taken; which right the question needs is not documented."""
+async def _is_name_taken(ctx: StepContext, *, if_unknown: bool) -> bool:
+    """Whether the copy's name is taken; `if_unknown` if this principal may not check that.
+
+    It isn't documented which permission the check needs.
+    """
     try:
         return not (await ctx.cloud.hsms.check_name(ctx.target.name)).available
     except NotAuthorized:
         return if_unknown
 
 
-async def _absent(ctx: StepContext, made: StepState) -> ProbeResult:
-    """Return what it means that there is no copy: one that was never seen may only be late."""
+async def _probe_unlisted_copy(ctx: StepContext, create_step: StepState) -> ProbeResult:
+    """Return the probe result for a copy that isn't listed. One never seen may still appear."""
     name = ctx.target.name
-    if made.effect is Effect.IN_FLIGHT:
+    if create_step.effect is Effect.IN_FLIGHT:
         return Undecidable(
             f"whether {name} was created is not known, and it is not to be seen",
             command("drengine status {}   # has the command that settles it", ctx.root),
         )
-    if made.effect is Effect.TOOK_EFFECT and not made.outputs.get("id"):
-        late_ms = made.quiet_from_ms + CREATE.spec.quiet_ms - ctx.now_ms
+    if create_step.effect is Effect.TOOK_EFFECT and not create_step.outputs.get("id"):
+        late_ms = create_step.quiet_from_ms + CREATE.spec.quiet_ms - ctx.now_ms
         if late_ms > 0:
             return Busy(f"{name} was created, and is not to be seen yet", late_ms)
         is_deleted = find_named(await ctx.cloud.hsms.deleted(), name) is not None
-        # one that was never seen was given no key: where Azure does not say, it counts as gone
-        if not is_deleted and await _is_taken(ctx, if_unknown=False):
+        # A copy that was never seen was given no key. If Azure doesn't say, it counts as gone.
+        if not is_deleted and await _is_name_taken(ctx, if_unknown=False):
             return Undecidable(
                 f"{name} was created, and its name is taken, but it is not to be seen",
                 f"Look for it in Azure, then: {_delete_command(ctx)}",
@@ -313,12 +332,12 @@ class DeleteCopy(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        made = ctx.by_action.get(CREATE_ACTION)
-        if made is None or not was_sent(made):
+        create_step = ctx.by_action.get(CREATE_ACTION)
+        if create_step is None or not was_sent(create_step):
             return Present({}, "this run has created no HSM")
-        hsm = await _copy_now(ctx)
+        hsm = await _current_copy(ctx)
         if hsm is None:
-            return await _absent(ctx, made)
+            return await _probe_unlisted_copy(ctx, create_step)
         if hsm.provisioning_state.lower() == "deleting":
             return InProgress(ctx.operation) if ctx.operation else Busy("it is being deleted")
         if await is_kept(ctx, hsm):
@@ -326,21 +345,22 @@ class DeleteCopy(Action):
         return Absent(f"{hsm.name} exists")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Keep in the intent which HSM is deleted, and when it was created."""
-        hsm = await _own_copy(ctx)
+        """Record in the journal which HSM is deleted, and when it was created."""
+        hsm = await _copy_to_delete(ctx)
         return {"id": hsm.id, "created_at": hsm.created_at}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """DELETE it, once it is proved again that it is this run's."""
-        hsm = await _own_copy(ctx)
+        """DELETE the HSM, after proving again that it is this run's copy."""
+        hsm = await _copy_to_delete(ctx)
         return await ctx.cloud.hsms.start_delete(hsm.resource_group, hsm.name)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read that it is gone, and when it was deleted: the purge needs it."""
+        """Check that the copy is gone, and record when it was deleted: the purge needs that."""
         name, rule = ctx.target.name, "copy-deleted"
         if not was_sent(ctx.by_action.get(CREATE_ACTION)):
             return Verified((ok(rule, "this run has created no HSM"),))
-        if (hsm := await _copy_now(ctx)) is not None:
+        hsm = await _current_copy(ctx)
+        if hsm is not None:
             if await is_kept(ctx, hsm):
                 return kept(ctx, rule)
             return Verified((block(rule, f"{name} is still there: {hsm.provisioning_state}"),))
@@ -350,7 +370,7 @@ class DeleteCopy(Action):
         if trace.deleted is not None:
             outputs = {"deleted_at": trace.deleted.deletion_date}
             return Verified((ok(rule, f"{name} is soft-deleted"),), outputs)
-        if ctx.sends and await _is_taken(ctx, if_unknown=True):
+        if ctx.sends and await _is_name_taken(ctx, if_unknown=True):
             return Verified((block(rule, f"{name} is not listed among the deleted HSMs yet"),))
         return Verified((ok(rule, f"{name} is gone altogether"),))
 
@@ -359,7 +379,7 @@ class DeleteCopy(Action):
 
 
 class PurgeCopy(Action):
-    """Purge the HSM that this run has created and deleted: its keys are gone then.
+    """Purge the HSM that this run has created and deleted, which destroys its keys.
 
     Source: POST deletedManagedHSMs/{name}/purge.
     """
@@ -381,21 +401,21 @@ class PurgeCopy(Action):
         return Absent(f"{ctx.target.name} is soft-deleted")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Keep in the intent which HSM is purged, and when it was deleted."""
-        deleted = await _own_deleted(ctx)
+        """Record in the journal which HSM is purged, and when it was deleted."""
+        deleted = await _copy_to_purge(ctx)
         return {"id": deleted.hsm_id, "deleted_at": deleted.deletion_date}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the purge, once it is proved again that it is this run's."""
-        deleted = await _own_deleted(ctx)
+        """POST the purge, after proving again that the HSM is this run's copy."""
+        deleted = await _copy_to_purge(ctx)
         subscription = part_of_id(deleted.hsm_id, "subscriptions")
         return await ctx.cloud.hsms.start_purge(deleted.location, deleted.name, subscription)
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Ask for its state, and while it runs, whether the HSM is gone.
+        """Poll the operation and, while it is running, check whether the HSM is gone.
 
-        The status of a purge can say for ever that it runs. Source: Terraform's provider for Azure,
-        which looks for the deleted HSM instead.
+        The status of a purge can stay "running" indefinitely. Source: Terraform's provider for
+        Azure, which looks for the deleted HSM instead.
         """
         status = await super().poll(ctx, operation)
         if status.state is not OperationState.RUNNING:
@@ -414,7 +434,8 @@ class PurgeCopy(Action):
             return Verified((block(rule, _describe_unknown(ctx, trace)),))
         if trace.deleted is not None:
             return Verified((block(rule, f"{name} is still soft-deleted"),))
-        if (hsm := await _copy_now(ctx)) is not None:
+        hsm = await _current_copy(ctx)
+        if hsm is not None:
             if await is_kept(ctx, hsm):
                 return kept(ctx, rule)
             text = f"{name} is alive: it was brought back after this run had deleted it"
@@ -437,12 +458,13 @@ class DeleteCopyBackups(Action):
         return Absent(f"{folders[0]} is there") if folders else Present({}, "it has no backup")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the folders: the commands for people must name no others."""
+        """Record the folders, so that the manual commands name no others."""
         return {"folders": await _copy_folders(ctx)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Delete the blobs; where the operator may not, people have to."""
-        place, folders = await storage_of(ctx, RIGHTS), await _copy_folders(ctx)
+        """Delete the blobs. If the operator is not allowed to, that becomes a manual task."""
+        place = await storage_of(ctx, RIGHTS)
+        folders = await _copy_folders(ctx)
         try:
             for folder in folders:
                 for blob in await ctx.cloud.storage.list_blobs(place, f"{folder}/"):
@@ -452,7 +474,8 @@ class DeleteCopyBackups(Action):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        (folders, is_listed), rule = await _copy_backups(ctx), "copy-backups"
+        rule = "copy-backups"
+        folders, is_listed = await _list_copy_backups(ctx)
         if was_kept(ctx):
             return Verified((ok(rule, f"the backups of {ctx.target.name} are kept with it"),))
         if not folders and not is_listed:
@@ -461,10 +484,10 @@ class DeleteCopyBackups(Action):
             return Verified((warn(rule, text, advice),))
         if not folders:
             return Verified((ok(rule, f"no backup of {ctx.target.name} is left"),))
-        left = f"{', '.join(folders)} is still there"
+        remaining_text = f"{', '.join(folders)} is still there"
         if ctx.outputs.get(ctx.step, {}).get(WORK_LEFT):
-            return Verified((warn(rule, left, f"Delete it: {self.manual(ctx)}"),))
-        return Verified((block(rule, left),))
+            return Verified((warn(rule, remaining_text, f"Delete it: {self.manual(ctx)}"),))
+        return Verified((block(rule, remaining_text),))
 
     def manual(self, ctx: StepContext) -> str:
         url = str(ctx.inputs["container_url"]).rstrip("/")
@@ -477,23 +500,33 @@ class DeleteCopyBackups(Action):
 
 
 async def _copy_folders(ctx: StepContext) -> list[str]:
-    return (await _copy_backups(ctx))[0]
+    folders, _ = await _list_copy_backups(ctx)
+    return folders
 
 
-async def _copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
-    """Return the backups from the copy's lifetime, and whether the container could be listed.
+async def _list_copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
+    """Return the copy's backup folders that may be deleted, and whether the container was listed.
 
-    A name is unique in all of Azure, but an HSM of another time may have had it.
+    Only folders from the copy's lifetime count: a name is unique in all of Azure, but another HSM
+    may have had it at another time.
     """
-    made, name = ctx.by_action.get(CREATE_ACTION), ctx.target.name
-    if made is None or not was_sent(made) or [*against_name(ctx)] or was_kept(ctx):
+    name = ctx.target.name
+    create_step = ctx.by_action.get(CREATE_ACTION)
+    if not was_sent(create_step):  # this run has created no HSM
         return [], True
-    created_ms: Any = instant_ms(made.outputs.get("created_at"))
-    since_ms = created_ms or made.began_ms or ctx.now_ms
-    gone = ctx.by_action.get(DELETE_ACTION)
-    deleted_ms: Any = instant_ms(gone.outputs.get("deleted_at")) if gone else None
+    if list(against_name(ctx)):  # the name is the source's, or protected
+        return [], True
+    if was_kept(ctx):  # the backups are kept with the copy
+        return [], True
+
+    created_ms = instant_ms(create_step.outputs.get("created_at"))
+    since_ms = created_ms or create_step.began_ms or ctx.now_ms
+    delete_step = ctx.by_action.get(DELETE_ACTION)
+    deleted_ms = instant_ms(delete_step.outputs.get("deleted_at")) if delete_step else None
     until_ms = deleted_ms + SAME_MS if deleted_ms else math.inf
-    place, is_listed = await storage_of(ctx), True
+
+    place = await storage_of(ctx)
+    is_listed = True
     try:
         folders = await ctx.cloud.storage.list_folders(place, folder_prefix(name))
     except NotAuthorized as error:
@@ -501,9 +534,13 @@ async def _copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
             raise
         is_listed = False
         # The backups that the run recorded become a manual task.
-        folders = sorted({str(one.get("folder") or "") for one in ctx.outputs.values()})
-    ours = [folder for folder in folders if is_folder_of(name, folder)]
-    return [one for one in ours if since_ms <= (folder_time_ms(one) or 0) <= until_ms], is_listed
+        folders = sorted({str(outputs.get("folder") or "") for outputs in ctx.outputs.values()})
+    own_folders = [
+        folder
+        for folder in folders
+        if is_folder_of(name, folder) and since_ms <= (folder_time_ms(folder) or 0) <= until_ms
+    ]
+    return own_folders, is_listed
 
 
 DELETE_COPY = DeleteCopy(

@@ -24,19 +24,19 @@ READ_ADVICE: Final = (
     "Reading its keys takes the role Managed HSM Crypto User, which a refresh copies from the"
     " source HSM, and network access from this machine."
 )
-_REFRESH: Final = "Refresh it now: drengine explain mhsm-standby-refresh"
-_MOST_SECONDS: Final = 300.0
+_REFRESH_ADVICE: Final = "Refresh it now: drengine explain mhsm-standby-refresh"
+_TIMEOUT_SECONDS: Final = 300.0
 """A standby that doesn't respond must not keep the daily check from ending."""
 
 
 @dataclass(frozen=True, slots=True)
-class Compared:
+class UnusableVersions:
     """The needed key versions that a standby can't use.
 
     Attributes:
-        younger: those that were created after its last refresh.
-        lost: those that it should have, but that are missing or disabled there.
-        error: why its keys could not be read. `younger` then follows from its tag alone.
+        younger: the versions that were created after the standby's last refresh.
+        lost: the versions that the standby should have, but that are missing or disabled there.
+        error: why the standby's keys could not be read. `younger` then follows from its tag alone.
     """
 
     younger: list[str]
@@ -45,55 +45,56 @@ class Compared:
 
     @property
     def lacks(self) -> list[str]:
-        """Both kinds together."""
+        """All versions that the standby can't use, sorted."""
         return sorted((*self.younger, *self.lost))
 
 
 def needed_versions(
     used: Collection[tuple[str, str]], versions: Iterable[KeyEntry]
 ) -> list[KeyEntry]:
-    """Return those of the source's versions that are in use.
+    """Return the source's key versions that `used` refers to by (name, version).
 
-    A key without a version means its newest enabled one. Times are in whole seconds, so several
-    can be the newest.
+    An empty version means the key's newest enabled version. Times are in whole seconds, so several
+    versions can be the newest.
     """
     wanted = {(name.lower(), version.lower()) for name, version in used}
     versions = list(versions)
     newest: dict[str, int] = {}
-    for one in versions:
-        if (one["name"].lower(), "") in wanted and one["enabled"]:
-            newest[one["name"]] = max(newest.get(one["name"], 0), _created_ms(one))
-    return [
-        one
-        for one in versions
-        if (one["name"].lower(), one["version"].lower()) in wanted
-        or (one["enabled"] and _created_ms(one) == newest.get(one["name"]))
-    ]
+    for key in versions:
+        if (key["name"].lower(), "") in wanted and key["enabled"]:
+            newest[key["name"]] = max(newest.get(key["name"], 0), _created_ms(key))
+
+    def is_needed(key: KeyEntry) -> bool:
+        if (key["name"].lower(), key["version"].lower()) in wanted:
+            return True
+        return key["enabled"] and _created_ms(key) == newest.get(key["name"])
+
+    return [key for key in versions if is_needed(key)]
 
 
 async def compare_keys(
     cloud: Cloud, standby: HsmResource, needed: Sequence[KeyEntry], refreshed_ms: int
-) -> Compared:
-    """Read the needed keys on a standby, with one listing each."""
+) -> UnusableVersions:
+    """Return which of the needed key versions a standby can't use, with one listing per key."""
 
     def labels(versions: Iterable[KeyEntry], *, is_younger: bool) -> list[str]:
-        some = (one for one in versions if (_created_ms(one) > refreshed_ms) is is_younger)
-        return sorted(f"{one['name']}/{one['version'][:8]}" for one in some)
+        selected = (key for key in versions if (_created_ms(key) > refreshed_ms) is is_younger)
+        return sorted(f"{key['name']}/{key['version'][:8]}" for key in selected)
 
-    names = sorted({str(one["name"]) for one in needed})
+    names = sorted({str(key["name"]) for key in needed})
     try:
-        async with asyncio.timeout(_MOST_SECONDS):
-            listed = await each(cloud.hsm(standby.uri).versions, names)
-    except (AzureError, TimeoutError) as error:
-        cause = (
-            error
-            if isinstance(error, AzureError)
-            else AzureError("it did not respond in time", hint=READ_ADVICE)
-        )
-        return Compared(labels(needed, is_younger=True), [], cause)
-    usable = {(one.name.lower(), one.version) for some in listed for one in some if one.enabled}
-    lacks = [one for one in needed if (one["name"].lower(), one["version"]) not in usable]
-    return Compared(labels(lacks, is_younger=True), labels(lacks, is_younger=False))
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
+            listings = await each(cloud.hsm(standby.uri).versions, names)
+    except AzureError as error:
+        return UnusableVersions(labels(needed, is_younger=True), [], error)
+    except TimeoutError:
+        timeout = AzureError("it did not respond in time", hint=READ_ADVICE)
+        return UnusableVersions(labels(needed, is_younger=True), [], timeout)
+    usable = {
+        (key.name.lower(), key.version) for listing in listings for key in listing if key.enabled
+    }
+    unusable = [key for key in needed if (key["name"].lower(), key["version"]) not in usable]
+    return UnusableVersions(labels(unusable, is_younger=True), labels(unusable, is_younger=False))
 
 
 def _created_ms(version: KeyEntry) -> int:
@@ -103,15 +104,15 @@ def _created_ms(version: KeyEntry) -> int:
 async def standby_findings(ctx: StepContext, hsms: Iterable[HsmResource]) -> list[Finding]:
     """Return which keys in use each standby lacks, and whether it is refreshed at all."""
     inventory = inventory_of(ctx)
-    uris: list[str | None] = [one["protector"]["uri"] for one in inventory["instances"]]
+    uris: list[str | None] = [instance["protector"]["uri"] for instance in inventory["instances"]]
     for consumer in inventory.get("consumers") or ():
         uris += [consumer.get("key_uri"), consumer.get("used_uri")]
     used = used_keys(ctx.source, map(str, filter(None, uris)))
     needed = needed_versions(used, inventory["keys"])
-    return [one for hsm in hsms for one in await _findings_of(ctx, hsm, needed)]
+    return [finding for hsm in hsms for finding in await _check_standby(ctx, hsm, needed)]
 
 
-async def _findings_of(
+async def _check_standby(
     ctx: StepContext, hsm: HsmResource, needed: Sequence[KeyEntry]
 ) -> list[Finding]:
     standby = standby_of(hsm)
@@ -123,18 +124,21 @@ async def _findings_of(
             " Otherwise build a standby: drengine explain mhsm-standby-build"
         )
         return [warn("standby", text, advice)]
-    compared, found = await compare_keys(ctx.cloud, hsm, needed, refreshed_ms), []
+    unusable = await compare_keys(ctx.cloud, hsm, needed, refreshed_ms)
+    findings = []
     for keys, why in (
-        (compared.younger, "made after its last refresh"),
-        (compared.lost, "deleted or disabled there"),
+        (unusable.younger, "made after its last refresh"),
+        (unusable.lost, "deleted or disabled there"),
     ):
         if keys:
             text = f"{hsm.name} lacks {counted(len(keys), 'key')} in use, {why}: {named(keys)}"
-            found.append(warn("standby", text, _REFRESH, **{STOPS: True}))
-    if not found and refreshed_ms < ctx.now_ms - 2 * DAY_MS:
+            findings.append(warn("standby", text, _REFRESH_ADVICE, **{STOPS: True}))
+    if not findings and refreshed_ms < ctx.now_ms - 2 * DAY_MS:
         text = f"the keys of {hsm.name} are of {standby.refreshed_at}"
-        found.append(warn("standby", f"{text}: it is not refreshed every night", _REFRESH))
-    if compared.error:
-        text = f"it is not known whether {hsm.name} has the keys in use: {gap_text(compared.error)}"
-        found.append(warn("standby-unread", text, READ_ADVICE))
-    return found
+        findings.append(
+            warn("standby", f"{text}: it is not refreshed every night", _REFRESH_ADVICE)
+        )
+    if unusable.error:
+        text = f"it is not known whether {hsm.name} has the keys in use: {gap_text(unusable.error)}"
+        findings.append(warn("standby-unread", text, READ_ADVICE))
+    return findings

@@ -31,43 +31,51 @@ from drengine.model.ids import group_id
 from drengine.model.run import WORK_LEFT
 from drengine.shell import command
 
-_RULE: Final = "trial-update"
-_TAG: Final = "drengine-trial"
+_TRIAL_RULE: Final = "trial-update"
+_TRIAL_TAG: Final = "drengine-trial"
 _FAILURE: Final = "failure"
 _AZ_API: Final = "api-version=2026-05-15"
-_PATIENCE_MS: Final = 15 * 60_000
+_TRIAL_TIMEOUT_MS: Final = 15 * 60_000
 """How long a trial may take. Recorded updates took 4 to 6 minutes."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Trial:
-    """A kind of update: its body, whether an HSM shows it, and the settings that it changes."""
+    """A kind of update to try.
+
+    Attributes:
+        patch: builds the request body from the HSM's tags and firewall rules.
+        is_shown: whether an HSM shows the update.
+        meant: the settings that the update is meant to change.
+    """
 
     patch: Callable[[Mapping[str, str], JsonObject], JsonObject]
     is_shown: Callable[[HsmResource], bool]
     meant: tuple[str, ...] = ()
 
 
-def _network(rules: JsonObject, access: str) -> JsonObject:
+def _network_patch(rules: JsonObject, access: str) -> JsonObject:
     return {"properties": {"networkAcls": rules, "publicNetworkAccess": access}}
 
 
 _TRIALS: Final = {
-    "tags": _Trial(lambda tags, _: {"tags": {**tags, _TAG: "1"}}, lambda hsm: _TAG in hsm.tags),
+    "tags": _Trial(
+        lambda tags, _: {"tags": {**tags, _TRIAL_TAG: "1"}}, lambda hsm: _TRIAL_TAG in hsm.tags
+    ),
     "firewall": _Trial(
-        lambda _, rules: _network({**rules, "bypass": "None"}, "Enabled"),
+        lambda _, rules: _network_patch({**rules, "bypass": "None"}, "Enabled"),
         lambda hsm: str(hsm.network.get("bypass", "")).lower() == "none",
         (FIREWALL,),
     ),
     "public-access": _Trial(
-        lambda _, rules: _network({**rules, "defaultAction": "Deny"}, "Disabled"),
+        lambda _, rules: _network_patch({**rules, "defaultAction": "Deny"}, "Disabled"),
         lambda hsm: hsm.public_access.lower() == "disabled",
         (FIREWALL, PUBLIC_ACCESS),
     ),
 }
 
 
-def _trial(ctx: StepContext) -> _Trial:
+def _chosen_trial(ctx: StepContext) -> _Trial:
     kind = str(ctx.values["kind"])
     if kind not in _TRIALS:
         raise InputError(f"{kind!r} is no kind of update", hint=f"Use one of {', '.join(_TRIALS)}.")
@@ -75,11 +83,14 @@ def _trial(ctx: StepContext) -> _Trial:
 
 
 def _is_overdue(ctx: StepContext) -> bool:
-    return ctx.intent_at_ms is None or ctx.now_ms - ctx.intent_at_ms >= _PATIENCE_MS
+    return ctx.intent_at_ms is None or ctx.now_ms - ctx.intent_at_ms >= _TRIAL_TIMEOUT_MS
 
 
 class TryUpdate(UpdateTarget):
-    """Send one update to an HSM that this run has created, and report what Azure did with it.
+    """Send one update to an HSM that this run has created, to learn how Azure responds to it.
+
+    Only updates that leave the HSM removable are tried. A failure is a result of the trial, so it
+    is reported and doesn't fail the step.
 
     Source: PATCH Microsoft.KeyVault/managedHSMs.
     """
@@ -95,11 +106,14 @@ class TryUpdate(UpdateTarget):
         Raises:
             GuardError: the HSM may be in use, and a trial would cut its users off.
         """
-        hsm, trial = await our_target(ctx), _trial(ctx)
-        why = [*against_own(ctx, hsm), *(["it has purge protection"] * hsm.purge_protection)]
-        if why:
+        hsm = await our_target(ctx)
+        trial = _chosen_trial(ctx)
+        reasons = list(against_own(ctx, hsm))
+        if hsm.purge_protection:
+            reasons.append("it has purge protection")
+        if reasons:
             raise GuardError(
-                f"trying an update of {hsm.name}: {'; '.join(why)}. Nothing was sent",
+                f"trying an update of {hsm.name}: {'; '.join(reasons)}. Nothing was sent",
                 hint="Updates are tried only on a removable HSM that the run has created.",
             )
         try:
@@ -126,23 +140,28 @@ class TryUpdate(UpdateTarget):
         return {_FAILURE: status.result} if status.result else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm, trial, kind = await target_hsm(ctx), _trial(ctx), ctx.values["kind"]
+        hsm = await target_hsm(ctx)
+        trial = _chosen_trial(ctx)
         if hsm is None:
-            return _failed(ctx, "the HSM does not exist")
+            return _report_failure(ctx, "the HSM does not exist")
         failure = str(ctx.outputs.get(ctx.step, {}).get(_FAILURE) or "")
+        is_shown = trial.is_shown(hsm)
         is_updating = hsm.provisioning_state.lower() == "updating"
-        if (is_updating or not (failure or trial.is_shown(hsm))) and not _is_overdue(ctx):
-            return Verified((block(_RULE, f"the update of {hsm.name} has not finished"),))
+        has_result = bool(failure) or is_shown
+        if (is_updating or not has_result) and not _is_overdue(ctx):
+            return Verified((block(_TRIAL_RULE, f"the update of {hsm.name} has not finished"),))
         if RUN_TAG not in hsm.tags:
-            found = _failed(ctx, "it removed drengine's tags")
-        elif failure or not trial.is_shown(hsm):
-            effect = "Azure shows" if trial.is_shown(hsm) else "Azure does not show"
-            found = _failed(ctx, "; ".join(filter(None, (failure, f"{effect} the change"))))
+            verified = _report_failure(ctx, "it removed drengine's tags")
+        elif failure or not is_shown:
+            effect = "Azure shows" if is_shown else "Azure does not show"
+            why = "; ".join(filter(None, (failure, f"{effect} the change")))
+            verified = _report_failure(ctx, why)
         else:
-            found = Verified((ok(_RULE, f"Azure applied the trial update ({kind})"),))
-        before: Any = ctx.before.get("settings") or {}
-        others = {name: value for name, value in before.items() if name not in trial.meant}
-        return self.compared(replace(ctx, before={"settings": others}), hsm, found)
+            text = f"Azure applied the trial update ({ctx.values['kind']})"
+            verified = Verified((ok(_TRIAL_RULE, text),))
+        settings: Any = ctx.before.get("settings") or {}
+        others = {name: setting for name, setting in settings.items() if name not in trial.meant}
+        return self.compared(replace(ctx, before={"settings": others}), hsm, verified)
 
     def manual(self, ctx: StepContext) -> str:
         """Return the request; it replaces the tags or the rules, so it must repeat them."""
@@ -154,10 +173,12 @@ class TryUpdate(UpdateTarget):
         return command("az rest --method patch --url {} --body {}", f"{url}?{_AZ_API}", body)
 
 
-def _failed(ctx: StepContext, why: str) -> Verified:
+def _report_failure(ctx: StepContext, why: str) -> Verified:
     text = f"the trial update ({ctx.values['kind']}) of {ctx.target.name} failed: {why}"
     advice = "A recovery sends the same kind of request: find the cause before you rely on it."
-    return Verified((warn(_RULE, text, advice),), {WORK_LEFT: [f"Operator: {text}. {advice}"]})
+    return Verified(
+        (warn(_TRIAL_RULE, text, advice),), {WORK_LEFT: [f"Operator: {text}. {advice}"]}
+    )
 
 
 TRY_UPDATE: Final = TryUpdate(
@@ -165,7 +186,7 @@ TRY_UPDATE: Final = TryUpdate(
         name=TRIAL_ACTION,
         title="Try an update of the HSM",
         parameters=(Parameter("kind", f"one of {', '.join(_TRIALS)}", type="string"),),
-        settle_ms=_PATIENCE_MS + 60_000,
+        settle_ms=_TRIAL_TIMEOUT_MS + 60_000,
         needs=Needs(("target_hsm", "resource_group")),
         reads=("own_target",),
     )

@@ -1,7 +1,7 @@
-"""Take over the HSM that an earlier run of this home created and left behind.
+"""Adopt the HSM that an earlier run in this state directory created and left behind.
 
 That run's journal proves which HSM it is. Its security domain and its administrators must be known:
-anyone else who has them could read the keys that a restore brings.
+anyone else who has them could read the restored keys.
 """
 
 from __future__ import annotations
@@ -54,47 +54,51 @@ _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "sto
 
 
 async def discover_abandoned(ctx: StepContext) -> dict[str, Any]:
-    """Return what the journal of an ended run proves of the HSM that it left behind.
+    """Return what the journal of an ended run proves about the HSM that the run left behind.
 
     Raises:
-        InputError: that run may still need it, or not all of it is known.
+        InputError: that run may still need the HSM, the HSM is gone, or its origin, security
+            domain, administrators or settings are not as expected.
     """
     past = ctx.past_run(str(ctx.values["run"]))
     ctx = replace(ctx, inputs={name: ctx.values.get(name) for name in _INPUTS})
-    for why, hint in _against_run(ctx, past):
-        raise _refusal(ctx, past, why, hint)
-    if (hsm := await target_hsm(ctx)) is None:
-        made = past.state.first_record["inputs"]
-        place = f"{made.get('target_hsm')} in {made.get('resource_group')}"
+    for why, hint in _run_problems(ctx, past):
+        raise _adoption_error(ctx, past, why, hint)
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        past_inputs = past.state.first_record["inputs"]
+        place = f"{past_inputs.get('target_hsm')} in {past_inputs.get('resource_group')}"
         why = f"{ctx.inputs['resource_group']} has no HSM of that name"
-        raise _refusal(ctx, past, why, f"That run's target was {place}. If it is gone: {INSTEAD}")
-    left = _left(past, hsm)
-    if left["domain"] and not _has_domain(ctx, left["domain"]):
-        why = f"it has the security domain of another file, SHA-256 {left['domain']}"
-        raise _refusal(
+        raise _adoption_error(
+            ctx, past, why, f"That run's target was {place}. If it is gone: {INSTEAD}"
+        )
+    abandoned = _abandoned_hsm_record(past, hsm)
+    if abandoned["domain"] and not _has_domain(ctx, abandoned["domain"]):
+        why = f"it has the security domain of another file, SHA-256 {abandoned['domain']}"
+        raise _adoption_error(
             ctx, past, why, f"Give that file as sd_file. If it is another HSM's: {INSTEAD}"
         )
-    if problems := [*_against_origin(ctx, past, hsm), *await _against_hsm(ctx, left, hsm)]:
-        raise _refusal(ctx, past, "; ".join(problems), INSTEAD)
-    return left
+    if problems := [*_origin_problems(ctx, past, hsm), *await _hsm_problems(ctx, abandoned, hsm)]:
+        raise _adoption_error(ctx, past, "; ".join(problems), INSTEAD)
+    return abandoned
 
 
 def _has_domain(ctx: StepContext, sha256: str) -> bool:
     """Whether the plan's `sd_file` is the security domain with this digest, or describes it."""
-    given = str(ctx.values["sd_file"]["sha256"])
-    if given != sha256:
+    planned_sha256 = str(ctx.values["sd_file"]["sha256"])
+    if planned_sha256 != sha256:
         with suppress(DomainError):  # a damaged file isn't that domain either
-            given = describe_domain(ctx.objects.get_object(given))["sha256"]
-    return given == sha256
+            planned_sha256 = describe_domain(ctx.objects.get_object(planned_sha256))["sha256"]
+    return planned_sha256 == sha256
 
 
-def _refusal(ctx: StepContext, past: PastRun, why: str, hint: str) -> InputError:
+def _adoption_error(ctx: StepContext, past: PastRun, why: str, hint: str) -> InputError:
     what = f"adopting {ctx.target.name}, which run {past.state.run} left"
     return InputError(f"{what}: {why}; nothing was sent", hint=hint)
 
 
-def _against_run(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
-    """Yield why an earlier run's HSM may not be taken over, by its journal, and what to do."""
+def _run_problems(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
+    """Yield each reason in a run's journal not to adopt its HSM, with a hint on what to do."""
     state = past.state
     if "/" in state.run:
         yield "it is a child run, and these create no HSM", "Name the run above it."
@@ -119,25 +123,32 @@ def _against_run(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
         yield "that run sent a security domain, and what came of it is not known", INSTEAD
 
 
-def _left(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
-    """Return what is known of the HSM: by this journal, or by what that run had adopted itself."""
-    state, inputs = past.state, past.state.first_record["inputs"]
-    asked = [*(inputs.get("admins") or ()), state.principal]
-    upload = past.by_action.get("securitydomain.upload")
-    is_uploaded = was_sent(upload) and not upload.marked_by
-    created = {"id": hsm.id, "created_at": hsm.created_at, "domain": ""}
-    return {
-        **created,
-        "administrators": sorted({str(one).lower() for one in asked}),
+def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
+    """Return what the earlier run knew about its HSM.
+
+    If that run had adopted the HSM itself, the record in its plan takes precedence. `domain` is the
+    SHA-256 of the uploaded security domain, or empty if none was uploaded.
+    """
+    state = past.state
+    inputs = state.first_record["inputs"]
+    admins = [*(inputs.get("admins") or ()), state.principal]
+    record: dict[str, Any] = {
+        "id": hsm.id,
+        "created_at": hsm.created_at,
+        "domain": "",
+        "administrators": sorted({str(admin).lower() for admin in admins}),
         **(past.plan.get("abandoned") or {}),
-        **({"domain": domain_digest(inputs, past.plan)} if is_uploaded else {}),
-        "run": str(state.run),
-        "ended": f"{state.status} at {utc_seconds(state.finished_ms or 0)}",
     }
+    upload = past.by_action.get("securitydomain.upload")
+    if was_sent(upload) and not upload.marked_by:
+        record["domain"] = domain_digest(inputs, past.plan)
+    record["run"] = str(state.run)
+    record["ended"] = f"{state.status} at {utc_seconds(state.finished_ms or 0)}"
+    return record
 
 
-def _against_origin(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterator[str]:
-    """Yield why an HSM isn't proved to be the one that the run left, and no other host's."""
+def _origin_problems(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterator[str]:
+    """Yield each reason to doubt that the run left this HSM, and that no other host controls it."""
     if not past.plan.get("abandoned"):
         yield from against_own(replace(ctx, root=past.state.run, by_action=past.by_action), hsm)
     elif hsm.tags.get(RUN_TAG) != past.state.run:  # the rest is compared with what was proved then
@@ -148,45 +159,56 @@ def _against_origin(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Iterat
         yield "another host has taken that run over, and may still drive it"
 
 
-async def _against_hsm(ctx: StepContext, left: Mapping[str, Any], hsm: HsmResource) -> list[str]:
-    """Return why an HSM is not as it was left, or is of no use for this run."""
-    found, is_active = [], hsm.activation_status == "Active"
-    if hsm.id.lower() != left["id"].lower() or not is_same_time(hsm.created_at, left["created_at"]):
-        found.append(f"it is another HSM of that name, created at {hsm.created_at}")
+async def _hsm_problems(
+    ctx: StepContext, abandoned: Mapping[str, Any], hsm: HsmResource
+) -> list[str]:
+    """Return how the HSM differs from its record, and why it doesn't suit this run's inputs."""
+    problems = []
+    is_active = hsm.activation_status == "Active"
+    has_same_id = hsm.id.lower() == abandoned["id"].lower()
+    if not has_same_id or not is_same_time(hsm.created_at, abandoned["created_at"]):
+        problems.append(f"it is another HSM of that name, created at {hsm.created_at}")
     if hsm.provisioning_state.lower() in FAILED_STATES:
-        found.append(f"it is {hsm.provisioning_state}: {hsm.status_message}")
-    if is_active and not left["domain"]:
-        found.append("it has a security domain that run did not upload, so that it is not known")
-    if left["domain"] and not is_active:
-        found.append(f"it is {hsm.activation_status}, although that run gave it a security domain")
+        problems.append(f"it is {hsm.provisioning_state}: {hsm.status_message}")
+    if is_active and not abandoned["domain"]:
+        problems.append("it has a security domain that run did not upload, so that it is not known")
+    if abandoned["domain"] and not is_active:
+        problems.append(
+            f"it is {hsm.activation_status}, although that run gave it a security domain"
+        )
     admins = {admin.lower() for admin in hsm.admins}
     # Several roles let a person become an administrator, so that each one counts.
     roles = await ctx.cloud.hsm(hsm.uri).role_assignments() if is_active else ()
-    people = admins | {role.principal.lower() for role in roles}
-    if unknown := sorted(people - set(left["administrators"])):
-        found.append(f"{', '.join(unknown)} may administer it, and that run did not ask for that")
+    principals = admins | {role.principal.lower() for role in roles}
+    if unknown := sorted(principals - set(abandoned["administrators"])):
+        problems.append(
+            f"{', '.join(unknown)} may administer it, and that run did not ask for that"
+        )
     if ctx.where.principal.lower() not in admins:
-        found.append("this principal is not among its administrators")
+        problems.append("this principal is not among its administrators")
     if region_key(hsm.location) != region_key(str(ctx.inputs["location"])):
-        found.append(f"it is in {hsm.location}, and the input location is {ctx.inputs['location']}")
+        problems.append(
+            f"it is in {hsm.location}, and the input location is {ctx.inputs['location']}"
+        )
     identity = str(ctx.inputs.get("storage_identity") or "").lower()
     if identity and identity not in map(str.lower, hsm.identities):
-        found.append(f"it does not have the identity {identity}")
-    return found
+        problems.append(f"it does not have the identity {identity}")
+    return problems
 
 
 async def observe_abandoned(ctx: StepContext) -> dict[str, Any]:
-    """The HSM that the run is to adopt, and what is wrong with it; nothing if there is none."""
-    if not (left := ctx.plan.get("abandoned")):
+    """Read the HSM that the run will adopt, and its problems; empty if the plan adopts none."""
+    abandoned = ctx.plan.get("abandoned")
+    if not abandoned:
         return {}
     hsm = await target_hsm(ctx)
     if hsm is None:
-        return {**left, "name": ctx.target.name, "problems": ["it does not exist any more"]}
-    problems = await _against_hsm(ctx, left, hsm)
-    if hsm.tags.get(RUN_TAG) not in (left["run"], ctx.root):
+        return {**abandoned, "name": ctx.target.name, "problems": ["it does not exist any more"]}
+    problems = await _hsm_problems(ctx, abandoned, hsm)
+    if hsm.tags.get(RUN_TAG) not in (abandoned["run"], ctx.root):
         problems.append(f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}")
     return {
-        **left,
+        **abandoned,
         "name": hsm.name,
         "activation": hsm.activation_status,
         "purge_protection": hsm.purge_protection,
@@ -201,7 +223,7 @@ class AdoptHsm(UpdateTarget):
 
     Attributes:
         found_as: the discovery whose `run` is the tag that the HSM had when the plan was made.
-        instead: what to do where another run uses it.
+        instead: the advice to show if another run uses the HSM.
     """
 
     found_as: ClassVar[str] = "abandoned"
@@ -226,7 +248,7 @@ class AdoptHsm(UpdateTarget):
         """PATCH the tags.
 
         Raises:
-            GuardError: another run has taken it since.
+            GuardError: the HSM is gone, or another run has tagged it since the plan was made.
         """
         hsm = await target_hsm(ctx)
         if hsm is None or hsm.tags.get(RUN_TAG) != ctx.plan[self.found_as]["run"]:
@@ -239,8 +261,8 @@ class AdoptHsm(UpdateTarget):
         hsm = await target_hsm(ctx)
         tag = hsm.tags.get(RUN_TAG) if hsm else None
         if hsm is not None and tag == ctx.root:
-            found = ok("hsm-adopted", f"{ctx.target.name} has this run's tag")
-            return self.compared(ctx, hsm, Verified((found,)))
+            finding = ok("hsm-adopted", f"{ctx.target.name} has this run's tag")
+            return self.compared(ctx, hsm, Verified((finding,)))
         return Verified((block("hsm-adopted", f"{ctx.target.name} has the run tag {tag!r}"),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:

@@ -48,7 +48,7 @@ FAILED_STATES: Final = ("failed", "deleting", "canceled", "cancelled")
 """An HSM in one of these states will not be ready, however the service spells them."""
 
 READY_STATES: Final = ("succeeded", "activated", "securitydomainrestore", "restoring")
-"""What an HSM may be once it is created. Recordings show the first one only.
+"""The provisioning states of an HSM that is ready for use. Recordings show only the first.
 
 Source: ProvisioningState of Microsoft.KeyVault/managedHSMs.
 """
@@ -57,7 +57,7 @@ _RETENTION_DAYS: Final = range(7, 91)
 
 
 def new_hsm(ctx: StepContext) -> NewHsm:
-    """Return what the step is to create, as its `with` has it."""
+    """Return the HSM that the step will create, from the values in the step's `with`."""
     values = ctx.values
     admins = [str(admin) for admin in values.get("admins") or ()]
     if not any(is_same_id(admin, ctx.where.principal) for admin in admins):
@@ -83,7 +83,7 @@ def new_hsm(ctx: StepContext) -> NewHsm:
         purge_protection=bool(values.get("purge_protection")),
         soft_delete_days=int(days),
         sku=str(values.get("sku") or sku_of_source(ctx) or "Standard_B1"),
-        identities=tuple(str(one) for one in identities if one),
+        identities=tuple(str(identity) for identity in identities if identity),
         tags={**tags_of(ctx).tags, **own_tags},
         network=network,
         public_access=public_access,
@@ -97,33 +97,47 @@ def retention_in(inventory: Inventory) -> int | None:
 
 
 async def _without_lost_identities(ctx: StepContext, new: NewHsm) -> NewHsm:
-    """Leave out further identities that were lost since the plan: Azure would refuse the HSM."""
-    further = [str(one) for one in ctx.values.get("further_identities") or ()]
-    found = await each(lambda one: try_read(ctx.cloud.subscription.principal_of(one)), further)
-    lost = {one for one, (principal, _) in zip(further, found, strict=True) if principal is None}
-    return replace(new, identities=tuple(one for one in new.identities if one not in lost))
+    """Leave out the further identities that can't be read now: Azure would refuse the HSM."""
+    identities = [str(identity) for identity in ctx.values.get("further_identities") or ()]
+    lookups = await each(
+        lambda identity: try_read(ctx.cloud.subscription.principal_of(identity)), identities
+    )
+    lost = {
+        identity
+        for identity, (principal, _) in zip(identities, lookups, strict=True)
+        if principal is None
+    }
+    remaining = tuple(identity for identity in new.identities if identity not in lost)
+    return replace(new, identities=remaining)
 
 
 def tags_of(ctx: StepContext) -> ChosenTags:
-    """Return the tags of the new HSM beside drengine's own: the step's, then the source's."""
+    """Return the new HSM's tags other than drengine's own: the step's, then the source's."""
     source = inventory_if_any(ctx).get("hsm") or {}
     return choose_tags(ctx.values.get("tags"), source.get("tags"))
 
 
 def requested_hsm(ctx: StepContext) -> NewHsm:
-    """Return the HSM as it is requested. This tag has a time, so facts must not contain it."""
-    new, source = new_hsm(ctx), str(ctx.inputs.get("source_hsm") or "")
-    return replace(new, tags={**new.tags, **predecessor_tag(source, ctx.now_ms)}) if source else new
+    """Return the HSM as it is sent to Azure, with a tag that names the source as its predecessor.
+
+    That tag contains the current time, so facts must not include it.
+    """
+    new = new_hsm(ctx)
+    source = str(ctx.inputs.get("source_hsm") or "")
+    if not source:
+        return new
+    return replace(new, tags={**new.tags, **predecessor_tag(source, ctx.now_ms)})
 
 
 def firewall(only_from: Any, *, public_access: bool, trusted_services: bool) -> dict[str, Any]:
-    """Return the firewall rules of a new HSM.
+    """Return the firewall rules of a new HSM; `only_from` lists the only addresses to allow.
 
-    Without public access they change nothing. But it is by `defaultAction` that the built-in policy
-    "Azure Key Vault Managed HSM should disable public network access" judges.
+    The rules have no effect without public access. They still deny by default then, because the
+    built-in policy "Azure Key Vault Managed HSM should disable public network access" checks
+    `defaultAction`.
 
     Raises:
-        GuardError: the firewall takes no such address.
+        GuardError: `only_from` contains an address that the firewall doesn't accept.
     """
     if only_from is None:
         action = "Allow" if public_access else "Deny"
@@ -137,7 +151,7 @@ def firewall(only_from: Any, *, public_access: bool, trusted_services: bool) -> 
 
 
 def sku_of_source(ctx: StepContext) -> str:
-    """Return what the inventory says, empty where the run has none or it does not say."""
+    """Return the source HSM's SKU from the inventory; empty if no inventory records it."""
     return str((inventory_if_any(ctx).get("hsm") or {}).get("sku") or "")
 
 
@@ -172,52 +186,51 @@ class CreateHsm(Action):
         """PUT the resource.
 
         Raises:
-            GuardError: it is not the HSM that every other step looks at.
+            GuardError: the step's name or resource group differs from the run's target, which all
+                other steps use.
         """
-        new, inputs = requested_hsm(ctx), ctx.inputs
-        asked, target = (
-            (new.resource_group, new.name),
-            (inputs["resource_group"], inputs["target_hsm"]),
-        )
-        if [part.lower() for part in asked] != [str(part).lower() for part in target]:
+        new = requested_hsm(ctx)
+        requested = (new.resource_group, new.name)
+        target = (str(ctx.inputs["resource_group"]), str(ctx.inputs["target_hsm"]))
+        if [part.lower() for part in requested] != [part.lower() for part in target]:
             raise GuardError(
-                f"creating {'/'.join(asked)}: the run's target is {'/'.join(map(str, target))};"
+                f"creating {'/'.join(requested)}: the run's target is {'/'.join(target)};"
                 " nothing was sent",
                 hint="Plan again, with the same name and resource group in both places.",
             )
         return await ctx.cloud.hsms.create_hsm(await _without_lost_identities(ctx, new))
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the resource: provisioned, as asked, ours."""
-        new, hsm = new_hsm(ctx), await target_hsm(ctx)
+        """Check that the HSM is provisioned as requested, and has this run's tag."""
+        new = new_hsm(ctx)
+        hsm = await target_hsm(ctx)
         if hsm is None:
             return Verified((block("hsm-created", f"{new.name} cannot be read"),))
-        # One that an earlier step created gets it by a step of its own.
-        asked_here = ("purge protection", hsm.purge_protection, new.purge_protection)
-        protection = [asked_here] if ctx.sends else []
-        wrong = [
-            f"{what} is {found!r}, asked for {asked!r}"
-            for what, found, asked in (
-                ("location", region_key(hsm.location), new.location.lower()),
-                *protection,
-                ("run tag", hsm.tags.get(RUN_TAG), str(ctx.root)),
-                ("tenant", hsm.tenant.lower(), new.tenant.lower()),
-            )
-            if found != asked
+        settings: list[tuple[str, object, object]] = [
+            ("location", region_key(hsm.location), new.location.lower())
+        ]
+        # An HSM that an earlier step created gets purge protection in a separate step.
+        if ctx.sends:
+            settings.append(("purge protection", hsm.purge_protection, new.purge_protection))
+        settings.append(("run tag", hsm.tags.get(RUN_TAG), str(ctx.root)))
+        settings.append(("tenant", hsm.tenant.lower(), new.tenant.lower()))
+        problems = [
+            f"{setting} is {actual!r}, asked for {requested!r}"
+            for setting, actual, requested in settings
+            if actual != requested
         ]
         if not any(is_same_id(admin, ctx.where.principal) for admin in hsm.admins):
-            wrong.append("this principal is not among its initial administrators")
+            problems.append("this principal is not among its initial administrators")
         if hsm.provisioning_state.lower() not in READY_STATES:
-            wrong.append(f"provisioning state is {hsm.provisioning_state}")
-        finding = (
-            block("hsm-created", "; ".join(wrong))
-            if wrong
-            else ok("hsm-created", f"{hsm.name} is provisioned in {hsm.location} as asked")
-        )
+            problems.append(f"provisioning state is {hsm.provisioning_state}")
+        if problems:
+            finding = block("hsm-created", "; ".join(problems))
+        else:
+            finding = ok("hsm-created", f"{hsm.name} is provisioned in {hsm.location} as asked")
         return Verified((finding,), hsm_outputs(hsm), {"resource": hsm.to_json()})
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Allow the delete of our own HSM that nothing uses.
+        """Allow the HSM to be deleted only if this run created it and it has no consumer.
 
         Raises:
             GuardError: a resource in any readable subscription uses one of its keys.
@@ -241,7 +254,7 @@ class CreateHsm(Action):
         return None
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
-        """Read that it is gone, or only soft-deleted."""
+        """Check that the HSM is deleted; it may still be soft-deleted."""
         hsm = await target_hsm(ctx)
         if hsm is not None:
             state = hsm.provisioning_state
@@ -276,29 +289,36 @@ class CreateHsm(Action):
             new.admins,
             new.soft_delete_days,
             [*options, "--sku", new.sku],
-            # without its tags the run would take the HSM for another one's
+            # Without these tags, the run would not recognise the HSM as its own.
             [f"{name}={value}" for name, value in new.tags.items()],
         )
 
 
 async def _users_of_target(ctx: StepContext) -> list[str]:
-    """Return what uses a key of the target. Other gaps than these must not block a rollback.
+    """Return the consumers that have a key of the target HSM linked.
+
+    An unchecked scope doesn't block a rollback, unless it may hide a managed instance.
 
     Raises:
         AzureError: a managed instance can't be read, and the run may have switched it.
     """
-    found = await users_of(ctx, ctx.target, roles=False)
-    instances = {one.id.lower() for one in found.listed}
-    if ctx.where.subscription.lower() in found.unlisted:
-        instances.add(instances_path(ctx.where.subscription))
-    if not found.names and (unread := sorted(instances & found.errors.keys())):
-        raise found.errors[unread[0]]
+    users = await users_of(ctx, ctx.target, roles=False)
+    if users.names:
+        return users.names
+    instance_ids = {instance.id.lower() for instance in users.listed}
+    if ctx.where.subscription.lower() in users.unlisted:
+        instance_ids.add(instances_path(ctx.where.subscription))
+    if unread := sorted(instance_ids & users.errors.keys()):
+        raise users.errors[unread[0]]
     # The run may have linked keys to a planned instance that has been stopped since.
-    planned = {
+    planned_ids = {
         member["id"] for group in ctx.plan.get("groups") or () for member in group["members"]
     }
-    stopped = [one.name for one in found.listed if one.is_stopped and one.id in planned]
-    return found.names or [f"SQL managed instance {name} (stopped)" for name in stopped]
+    return [
+        f"SQL managed instance {instance.name} (stopped)"
+        for instance in users.listed
+        if instance.is_stopped and instance.id in planned_ids
+    ]
 
 
 def _delete_command(hsm: HsmResource) -> str:
@@ -306,18 +326,24 @@ def _delete_command(hsm: HsmResource) -> str:
 
 
 def is_newer(hsm: HsmResource, created_at: object) -> bool:
-    """Whether an HSM was created after the run's own one of its name, which is gone then.
+    """Whether an HSM was created after `created_at`, the time of the run's own HSM of that name.
 
-    Names are unique. Where one of the times isn't known, it counts as the same HSM.
+    Names are unique, so the run's own HSM is gone then. If either time is unknown, the two count as
+    the same HSM.
     """
-    made_ms, found_ms = instant_ms(created_at), instant_ms(hsm.created_at)
-    return made_ms is not None and found_ms is not None and found_ms > made_ms + SAME_MS
+    own_ms, existing_ms = instant_ms(created_at), instant_ms(hsm.created_at)
+    return own_ms is not None and existing_ms is not None and existing_ms > own_ms + SAME_MS
 
 
 def hsm_outputs(hsm: HsmResource) -> dict[str, Any]:
-    """Return what later steps may use of an HSM."""
-    found = {"id": hsm.id, "uri": hsm.uri, "name": hsm.name, "location": hsm.location}
-    return {**found, "created_at": hsm.created_at}
+    """Return the properties of an HSM that later steps may use."""
+    return {
+        "id": hsm.id,
+        "uri": hsm.uri,
+        "name": hsm.name,
+        "location": hsm.location,
+        "created_at": hsm.created_at,
+    }
 
 
 CREATE = CreateHsm(

@@ -1,8 +1,8 @@
-"""Return to the HSM in the old region: find it, compare its keys with the present ones, claim it.
+"""Fail back to the HSM in the old region: find it, compare its keys, and claim it for the run.
 
-The present HSM is the run's source, the one in the old region its target. A restore replaces every
-key of the target, so the keys that only the target has are found before it, and those that only
-the source has after it.
+The production HSM is the run's source, and the HSM in the old region is its target. A restore
+replaces every key of the target. So the keys that only the target has are found before the restore,
+and those that only the source has after it.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from drengine.model.times import instant_ms
 from drengine.shell import command
 
 _AT_ONCE: Final = 8
-"""Keys whose versions are listed at once: the present HSM is at work."""
+"""How many keys have their versions listed at once. It is low because the HSM is in production."""
 
 
 async def discover_original(ctx: StepContext) -> dict[str, Any]:
-    """Find the HSM to return to, or where a new one will be, and the groups that return with it.
+    """Find the HSM to fail back to, or the id of a new one, and the groups that fail back too.
 
     Returns:
         `alive`, `id`, `uri`, `created_at` and the tag `run` of the HSM; `failovers`: the failover
@@ -47,127 +47,155 @@ async def discover_original(ctx: StepContext) -> dict[str, Any]:
     """
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     live = (await find_hsm(ctx, hsm.name)).live
-    group = str(ctx.values["resource_group"])
-    if not group.startswith("/"):
-        group = f"/subscriptions/{ctx.where.subscription}/resourceGroups/{group}"
-    new_id = f"{group}/providers/Microsoft.KeyVault/managedHSMs/{hsm.name}"
-    return {
-        "alive": live is not None,
-        "id": live.id if live else new_id,
+    resource_group = str(ctx.values["resource_group"])
+    if not resource_group.startswith("/"):
+        resource_group = f"/subscriptions/{ctx.where.subscription}/resourceGroups/{resource_group}"
+    new_id = f"{resource_group}/providers/Microsoft.KeyVault/managedHSMs/{hsm.name}"
+    failovers = [
+        {**group, "to": ctx.values["location"], "data_loss": False}
+        for group in ctx.values["groups"]
+        if group.get("failover_group") and _has_member_in(str(ctx.values["location"]), group)
+    ]
+    original = {
+        "alive": False,
+        "id": new_id,
         "uri": hsm.uri,
-        "created_at": live.created_at if live else "",
-        "run": live.tags.get(RUN_TAG) if live else None,
-        "failovers": [
-            {**group, "to": ctx.values["location"], "data_loss": False}
-            for group in ctx.values["groups"]
-            if group.get("failover_group") and _has_member_in(str(ctx.values["location"]), group)
-        ],
+        "created_at": "",
+        "run": None,
+        "failovers": failovers,
     }
+    if live is not None:
+        original.update(
+            alive=True, id=live.id, created_at=live.created_at, run=live.tags.get(RUN_TAG)
+        )
+    return original
 
 
 def _has_member_in(region: str, group: Mapping[str, Any]) -> bool:
-    places = {region_key(str(member["location"])) for member in group["members"]}
-    return region_key(region) in places
+    regions = {region_key(str(member["location"])) for member in group["members"]}
+    return region_key(region) in regions
 
 
 async def observe_original(ctx: StepContext) -> dict[str, Any]:
-    """The HSM to return to, and why it can't be the target; nothing is read of its keys."""
+    """Read the HSM to fail back to, and why it can't be the target. Its keys are not read."""
     planned: Mapping[str, Any] = ctx.plan["original"]
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
-    present = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
-    used = [hsm for hsm in (present, live if planned["alive"] else None) if hsm]
-    facts = {"name": ctx.target.name, "source": ctx.source.name, "planned": planned["alive"]}
-    return {
-        **facts,
+    production = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    existing_hsms = [production] if production else []
+    problems = []
+    if live and planned["alive"]:
+        existing_hsms.append(live)
+        problems = _original_problems(ctx, planned, live)
+    soft_deleted = deleted.to_json() if deleted else None
+    facts = {
+        "name": ctx.target.name,
+        "source": ctx.source.name,
+        "planned": planned["alive"],
         "alive": live is not None,
-        "location": live.location if live else "",
-        "id": live.id if live else "",
-        "soft_deleted": deleted.to_json() if deleted else None,
-        "problems": _against(ctx, planned, live) if live and planned["alive"] else [],
-        "is_newer": bool(present and live and _created(live) > _created(present) > 0),
-        "without_identity": [hsm.name for hsm in used if not _reaches_storage(ctx, hsm)],
-        "identities": {hsm.name: list(hsm.identities) for hsm in used},
-        **({"unknown": trace.why_unknown} if trace.why_unknown else {}),
+        "location": "",
+        "id": "",
+        "soft_deleted": soft_deleted,
+        "problems": problems,
+        "is_newer": bool(production and live and _created_ms(live) > _created_ms(production) > 0),
+        "without_identity": [hsm.name for hsm in existing_hsms if not _reaches_storage(ctx, hsm)],
+        "identities": {hsm.name: list(hsm.identities) for hsm in existing_hsms},
     }
+    if live:
+        facts.update(location=live.location, id=live.id)
+    if trace.why_unknown:
+        facts["unknown"] = trace.why_unknown
+    return facts
 
 
-def _created(hsm: HsmResource) -> int:
-    """Return when an HSM was created; 0 where Azure does not tell."""
+def _created_ms(hsm: HsmResource) -> int:
+    """Return when an HSM was created; 0 if Azure doesn't report it."""
     return instant_ms(hsm.created_at) or 0
 
 
 def _reaches_storage(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether an HSM has the identity by which it is to be backed up; a SAS needs none."""
+    """Whether an HSM has the identity that accesses the backup storage; a SAS needs none."""
     identity = str(ctx.inputs.get("storage_identity") or "").lower()
     return not identity or identity in map(str.lower, hsm.identities)
 
 
-def _against(ctx: StepContext, planned: Mapping[str, Any], hsm: HsmResource) -> list[str]:
-    """Return why a living HSM is not the one that was planned, or can't be restored into."""
-    found, group, location = [], str(ctx.inputs["resource_group"]), str(ctx.inputs["location"])
-    times = planned["created_at"], hsm.created_at  # Azure does not tell that of an old HSM
-    is_same = times[0] == times[1] or is_same_time(*times)
-    if hsm.id.lower() != planned["id"].lower() or not is_same:
-        found.append("it is another HSM than when the plan was made")
+def _original_problems(ctx: StepContext, planned: Mapping[str, Any], hsm: HsmResource) -> list[str]:
+    """Return why an existing HSM is not the planned one, or can't be restored into."""
+    problems = []
+    group = str(ctx.inputs["resource_group"])
+    location = str(ctx.inputs["location"])
+    # Azure reports no creation time for an old HSM, so two empty times count as the same.
+    planned_at = planned["created_at"]
+    has_same_time = planned_at == hsm.created_at or is_same_time(planned_at, hsm.created_at)
+    if hsm.id.lower() != planned["id"].lower() or not has_same_time:
+        problems.append("it is another HSM than when the plan was made")
     if hsm.tags.get(RUN_TAG) not in (planned["run"], str(ctx.root)):
-        found.append(f"run {hsm.tags.get(RUN_TAG)} has claimed it since the plan was made")
+        problems.append(f"run {hsm.tags.get(RUN_TAG)} has claimed it since the plan was made")
     if hsm.tenant.lower() != ctx.where.tenant.lower():
-        found.append(f"it belongs to another tenant, {hsm.tenant}")
+        problems.append(f"it belongs to another tenant, {hsm.tenant}")
     if hsm.activation_status != "Active":
-        found.append(f"it is {hsm.activation_status}, and so never held a key")
+        problems.append(f"it is {hsm.activation_status}, and so never held a key")
     if hsm.resource_group.lower() != group.lower():
-        found.append(f"it is in the resource group {hsm.resource_group}, and the plan says {group}")
+        problems.append(
+            f"it is in the resource group {hsm.resource_group}, and the plan says {group}"
+        )
     if region_key(hsm.location) != region_key(location):
-        found.append(f"it is in {hsm.location}, and the plan says {location}")
-    return found
+        problems.append(f"it is in {hsm.location}, and the plan says {location}")
+    return problems
 
 
 async def observe_key_difference(ctx: StepContext) -> dict[str, Any]:
-    """Which key versions has only one of the two HSMs, and which have other attributes?
+    """Compare the key versions and role assignments of the source HSM and the target HSM.
 
-    Roles that only the target has are lost with its keys. Those on single keys are not compared.
+    A restore removes the roles that only the target has, as it does the keys. Roles on single keys
+    are not compared. If an HSM can't be read, `unread` says why; a transient error is raised.
     """
     source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
     try:
-        there, here = await gather(key_versions(source), key_versions(target))
-        kept, roles = await gather(_roles(source), _roles(target))
+        source_keys, target_keys = await gather(key_versions(source), key_versions(target))
+        source_roles, target_roles = await gather(_read_roles(source), _read_roles(target))
     except AzureError as error:
         if error.transient:
             raise
         return {"source": ctx.source.name, "target": ctx.target.name, "unread": error.message}
-    common = there.keys() & here.keys()
-    lost = here.keys() - there.keys()
+    common = source_keys.keys() & target_keys.keys()
+    only_target = target_keys.keys() - source_keys.keys()
     return {
         "source": ctx.source.name,
         "target": ctx.target.name,
         "unread": "",
         "common": len(common),
-        "only_source": sorted(map(list, there.keys() - here.keys())),
-        "only_target": sorted(map(list, lost)),
-        "names": sorted({name for name, _ in there}),
-        "changed": sorted(list(one) for one in common if _state(there[one]) != _state(here[one])),
-        "roles_only_source": sorted(map(list, kept - roles)),
-        "roles_only_target": sorted(map(list, roles - kept)),
+        "only_source": sorted(map(list, source_keys.keys() - target_keys.keys())),
+        "only_target": sorted(map(list, only_target)),
+        "names": sorted({name for name, _ in source_keys}),
+        "changed": sorted(
+            list(version_id)
+            for version_id in common
+            if _validity(source_keys[version_id]) != _validity(target_keys[version_id])
+        ),
+        "roles_only_source": sorted(map(list, source_roles - target_roles)),
+        "roles_only_target": sorted(map(list, target_roles - source_roles)),
     }
 
 
 async def observe_target_users(ctx: StepContext) -> dict[str, Any]:
-    """What uses key versions of the target that the restore would remove or make unusable."""
+    """Find the consumers of the key versions that the restore would remove or make unusable."""
     source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
     try:
-        there, here = await gather(key_versions(source), key_versions(target))
+        source_keys, target_keys = await gather(key_versions(source), key_versions(target))
     except AzureError as error:
         if error.transient:
             raise
         return {"users": [], "gaps": []}  # `key-difference` reports it, and that blocks
-    lost = [
-        place
-        for place, key in here.items()
-        if place not in there
-        or (why_unusable(there[place], ctx.now_ms) and not why_unusable(key, ctx.now_ms))
-    ]
-    return await users_of_lost(ctx, ctx.target, here, lost)
+    lost = []
+    for version_id, target_key in target_keys.items():
+        if version_id not in source_keys:
+            lost.append(version_id)
+            continue
+        will_be_unusable = why_unusable(source_keys[version_id], ctx.now_ms)
+        if will_be_unusable and not why_unusable(target_key, ctx.now_ms):
+            lost.append(version_id)
+    return await users_of_lost(ctx, ctx.target, target_keys, lost)
 
 
 async def key_versions(hsm: HsmData, at_once: int = _AT_ONCE) -> dict[tuple[str, str], KeyVersion]:
@@ -176,18 +204,21 @@ async def key_versions(hsm: HsmData, at_once: int = _AT_ONCE) -> dict[tuple[str,
     return {(key.name, key.version): key for keys in listed for key in keys}
 
 
-async def _roles(hsm: HsmData) -> set[tuple[str, str, str]]:
-    """Return who has which role in what scope."""
-    found = await hsm.role_assignments()
-    return {(one.principal.lower(), one.role.lower(), one.scope.lower()) for one in found}
+async def _read_roles(hsm: HsmData) -> set[tuple[str, str, str]]:
+    """Return the HSM's role assignments as (principal, role, scope), in lower case."""
+    assignments = await hsm.role_assignments()
+    return {
+        (assignment.principal.lower(), assignment.role.lower(), assignment.scope.lower())
+        for assignment in assignments
+    }
 
 
-def _state(key: KeyVersion) -> tuple[object, ...]:
+def _validity(key: KeyVersion) -> tuple[object, ...]:
     return key.enabled, key.nbf, key.exp
 
 
 class ClaimOriginal(AdoptHsm):
-    """Give the living HSM of the old region this run's tag, so that only this run restores into it.
+    """Tag the existing HSM of the old region, so that only this run restores into it.
 
     Source: PATCH Microsoft.KeyVault/managedHSMs, `tags`.
     """
@@ -196,57 +227,64 @@ class ClaimOriginal(AdoptHsm):
     instead = "Find out which run uses it. Once that one is over, plan again."
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the tag, and above all the HSM: it lived before this run."""
+        """Keep the tag, and above all the HSM, which existed before this run."""
         return Kept(f"{ctx.target.name} existed before this run; the tag does no harm")
 
 
 class CheckLeft(ReadAction):
-    """Find what still uses the HSM that the run leaves; advise its deletion only if nothing does.
+    """Find the remaining consumers of the source HSM; advise its deletion only if there are none.
 
-    Instances and SQL servers keep its keys linked for their backups. That is not a use here: the
-    advice names the backups as its condition.
+    Instances and SQL servers keep its keys linked for their backups. That doesn't count as use:
+    the advice is to keep the HSM until those backups are gone.
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm, rule = ctx.source, "left-hsm"
-        found = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
-        users = replace(
-            found.protected_by_hsm(),
-            consumers=tuple(one for one in found.consumers if hsm.holds(one.key_uri)),
-        ).names
-        # What has returned still has its role on the HSM that it left, and is no unknown principal.
-        returned = await find_users(ctx.cloud, ctx.where, ctx.target.name)
-        found = replace(found, principals=found.principals | returned.principals)
-        found = await with_roles_of(ctx, hsm, found.with_named(ctx.signed.consumers))
-        found = found.with_stopped_as_gaps()
-        gaps = (*found.gaps, *(f"{one} may still use it" for one in found.applications))
+        hsm = ctx.source
+        rule = "left-hsm"
+        search = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
+        consumers = tuple(consumer for consumer in search.consumers if hsm.holds(consumer.key_uri))
+        users = replace(search.protected_by_hsm(), consumers=consumers).names
+        # A consumer that has failed back still has its role here, and is not an unknown principal.
+        failed_back = await find_users(ctx.cloud, ctx.where, ctx.target.name)
+        search = replace(search, principals=search.principals | failed_back.principals)
+        search = await with_roles_of(ctx, hsm, search.with_named(ctx.signed.consumers))
+        search = search.with_stopped_as_gaps()
+        gaps = (
+            *search.gaps,
+            *(f"{application} may still use it" for application in search.applications),
+        )
         backups = "no database backup is left from the time when it was used"
         if users:
             finding = warn(rule, f"{hsm.name} is still used by {named(users)}")
-            work = f"do not delete {hsm.name}: it is still used by {named(users)}"
-        elif (left := find_named(await ctx.cloud.hsms.all(), hsm.name)) and standby_of(left):
+            task = f"do not delete {hsm.name}: it is still used by {named(users)}"
+        elif await _has_standby_tags(ctx, hsm.name):
             finding = ok(rule, f"no user of {hsm.name} was found; it can be a standby again")
-            again = protect_command(ctx.root, ctx.run_class)
-            work = f"make {hsm.name} the standby of {ctx.target.name} again: {again}"
+            protect_again = protect_command(ctx.root, ctx.run_class)
+            task = f"make {hsm.name} the standby of {ctx.target.name} again: {protect_again}"
         elif gaps:
             finding = warn(rule, f"{hsm.name} may still be in use: {named(gaps)}")
-            work = f"keep {hsm.name} until {backups}, and its audit log shows no use: {named(gaps)}"
+            task = f"keep {hsm.name} until {backups}, and its audit log shows no use: {named(gaps)}"
         else:
             finding = ok(rule, f"nothing uses {hsm.name} any more")
-            work = (
+            task = (
                 f"keep {hsm.name} until {backups}; then delete it, which costs its price until it"
                 f" is purged: {command('az keyvault delete --hsm-name {}', hsm.name)}"
             )
         evidence = {"users": users, "gaps": list(gaps)}
-        tasks = [f"HSM administrator: {work}"]
+        tasks = [f"HSM administrator: {task}"]
         tasks += [
             stopped_task(ctx, stopped.instance.id, stopped.protector_uri)
-            for stopped in found.protected_by_hsm().stopped
+            for stopped in search.protected_by_hsm().stopped
         ]
         return Verified((finding,), {WORK_LEFT: tasks}, evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return command("drengine inventory --hsm {} --out inventory.json", ctx.source.name)
+
+
+async def _has_standby_tags(ctx: StepContext, name: str) -> bool:
+    hsm = find_named(await ctx.cloud.hsms.all(), name)
+    return hsm is not None and standby_of(hsm) is not None
 
 
 CHECK_LEFT: Final = CheckLeft(

@@ -43,24 +43,26 @@ from drengine.model.inventory import RoleEntry
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10
-"""Role assignments that an HSM takes for itself and for a key. Source: its service limits."""
+"""How many role assignments an HSM allows for itself, and for a key. Source: its service limits."""
 
 ROLE_SETTLE_MS: Final = 12 * 60_000
-"""A new role counts after up to ten minutes; the last look must come later than that."""
+"""A new role takes up to ten minutes to have effect, so the last check must come later."""
 
-_READERS: Final = (CRYPTO_AUDITOR, CRYPTO_USER)
-_USERS: Final = (CRYPTO_SERVICE_USER, CRYPTO_USER)
+_READER_ROLES: Final = (CRYPTO_AUDITOR, CRYPTO_USER)
+_KEY_USER_ROLES: Final = (CRYPTO_SERVICE_USER, CRYPTO_USER)
 _ALL_KEYS: Final = "/keys"
-_PARTS: Final = ("name", "scope", "role", "principal")
+_ASSIGNMENT_FIELDS: Final = ("name", "scope", "role", "principal")
 
 
 class GrantIdentities(Action):
-    """Give every instance's identity the right to wrap and unwrap with its keys on the target HSM.
+    """Let each instance's identity wrap and unwrap with its keys on the target HSM.
 
-    A full restore brings role assignments back; this closes what changed since. No one gets more
-    than it had: one that had no right on all keys gets one on each key that its group uses.
-    An instance that may have its role through a group first tries the key: if it can, it gets none.
-    Sends one assignment at a time, under a name derived from what it grants.
+    A full restore restores the role assignments; this grants what has changed since the backup. No
+    identity gets more than it had: without a role on all keys, it gets one on each key that its
+    group of instances uses. An instance that may have its role through an Entra group first tries
+    the key, and gets no role if that works.
+
+    Each request sends one assignment, under a name derived from what it grants.
     Source: PUT {scope}/providers/Microsoft.Authorization/roleAssignments/{name}; rule I03.
     """
 
@@ -68,27 +70,32 @@ class GrantIdentities(Action):
         missing = await self._missing(ctx)
         if not missing:
             return Present({}, "all granted")
-        return Absent(f"no assignment for {missing[0][0]} at {missing[0][1]}")
+        principal, scope = missing[0]
+        return Absent(f"no assignment for {principal} at {scope}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the assignment that must be listed afterwards, or the validation before it."""
-        if not (missing := await self._missing(ctx)):
+        """Choose the next request: a grant, or the validation that may make it unnecessary."""
+        missing = await self._missing(ctx)
+        if not missing:
             return {}
-        if missing[0] not in _recorded(ctx, "validated"):
+        grant = missing[0]
+        if grant not in _recorded_grants(ctx, "validated"):
             assignments = await self._assignments(ctx)
-            if validation := await validation_for(ctx, *missing[0], assignments):
-                return {"validate": {**validation, "grant": list(missing[0])}}
-        return {"grant": list(missing[0])}
+            if validation := await validation_for(ctx, *grant, assignments):
+                return {"validate": {**validation, "grant": list(grant)}}
+        return {"grant": list(grant)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         await named_target(ctx)
-        if asked := ctx.before.get("validate"):
-            return await start_validation(ctx, asked["instance"], asked["kid"])
+        if validation := ctx.before.get("validate"):
+            return await start_validation(ctx, validation["instance"], validation["kid"])
         chosen = ctx.before.get("grant") or next(iter(await self._missing(ctx)), None)
         if not chosen:
             return {}
         principal, scope = map(str, chosen)
-        seed = f"{ctx.target.uri}#{principal}" + (f"#{scope}" if scope != _ALL_KEYS else "")
+        seed = f"{ctx.target.uri}#{principal}"
+        if scope != _ALL_KEYS:
+            seed += f"#{scope}"
         name = uuid.uuid5(uuid.NAMESPACE_URL, seed)
         grant = RoleAssignment(str(name), scope, CRYPTO_SERVICE_USER, principal)
         await ctx.cloud.hsm(ctx.target.uri).put_role_assignment(grant)
@@ -101,55 +108,66 @@ class GrantIdentities(Action):
         return {VALIDATION: status.result}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List assignments again; one that was made is waited for, and not made again."""
-        missing, wanted = await self._missing(ctx), _grants(ctx)
+        """List the assignments again. Wait for one that was sent, instead of sending it again."""
+        missing = await self._missing(ctx)
+        wanted = _step_grants(ctx)
         if missing and ctx.before.get("validate"):
-            return _validated(ctx, missing)
+            return _record_validation(ctx, missing)
         if not missing:
-            who = counted(len(_principals(ctx)), "identity", "identities")
-            return Verified((ok("I03", f"{who} may wrap and unwrap"),))
-        # A list may show one that is new and still lack one that was in the last list.
-        made = _recorded(ctx, "made")
+            identities = counted(len(_member_principals(ctx)), "identity", "identities")
+            return Verified((ok("I03", f"{identities} may wrap and unwrap"),))
+        # A listing may show a new assignment, and lack one that the previous listing had.
+        granted = _recorded_grants(ctx, "made")
         if sent := ctx.before.get("grant"):
-            made.append(tuple(sent))
-        if unseen := [grant for grant in made if grant in missing]:
-            text = f"the role of {unseen[0][0]} at {unseen[0][1]} is not listed yet"
+            granted.append(tuple(sent))
+        if unlisted := [grant for grant in granted if grant in missing]:
+            text = f"the role of {unlisted[0][0]} at {unlisted[0][1]} is not listed yet"
             return Verified((block("I03", text),), again_ms=5_000)
-        found = ok("I03", f"{len(wanted) - len(missing)} of {len(wanted)} granted")
-        return Verified((found,), {"made": [list(grant) for grant in made]}, more=True)
+        finding = ok("I03", f"{len(wanted) - len(missing)} of {len(wanted)} granted")
+        return Verified((finding,), {"made": [list(grant) for grant in granted]}, more=True)
 
     async def _missing(self, ctx: StepContext) -> list[tuple[str, str]]:
-        grants = [one for one in _grants(ctx) if one not in _recorded(ctx, "through_group")]
+        """Return the step's grants that have no role assignment, and no role through a group."""
+        through_group = _recorded_grants(ctx, "through_group")
+        grants = [grant for grant in _step_grants(ctx) if grant not in through_group]
         assignments = await self._assignments(ctx)
         return [grant for grant in grants if not _may_use_keys(*grant, assignments)]
 
     async def _assignments(self, ctx: StepContext) -> Sequence[RoleAssignment]:
-        keys = {scope.removeprefix("/keys/") for _, scope in _grants(ctx) if scope != _ALL_KEYS}
+        keys = {
+            scope.removeprefix("/keys/") for _, scope in _step_grants(ctx) if scope != _ALL_KEYS
+        }
         return await ctx.cloud.hsm(ctx.target.uri).role_assignments(*sorted(keys))
 
     def manual(self, ctx: StepContext) -> str:
         name = ctx.target.name
-        return "\n".join(grant_command(name, *grant) for grant in _grants(ctx))
+        return "\n".join(grant_command(name, *grant) for grant in _step_grants(ctx))
 
 
-def _recorded(ctx: StepContext, output: str) -> list[tuple[str, str]]:
-    """Return the identities, each with a scope, that earlier requests of this step recorded."""
-    return [(one, scope) for one, scope in ctx.outputs.get(ctx.step, {}).get(output) or ()]
+def _recorded_grants(ctx: StepContext, output: str) -> list[tuple[str, str]]:
+    """Return the (principal, scope) pairs that earlier requests of this step put in `output`."""
+    return [
+        (principal, scope) for principal, scope in ctx.outputs.get(ctx.step, {}).get(output) or ()
+    ]
 
 
-def _validated(ctx: StepContext, missing: Sequence[tuple[str, str]]) -> Verified:
+def _record_validation(ctx: StepContext, missing: Sequence[tuple[str, str]]) -> Verified:
     """Record the result of a validation. If it failed, the next request grants the role."""
     principal, scope = grant = tuple(ctx.before["validate"]["grant"])
     result = ctx.outputs.get(ctx.step, {}).get(VALIDATION) or "no result"
-    is_valid = result == VALID
-    outputs: dict[str, Any] = {VALIDATION: ""}
-    for name in ("validated", "through_group") if is_valid else ("validated",):
-        outputs[name] = [list(one) for one in (*_recorded(ctx, name), grant)]
-    text = f"{principal} gets a role at {scope}: it could not validate the key ({result})"
-    if is_valid:
+
+    def with_grant(output: str) -> list[list[str]]:
+        return [list(recorded) for recorded in (*_recorded_grants(ctx, output), grant)]
+
+    outputs: dict[str, Any] = {VALIDATION: "", "validated": with_grant("validated")}
+    if result == VALID:
+        outputs["through_group"] = with_grant("through_group")
         text = f"{principal} can use {scope} without a role assignment of its own"
-    more = any(one != grant or not is_valid for one in missing)
-    return Verified((ok("I03", text),), outputs, more=more)
+        still_missing = [other_grant for other_grant in missing if other_grant != grant]
+    else:
+        text = f"{principal} gets a role at {scope}: it could not validate the key ({result})"
+        still_missing = list(missing)
+    return Verified((ok("I03", text),), outputs, more=bool(still_missing))
 
 
 def grant_command(hsm: str, principal: str, scope: str) -> str:
@@ -160,59 +178,68 @@ def grant_command(hsm: str, principal: str, scope: str) -> str:
     )
 
 
-def _principals(ctx: StepContext) -> list[str]:
+def _first_principals(members: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the first identity of each instance that has one."""
+    return [str(principal) for member in members for principal in member.get("principals", ())[:1]]
+
+
+def _member_principals(ctx: StepContext) -> list[str]:
+    """Return the identities of the step's instances, sorted and without duplicates.
+
+    Raises:
+        GuardError: an instance has no identity.
+    """
     members = ctx.values.get("members") or []
-    found = [str(p) for member in members for p in member.get("principals", [])[:1]]
-    if len(found) < len(members):
+    principals = _first_principals(members)
+    if len(principals) < len(members):
         raise GuardError(
             "an instance has no identity that could use a key",
             hint="Give it a managed identity first (rule I02), then plan again.",
         )
-    return sorted(set(found))
+    return sorted(set(principals))
 
 
-def _grants(ctx: StepContext) -> list[tuple[str, str]]:
-    """Return each identity with the scope of a right that it needs."""
-    return _needed(_principals(ctx), ctx.values.get("members") or (), _roles_before(ctx))
+def _step_grants(ctx: StepContext) -> list[tuple[str, str]]:
+    """Return the (principal, scope) pairs at which the step's instances need a role."""
+    return _grants_for_group(
+        _member_principals(ctx), ctx.values.get("members") or (), _inventory_roles(ctx)
+    )
 
 
-def _needed(
+def _grants_for_group(
     principals: Iterable[str],
     members: Iterable[Mapping[str, Any]],
-    before: Sequence[RoleAssignment],
+    inventory_roles: Sequence[RoleAssignment],
 ) -> list[tuple[str, str]]:
-    """Return each identity with the scope of a right that it needs.
+    """Return the (principal, scope) pairs at which the identities of one group need a role.
 
-    Both members of a group use the same keys.
+    An identity that had no role on all keys needs one on each key that a member has linked: both
+    members of a group use the same keys. If no key is linked, it needs a role on all keys.
     """
-    keys = [f"{_ALL_KEYS}/{key}" for key in keys_of(members)]
-    return [
-        (principal, scope)
-        for principal in principals
-        for scope in (
-            keys if keys and not _may_use_keys(principal, _ALL_KEYS, before) else [_ALL_KEYS]
-        )
-    ]
+    key_scopes = [f"{_ALL_KEYS}/{key}" for key in keys_of(members)]
+    grants = []
+    for principal in principals:
+        if key_scopes and not _may_use_keys(principal, _ALL_KEYS, inventory_roles):
+            grants += [(principal, scope) for scope in key_scopes]
+        else:
+            grants.append((principal, _ALL_KEYS))
+    return grants
 
 
 def missing_grants(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return what the groups' identities lack by the inventory: each with the scope of the role."""
-    before = _roles_before(ctx)
-    return {grant for grant in needed_grants(ctx, groups) if not _may_use_keys(*grant, before)}
+    """Return the (principal, scope) pairs that the groups need and the inventory doesn't have."""
+    roles = _inventory_roles(ctx)
+    return {grant for grant in needed_grants(ctx, groups) if not _may_use_keys(*grant, roles)}
 
 
 def needed_grants(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> set[tuple[str, str]]:
-    """Return each identity of the groups with each scope at which it needs a role."""
-    before = _roles_before(ctx)
-    return {
-        grant
-        for group in groups
-        for grant in _needed(
-            [str(one) for member in group["members"] for one in member.get("principals", ())[:1]],
-            group["members"],
-            before,
-        )
-    }
+    """Return the (principal, scope) pairs at which the groups' identities need a role."""
+    roles = _inventory_roles(ctx)
+    grants: set[tuple[str, str]] = set()
+    for group in groups:
+        members = group["members"]
+        grants.update(_grants_for_group(_first_principals(members), members, roles))
+    return grants
 
 
 def lacking_roles(
@@ -222,90 +249,95 @@ def lacking_roles(
     members: Iterable[Mapping[str, Any]],
     assignments: Sequence[RoleAssignment],
 ) -> list[str]:
-    """Return the scopes at which an identity lacks a role, so that it cannot use a key.
+    """Return the scopes at which an identity lacks a role; empty if it can use `key`.
 
     Parameters:
-        members: of its group, whose keys it needs, too.
+        members: the instances of its group, whose keys it needs too.
     """
     if _may_use_keys(principal, f"{_ALL_KEYS}/{key}", assignments):
         return []
-    needed = _needed([principal], members, _roles_before(ctx))
-    return [scope for one, scope in needed if not _may_use_keys(one, scope, assignments)]
+    needed = _grants_for_group([principal], members, _inventory_roles(ctx))
+    return [scope for _, scope in needed if not _may_use_keys(principal, scope, assignments)]
 
 
 def had_group_role(
     ctx: StepContext, principal: str, scope: str, assignments: Sequence[RoleAssignment]
 ) -> bool:
-    """Whether an instance used a key through a group, by the inventory, and that role remains."""
-    before = _roles_before(ctx)
-    if _may_use_keys(principal, scope, before) or not used_key(ctx, principal, scope):
+    """Whether the inventory shows that an instance used a key through an Entra group.
+
+    Every principal that may be that group must still have its role in `assignments`.
+    """
+    roles = _inventory_roles(ctx)
+    if _may_use_keys(principal, scope, roles) or not used_key(ctx, principal, scope):
         return False
-    groups = possible_groups(ctx, scope, before)
+    groups = possible_groups(ctx, scope, roles)
     return bool(groups) and groups <= possible_groups(ctx, scope, assignments)
 
 
 def crowded_scopes(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dict[str, int]:
-    """Return each scope that would have more role assignments than an HSM takes, with their number.
+    """Return each scope that would exceed the limit of role assignments, with their number.
 
-    Those of the inventory come back with the restore; what the groups' identities lack is added.
+    The number is that of the inventory's assignments, which the restore brings, plus the grants
+    that the groups' identities lack.
     """
-    before = _roles_before(ctx)
+    roles = _inventory_roles(ctx)
     added = [
         grant
         for grant in missing_grants(ctx, groups)
-        if not (had_group_role(ctx, *grant, before) and ctx.cloud.sql.tries_keys())
+        if not (had_group_role(ctx, *grant, roles) and ctx.cloud.sql.tries_keys())
     ]
-    scopes = [role.scope for role in before] + [scope for _, scope in added]
-    counted = Counter("/" if scope.lower() in ("/", _ALL_KEYS) else scope for scope in scopes)
+    scopes = [role.scope for role in roles] + [scope for _, scope in added]
+    counts = Counter("/" if scope.lower() in ("/", _ALL_KEYS) else scope for scope in scopes)
     return {
         scope: count
-        for scope, count in sorted(counted.items())
+        for scope, count in sorted(counts.items())
         if count > (MOST_ROLES if scope == "/" else MOST_ROLES_OF_A_KEY)
     }
 
 
-def _roles_before(ctx: StepContext) -> list[RoleAssignment]:
+def _inventory_roles(ctx: StepContext) -> list[RoleAssignment]:
     return [_assignment(role) for role in inventory_if_any(ctx).get("roles") or ()]
 
 
 def _assignment(role: RoleEntry) -> RoleAssignment:
-    return RoleAssignment(*(str(role.get(part, "")) for part in _PARTS))
+    return RoleAssignment(*(str(role.get(part, "")) for part in _ASSIGNMENT_FIELDS))
 
 
 def _may_use_keys(principal: str, scope: str, assignments: Sequence[RoleAssignment]) -> bool:
     return any(
-        is_same_id(a.principal, principal)
-        and a.role.lower() in _USERS
-        and a.scope.lower() in ("/", _ALL_KEYS, scope.lower())
-        for a in assignments
+        is_same_id(assignment.principal, principal)
+        and assignment.role.lower() in _KEY_USER_ROLES
+        and assignment.scope.lower() in ("/", _ALL_KEYS, scope.lower())
+        for assignment in assignments
     )
 
 
 @dataclass(frozen=True)
 class GrantSelf(Action):
-    """Let this principal list the target's keys: an administrator may not.
+    """Let this principal list the target's keys, which the administrator role doesn't allow.
 
-    Only reading is granted, and the restore replaces it with what the backup holds.
+    Only read access is granted, and the restore replaces it with the roles in the backup.
 
     Attributes:
-        roles: any of them will do; the first one is granted.
+        roles: the roles that are sufficient. The first is granted if the principal has none.
     """
 
-    roles: tuple[str, ...] = _READERS
+    roles: tuple[str, ...] = _READER_ROLES
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         hsm = await our_target(ctx)
         assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
-        me = ctx.where.principal
-        if any(is_same_id(a.principal, me) and a.role.lower() in self.roles for a in assignments):
-            return Present({}, "this principal has a role that reads keys")
+        for assignment in assignments:
+            is_own = is_same_id(assignment.principal, ctx.where.principal)
+            if is_own and assignment.role.lower() in self.roles:
+                return Present({}, "this principal has a role that reads keys")
         return Absent("this principal has no role that reads keys")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         hsm = await our_target(ctx)
-        me = ctx.where.principal
-        name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{me}#read")
-        grant = RoleAssignment(str(name), "/keys", self.roles[0], me)
+        principal = ctx.where.principal
+        name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{principal}#read")
+        grant = RoleAssignment(str(name), "/keys", self.roles[0], principal)
         await ctx.cloud.hsm(hsm.uri).put_role_assignment(grant)
         return {}
 

@@ -1,7 +1,7 @@
-"""Give the target HSM the network rules of the lost one.
+"""Give the target HSM the network rules of the source HSM.
 
-Usually it was created with them. If it was created with other rules, it keeps these while an
-endpoint that instances need is missing. Rules that the inventory does not record are not sent.
+Usually the target was created with them. If it was created with other rules, it keeps those while
+a private endpoint that instances need is missing. Rules that the inventory lacks are not sent.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from drengine.shell import command, subscription_option
 
 _RULE: Final = "network-as-inventory"
 _DEFAULTS: Final = {"bypass": "AzureServices", "defaultAction": "Allow"}
-_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
-"""Each list of rules with the field that says what an entry is about."""
+_RULE_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
+"""Each list of firewall rules -> the field that identifies a rule in it."""
 
-_NEWER: Final = "serviceTags"
-"""Recorded where the service knows it and has some; that it is absent says nothing."""
+_OPTIONAL_LIST: Final = "serviceTags"
+"""Recorded only if the API version has it and there are such rules, so its absence is no gap."""
 
 _AZ_API: Final = "2026-05-15"
 
@@ -57,54 +57,66 @@ class ConfigureNetwork(UpdateTarget):
         hsm = await our_target(ctx)
         if hsm.provisioning_state.lower() == "updating":
             return Busy("the HSM is being updated")
-        wrong = _differences(hsm, await _wanted(ctx, hsm))
-        return Absent("; ".join(wrong)) if wrong else Present({}, "the rules are in force")
+        differences = _differences(hsm, await _rules_to_set(ctx, hsm))
+        return (
+            Absent("; ".join(differences)) if differences else Present({}, "the rules are in force")
+        )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         hsm = await our_target(ctx)
         return await ctx.cloud.hsms.start_update(
-            hsm.resource_group, hsm.name, {"properties": await _wanted(ctx, hsm)}
+            hsm.resource_group, hsm.name, {"properties": await _rules_to_set(ctx, hsm)}
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
         hsm = await our_target(ctx)
-        wanted, before = await _wanted(ctx, hsm), _as_before(ctx)
-        if wrong := _differences(hsm, wanted):
-            return Verified((block(_RULE, "; ".join(wrong)),))
-        rules = (
-            _in_force(wanted, _unrecorded(ctx))
-            if not _differences(hsm, before)
-            else _kept_open(ctx, hsm, before)
-        )
-        return self.compared(ctx, hsm, Verified((rules, *_further_regions(ctx, hsm))))
+        wanted = await _rules_to_set(ctx, hsm)
+        final_rules = _final_rules(ctx)
+        if differences := _differences(hsm, wanted):
+            return Verified((block(_RULE, "; ".join(differences)),))
+        if _differences(hsm, final_rules):
+            finding = _warn_about_other_rules(ctx, hsm, final_rules)
+        else:
+            finding = _report_rules_in_force(wanted, _unrecorded_settings(ctx))
+        return self.compared(ctx, hsm, Verified((finding, *_missing_region_findings(ctx, hsm))))
 
     def manual(self, ctx: StepContext) -> str:
-        """Return the az commands; they close the firewall only where no endpoint is needed."""
-        before = _as_before(ctx)
-        wanted = _for_now(ctx, before, has_endpoint=False)
+        """Return the az commands. They restrict the firewall only if no endpoint is needed."""
+        wanted = _choose_rules(ctx, _final_rules(ctx), has_endpoint=False)
         return _az_commands(ctx, wanted)
 
 
 async def firewall_changes(ctx: StepContext) -> list[Change]:
-    """Compare the firewall with that of a private source. Closing it is left to people."""
+    """Compare the target's firewall with that of a private source; a difference is a manual task.
+
+    The result is empty if the plan has no such firewall, or the target doesn't exist.
+    """
     wanted = planned_network(ctx).get("firewall")
-    if not wanted or (hsm := await target_hsm(ctx)) is None:
+    if not wanted:
         return []
-    wrong = _differences(hsm, wanted)
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        return []
+    differences = _differences(hsm, wanted)
     return [
         Change(
             f"{hsm.id}/networkAcls",
             f"the firewall of {hsm.name}",
             "HSM administrator",
-            Next.PEOPLE if wrong else Next.NOTHING,
+            Next.PEOPLE if differences else Next.NOTHING,
             commands=tuple(_az_commands(ctx, wanted).splitlines()),
-            why=f"{'; '.join(wrong)}. Change it only when all endpoints work" if wrong else "",
+            why=f"{'; '.join(differences)}. Change it only when all endpoints work"
+            if differences
+            else "",
         )
     ]
 
 
 def _az_commands(ctx: StepContext, wanted: Mapping[str, Any]) -> str:
-    """Return the commands that set the rules; az sets no list but that of addresses on an HSM."""
+    """Return the commands that set the rules.
+
+    `az keyvault` can only set the IP rules of an HSM, so other lists need `az rest`.
+    """
     name, acls = ctx.target.name, wanted["networkAcls"]
     if acls.get("virtualNetworkRules") or acls.get("serviceTags"):
         body = quote(json.dumps({"properties": wanted}))
@@ -116,8 +128,8 @@ def _az_commands(ctx: StepContext, wanted: Mapping[str, Any]) -> str:
         f" --public-network-access {wanted['publicNetworkAccess']}"
     )
     if addresses := [str(rule["value"]) for rule in acls.get("ipRules") or ()]:
-        shown = " ".join(quote(address) for address in addresses)
-        commands += f"\naz keyvault network-rule add --hsm-name {name} --ip-address {shown}"
+        quoted = " ".join(quote(address) for address in addresses)
+        commands += f"\naz keyvault network-rule add --hsm-name {name} --ip-address {quoted}"
     return commands
 
 
@@ -126,42 +138,51 @@ def _target_id(ctx: StepContext) -> str:
     return f"{group}/providers/Microsoft.KeyVault/managedHSMs/{ctx.target.name}"
 
 
-def _recorded(ctx: StepContext) -> Mapping[str, Any]:
-    return inventory_of(ctx)["hsm"].get("network") or {}
-
-
-async def _wanted(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
-    """Return the rules to set now: those of before, unless an endpoint is still missing."""
+async def _rules_to_set(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
+    """Return the rules to set now: the final rules, unless a private endpoint is still missing."""
     has_endpoints = await _has_endpoints(ctx, hsm)
     if planned_network(ctx).get("firewall") and needs_endpoint(ctx) and not has_endpoints:
-        return recorded_rules(hsm_entry(hsm))  # people may have added a rule to let instances in
-    return _for_now(ctx, _as_before(ctx), has_endpoint=has_endpoints)
+        # Keep the current rules: someone may have added one to let the instances in.
+        return recorded_rules(hsm_entry(hsm))
+    return _choose_rules(ctx, _final_rules(ctx), has_endpoint=has_endpoints)
 
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
     """Whether every endpoint whose subnet still exists is in place, with its DNS record."""
     planned = planned_network(ctx)
-    unread = sum(bool(one["endpoint"]["unread"]) for one in planned.get("left_out") or ())
-    if len(hsm.private_endpoints) < max(1, len(planned.get("endpoints") or ()) + unread):
+    unread_count = sum(
+        bool(omitted["endpoint"]["unread"]) for omitted in planned.get("left_out") or ()
+    )
+    expected_count = len(planned.get("endpoints") or ()) + unread_count
+    if len(hsm.private_endpoints) < max(1, expected_count):
         return False
     changes = await endpoint_changes(ctx)
-    return not planned.get("left_to_people") and all(one.next is Next.NOTHING for one in changes)
+    if planned.get("left_to_people"):
+        return False
+    return all(change.next is Next.NOTHING for change in changes)
 
 
-def _for_now(ctx: StepContext, before: dict[str, Any], *, has_endpoint: bool) -> dict[str, Any]:
-    waits = _may_open(ctx) and not has_endpoint
-    if not (addresses := ctx.inputs.get("operator_addresses")):
-        return _open(before) if waits else before
+def _choose_rules(
+    ctx: StepContext, final_rules: dict[str, Any], *, has_endpoint: bool
+) -> dict[str, Any]:
+    """Return the final rules, adapted to a missing endpoint and the input `operator_addresses`."""
+    waits_for_endpoint = _may_open(ctx) and not has_endpoint
+    addresses = ctx.inputs.get("operator_addresses")
+    if not addresses:
+        return _with_public_access(final_rules) if waits_for_endpoint else final_rules
     # The HSM was created with default Deny, and is never opened to every address.
-    if not waits and str(before["networkAcls"]["defaultAction"]).lower() == "deny":
-        return before
-    if str(before["publicNetworkAccess"]).lower() == "disabled" and not waits:
-        return {**before, "networkAcls": {**before["networkAcls"], "defaultAction": "Deny"}}
+    if not waits_for_endpoint:
+        final_acls = final_rules["networkAcls"]
+        if str(final_acls["defaultAction"]).lower() == "deny":
+            return final_rules
+        if str(final_rules["publicNetworkAccess"]).lower() == "disabled":
+            return {**final_rules, "networkAcls": {**final_acls, "defaultAction": "Deny"}}
     acls = firewall(addresses, public_access=True, trusted_services=True)
     return {"networkAcls": acls, "publicNetworkAccess": "Enabled"}
 
 
 def _may_open(ctx: StepContext) -> bool:
+    """Whether the target may be public until it has the private endpoint that instances need."""
     return needs_endpoint(ctx) and not is_private(ctx) and not planned_network(ctx).get("firewall")
 
 
@@ -171,67 +192,69 @@ def is_private(ctx: StepContext) -> bool:
 
 
 def needs_endpoint(ctx: StepContext) -> bool:
-    """Whether the source was closed, and instances came in by its private endpoints."""
-    before = _as_before(ctx)
-    acls = before["networkAcls"]
-    closed = (
+    """Whether the source HSM was private, and instances reached it through private endpoints."""
+    rules = _final_rules(ctx)
+    acls = rules["networkAcls"]
+    was_private = (
         str(acls["defaultAction"]).lower() == "deny"
-        or str(before["publicNetworkAccess"]).lower() == "disabled"
+        or str(rules["publicNetworkAccess"]).lower() == "disabled"
     )
-    trusts = str(acls["bypass"]).lower() == "azureservices"
+    trusts_services = str(acls["bypass"]).lower() == "azureservices"
     inventory = inventory_of(ctx)
     had_endpoints = inventory["hsm"].get("private_endpoints") or inventory.get("endpoints")
-    return closed and (not trusts or bool(had_endpoints))
+    return was_private and (not trusts_services or bool(had_endpoints))
 
 
-def _open(before: Mapping[str, Any]) -> dict[str, Any]:
-    return {"networkAcls": {**before["networkAcls"], **_DEFAULTS}, "publicNetworkAccess": "Enabled"}
+def _with_public_access(rules: Mapping[str, Any]) -> dict[str, Any]:
+    return {"networkAcls": {**rules["networkAcls"], **_DEFAULTS}, "publicNetworkAccess": "Enabled"}
 
 
-def _kept_open(ctx: StepContext, hsm: HsmResource, before: Mapping[str, Any]) -> Finding:
-    """Say why the firewall is open, and what people do until it can be closed."""
-    acls, name = before["networkAcls"], hsm.name
+def _warn_about_other_rules(
+    ctx: StepContext, hsm: HsmResource, final_rules: Mapping[str, Any]
+) -> Finding:
+    """Explain why the firewall differs from the final rules, and what to do about it."""
+    acls, name = final_rules["networkAcls"], hsm.name
     endpoints = inventory_of(ctx)["hsm"].get("private_endpoints") or ()
-    had = f"; it had {len(endpoints)}: {', '.join(endpoints)}" if endpoints else ""
-    make = (
+    old_endpoints = f"; it had {len(endpoints)}: {', '.join(endpoints)}" if endpoints else ""
+    create_endpoint = (
         command("az network private-endpoint create -g {} -n {}-endpoint", hsm.resource_group, name)
-        # the network may be in another group, and the endpoint must be in its region
+        # The network may be in another resource group, and the endpoint must be in its region.
         + " --subnet SUBNET_ID --location REGION_OF_THE_NETWORK"
         f" --connection-name {name} --group-id managedhsm"
         f" --private-connection-resource-id {hsm.id}"
     )
     if planned_network(ctx).get("endpoints"):
-        make = "the run's manual tasks have the commands"
+        create_endpoint = "the run's manual tasks have the commands"
     if planned_network(ctx).get("firewall"):
         return warn(
             _RULE,
             f"the firewall of {name} differs from the source's, and is left as it is while private"
             " endpoints are missing",
-            f"Once they exist: {_az_commands(ctx, before)}",
+            f"Once they exist: {_az_commands(ctx, final_rules)}",
         )
     if ctx.inputs.get("operator_addresses"):
         return warn(
             _RULE,
             f"the firewall of {name} keeps default Deny, because of the input operator_addresses."
             f" Before the disaster it was {acls['defaultAction']}, bypass {acls['bypass']}, public"
-            f" access {before['publicNetworkAccess']}{had}",
+            f" access {final_rules['publicNetworkAccess']}{old_endpoints}",
             "Applications that are not trusted services need an IP rule, or a private endpoint:"
-            f" {make}",
+            f" {create_endpoint}",
         )
     return warn(
         _RULE,
         f"the firewall of {name} stays open (Allow, AzureServices): it has no approved private"
         " endpoint, and closed it would cut off the databases that were just recovered. Before the"
         f" disaster it was {acls['defaultAction']}, bypass {acls['bypass']}, public access"
-        f" {before['publicNetworkAccess']}{had}",
-        f"For each network of an instance: {make}   Approve it, add its record to the zone"
-        f" privatelink.{ctx.where.hsm_suffix}, and let each instance try its key. Only then:"
-        f" {_az_commands(ctx, before)}",
+        f" {final_rules['publicNetworkAccess']}{old_endpoints}",
+        f"For each network of an instance: {create_endpoint}   Approve it, add its record to the"
+        f" zone privatelink.{ctx.where.hsm_suffix}, and let each instance try its key. Only then:"
+        f" {_az_commands(ctx, final_rules)}",
     )
 
 
-def _further_regions(ctx: StepContext, hsm: HsmResource) -> Iterator[Finding]:
-    """Name the regions that the source was extended to, and the target is not."""
+def _missing_region_findings(ctx: StepContext, hsm: HsmResource) -> Iterator[Finding]:
+    """Yield a warning for each region to which the source was extended, and the target is not."""
     for region in inventory_of(ctx)["hsm"].get("regions") or ():
         if region not in (*hsm.regions, region_key(hsm.location)):
             yield warn(
@@ -251,15 +274,18 @@ def is_private_hsm(hsm: HsmEntry) -> bool:
 
 def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
     """Return the network properties of a recorded HSM, built from named fields."""
-    before = hsm.get("network") or {}
-    acls: dict[str, Any] = {name: before.get(name) or value for name, value in _DEFAULTS.items()}
-    for name, field in _LISTS.items():
-        if before.get(name) is not None:
-            acls[name] = [{field: str(rule.get(field, ""))} for rule in before[name]]
+    network = hsm.get("network") or {}
+    acls: dict[str, Any] = {
+        name: network.get(name) or default for name, default in _DEFAULTS.items()
+    }
+    for name, field in _RULE_LISTS.items():
+        if network.get(name) is not None:
+            acls[name] = [{field: str(rule.get(field, ""))} for rule in network[name]]
     return {"networkAcls": acls, "publicNetworkAccess": hsm.get("public_access", "Enabled")}
 
 
-def _as_before(ctx: StepContext) -> dict[str, Any]:
+def _final_rules(ctx: StepContext) -> dict[str, Any]:
+    """Return the rules that the target should have in the end: the plan's, else the source's."""
     if planned := planned_network(ctx).get("firewall"):
         return dict(planned)
     rules = recorded_rules(inventory_of(ctx)["hsm"])
@@ -269,55 +295,58 @@ def _as_before(ctx: StepContext) -> dict[str, Any]:
     return rules
 
 
-def _unrecorded(ctx: StepContext) -> list[str]:
-    """Return what the inventory does not say of the source's rules."""
-    before = _recorded(ctx)
-    names = (*_DEFAULTS, *(name for name in _LISTS if name != _NEWER))
-    return [name for name in names if before.get(name) is None]
+def _unrecorded_settings(ctx: StepContext) -> list[str]:
+    """Return the names of the source's firewall settings that the inventory doesn't record."""
+    network = inventory_of(ctx)["hsm"].get("network") or {}
+    names = (*_DEFAULTS, *(name for name in _RULE_LISTS if name != _OPTIONAL_LIST))
+    return [name for name in names if network.get(name) is None]
 
 
 def _differences(hsm: HsmResource, wanted: Mapping[str, Any]) -> list[str]:
-    asked = {**wanted["networkAcls"], "publicNetworkAccess": wanted["publicNetworkAccess"]}
-    found = {**hsm.network, "publicNetworkAccess": hsm.public_access}
+    """Describe each network setting in which the HSM differs from `wanted`."""
+    expected = {**wanted["networkAcls"], "publicNetworkAccess": wanted["publicNetworkAccess"]}
+    actual = {**hsm.network, "publicNetworkAccess": hsm.public_access}
     return [
-        f"{name} is {_normal(name, found.get(name))!r}, before the disaster it was"
-        f" {_normal(name, value)!r}"
-        for name, value in asked.items()
-        if _compared(name, found.get(name)) != _compared(name, value)
+        f"{name} is {_normalize(name, actual.get(name))!r}, before the disaster it was"
+        f" {_normalize(name, expected_value)!r}"
+        for name, expected_value in expected.items()
+        if _comparable(name, actual.get(name)) != _comparable(name, expected_value)
     ]
 
 
-def _compared(name: str, value: Any) -> Any:
-    return _normal(name, value) if name in _LISTS else str(value).lower()
+def _comparable(name: str, value: Any) -> Any:
+    return _normalize(name, value) if name in _RULE_LISTS else str(value).lower()
 
 
-def _normal(name: str, value: Any) -> Any:
-    """Return a list of rules as sorted texts, each in one form; anything else as it is."""
-    if name not in _LISTS:
+def _normalize(name: str, value: Any) -> Any:
+    """Return a list of rules as sorted, normalised strings, and any other setting unchanged."""
+    if name not in _RULE_LISTS:
         return value
-    texts = [str(rule.get(_LISTS[name], "")) for rule in value or ()]
-    return sorted({_address(text) if name == "ipRules" else text.lower() for text in texts})
+    texts = [str(rule.get(_RULE_LISTS[name], "")) for rule in value or ()]
+    return sorted(
+        {_normalize_address(text) if name == "ipRules" else text.lower() for text in texts}
+    )
 
 
-def _address(text: str) -> str:
-    """Return an address or range in one form: one address may be written with or without /32."""
+def _normalize_address(text: str) -> str:
+    """Return an address or range in normal form: an address may be written with or without /32."""
     try:
         return str(ip_network(text.strip(), strict=False))
     except ValueError:
         return text.strip().lower()
 
 
-def _in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str]) -> Finding:
+def _report_rules_in_force(wanted: Mapping[str, Any], unrecorded: Sequence[str]) -> Finding:
     acls = wanted["networkAcls"]
     parts = [f"default action {acls['defaultAction']}", f"bypass {acls['bypass']}"]
-    parts += [f"{len(acls[name])} {name}" for name in _LISTS if name in acls]
+    parts += [f"{len(acls[name])} {name}" for name in _RULE_LISTS if name in acls]
     parts.append(f"public access {wanted['publicNetworkAccess']}")
-    shown = ", ".join(parts)
+    summary = ", ".join(parts)
     if not unrecorded:
-        return ok(_RULE, f"network rules are as before the disaster: {shown}")
+        return ok(_RULE, f"network rules are as before the disaster: {summary}")
     return warn(
         _RULE,
-        f"network rules in force: {shown}. The inventory does not record {', '.join(unrecorded)}:"
+        f"network rules in force: {summary}. The inventory does not record {', '.join(unrecorded)}:"
         " whether these are as before the disaster is not known",
         "Compare them with what is written down elsewhere, and take a new inventory.",
     )

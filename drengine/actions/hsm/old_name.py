@@ -12,37 +12,45 @@ from drengine.actions.lookup.find_hsm import find_recorded_hsm
 from drengine.actions.lookup.target import against_own, has_old_name
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.catalogue import Needs
+from drengine.model.hsm_presence import HsmTrace
 
 
 async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
-    """Is the lost HSM's name free, or does this run's own HSM have it?
+    """Check whether the target may have the lost HSM's name, so that no consumer needs a change.
 
-    Nothing is read where the target has another name.
+    That is rare, because a deleted HSM keeps its name until it is purged.
+
+    Returns:
+        `made`: whether this run has already created the HSM; `refused`: why the name can't be
+        used, or empty. If the target has another name, nothing is read and the result is empty.
     """
     if not has_old_name(ctx):
         return {}
     trace = await find_recorded_hsm(ctx, ctx.target.name)
-    live, deleted = trace.live, trace.deleted
-    if live is not None:
-        why = "; ".join(against_own(ctx, live))
-        return {"made": not why, "refused": f"it is taken: {why}" if why else ""}
-    if deleted is not None:
-        return {"made": False, "refused": f"it is deleted, until {deleted.scheduled_purge_date}"}
+    if trace.live is None:
+        return {"made": False, "refused": await _why_name_is_unavailable(ctx, trace)}
+    if why := "; ".join(against_own(ctx, trace.live)):
+        return {"made": False, "refused": f"it is taken: {why}"}
+    return {"made": True, "refused": ""}
+
+
+async def _why_name_is_unavailable(ctx: StepContext, trace: HsmTrace) -> str:
+    """Return why the target's name can't be used although no active HSM was found; else empty."""
+    if trace.deleted is not None:
+        return f"it is deleted, until {trace.deleted.scheduled_purge_date}"
     try:
         check = await ctx.cloud.hsms.check_name(ctx.target.name)
     except NotAuthorized:
         # No narrow built-in role lists this check, so evidence that the lost HSM is gone will do.
         # Without that, Azure might accept a create under the name of a soft-deleted HSM.
         if trace.why_unknown:
-            return {
-                "made": False,
-                "refused": f"whether it is free is not known: {trace.why_unknown}",
-            }
-        return {"made": False, "refused": ""}
+            return f"whether it is free is not known: {trace.why_unknown}"
+        return ""
     except AzureError as error:
-        return {"made": False, "refused": f"whether it is free is not known: {error.message}"}
-    why = "" if check.available else check.message or check.reason or "it is taken"
-    return {"made": False, "refused": why}
+        return f"whether it is free is not known: {error.message}"
+    if check.available:
+        return ""
+    return check.message or check.reason or "it is taken"
 
 
 FACTS: Final = (

@@ -23,53 +23,64 @@ def planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
     return ctx.plan.get("groups") or ()
 
 
-def _groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
+def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
     """Yield the planned resources, grouped by the keys that they share."""
     yield from (group["members"] for group in planned_groups(ctx))
-    yield from ([one] for one in (ctx.plan.get("consumers") or {}).get("switched", ()))
+    yield from ([consumer] for consumer in (ctx.plan.get("consumers") or {}).get("switched", ()))
 
 
-def _rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[dict[str, Any]]:
-    users: dict[str, set[str]] = {}
-    for member in (one for members in _groups(ctx) for one in members):
-        for principal in member.get("principals", ()):
-            users.setdefault(str(principal).lower(), set()).add(member["name"])
+def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[dict[str, Any]]:
+    """Describe each (role, scope, principal), with the planned resources that own the principal."""
+    owners: dict[str, set[str]] = {}
+    for members in _key_sharing_groups(ctx):
+        for member in members:
+            for principal in member.get("principals", ()):
+                owners.setdefault(str(principal).lower(), set()).add(member["name"])
     return [
-        {"principal": who, "role": role, "scope": scope, "of": sorted(users.get(who.lower(), ()))}
-        for role, scope, who in sorted(roles)
+        {
+            "principal": principal,
+            "role": role,
+            "scope": scope,
+            "of": sorted(owners.get(principal.lower(), ())),
+        }
+        for role, scope, principal in sorted(roles)
     ]
 
 
 async def observe_restored_roles(ctx: StepContext) -> dict[str, Any]:
-    """Which role assignments does a restore bring, as far as the inventory knows?"""
+    """List the role assignments that a restore brings, according to the inventory."""
     inventory = inventory_if_any(ctx)
     roles = {
-        (str(one.get("role")), str(one.get("scope")), str(one.get("principal")))
-        for one in inventory.get("roles") or ()
+        (
+            str(assignment.get("role")),
+            str(assignment.get("scope")),
+            str(assignment.get("principal")),
+        )
+        for assignment in inventory.get("roles") or ()
     }
     return {
         "inventory_at": inventory.get("taken_at", ""),
         "key_roles_known": bool(inventory.get("key_roles_known")),
-        "roles": _rows(ctx, roles),
+        "roles": _role_rows(ctx, roles),
     }
 
 
 async def observe_standby_roles(ctx: StepContext) -> dict[str, Any]:
-    """Which role assignments does the old standby get, if the plan attaches it?"""
+    """List the role assignments that the old standby gets; empty unless the plan attaches it."""
     is_attached = (ctx.plan.get("changes") or {}).get("kinds", {}).get("standby")
     return await observe_restored_roles(ctx) if is_attached else {}
 
 
 async def observe_planned_grants(ctx: StepContext) -> list[dict[str, Any]]:
-    """Which roles do the planned resources get at most, if they can't use their keys?"""
-    grants = needed_grants(ctx, ({"members": members} for members in _groups(ctx)))
-    return _rows(ctx, {(CRYPTO_SERVICE_USER, scope, who) for who, scope in grants})
+    """List the roles that the planned resources are granted if they can't use their keys."""
+    grants = needed_grants(ctx, ({"members": members} for members in _key_sharing_groups(ctx)))
+    return _role_rows(ctx, {(CRYPTO_SERVICE_USER, scope, principal) for principal, scope in grants})
 
 
-_READS: Final = ("consumers.of", "inventory", "sqlmi.groups")
+_ROLE_FACT_READS: Final = ("consumers.of", "inventory", "sqlmi.groups")
 
 FACTS: Final = (
-    FactSpec("restored-roles", observe_restored_roles, reads=_READS),
-    FactSpec("standby-roles", observe_standby_roles, reads=(*_READS, "estate.changes")),
-    FactSpec("planned-grants", observe_planned_grants, reads=_READS),
+    FactSpec("restored-roles", observe_restored_roles, reads=_ROLE_FACT_READS),
+    FactSpec("standby-roles", observe_standby_roles, reads=(*_ROLE_FACT_READS, "estate.changes")),
+    FactSpec("planned-grants", observe_planned_grants, reads=_ROLE_FACT_READS),
 )

@@ -40,15 +40,15 @@ _TIMEOUT_SECONDS: Final = 20.0
 
 
 async def requiring(cloud: Cloud, new: NewHsm, changed: NewHsm) -> list[str]:
-    """Return the assignments that deny an HSM and allow the changed one.
+    """Return the policy assignments that deny `new` and allow `changed`.
 
-    An incident doesn't wait for the policy service: without a response in time, there are none.
+    The result is empty if the policy service fails or is slow: an incident doesn't wait for it.
     """
     with suppress(AzureError, TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             if denying := await cloud.subscription.policies_against(new):
-                still = await cloud.subscription.policies_against(changed)
-                return [one for one in denying if one not in still]
+                still_denying = await cloud.subscription.policies_against(changed)
+                return [assignment for assignment in denying if assignment not in still_denying]
     return []
 
 
@@ -64,8 +64,9 @@ async def discover_policies(ctx: StepContext) -> dict[str, Any]:
 
 def _create_values(ctx: StepContext) -> JsonObject:
     """Return the values of this step if it creates the HSM, else those of the last that does."""
-    steps = [step for step in ctx.steps if step.action == CREATE_ACTION]
-    if steps := [step for step in steps if step.id == ctx.step] or steps:
+    create_steps = [step for step in ctx.steps if step.action == CREATE_ACTION]
+    steps = [step for step in create_steps if step.id == ctx.step] or create_steps
+    if steps:
         scope = {"inputs": ctx.inputs, "plan": ctx.plan, "run": {"class": str(ctx.run_class)}}
         with suppress(ExpressionError, InputError):
             values = {name: resolve(value, scope) for name, value in steps[-1].with_.items()}
@@ -74,9 +75,10 @@ def _create_values(ctx: StepContext) -> JsonObject:
 
 
 async def observe_policies(ctx: StepContext) -> dict[str, Any]:
-    """Would an Azure Policy deny the HSM as it will be requested, and which tags can't it get?"""
-    creating = replace(ctx, values=_create_values(ctx))
-    new, tags = requested_hsm(creating), tags_of(creating)
+    """Find the policies that would deny the requested HSM, and the tags that it can't get."""
+    create_ctx = replace(ctx, values=_create_values(ctx))
+    new = requested_hsm(create_ctx)
+    tags = tags_of(create_ctx)
     denying, unread = await try_read(ctx.cloud.subscription.policies_against(new))
     for_protection: list[str] = []
     if denying and not new.purge_protection:
@@ -87,13 +89,15 @@ async def observe_policies(ctx: StepContext) -> dict[str, Any]:
         "refused_tags": tags.refused,
         "left_out_tags": tags.left_out,
     }
-    return {"denying": list(denying or ()), **{name: one for name, one in details.items() if one}}
+    present_details = {name: detail for name, detail in details.items() if detail}
+    return {"denying": list(denying or ()), **present_details}
 
 
 async def rebuild_findings(ctx: StepContext, hsm: HsmResource | None) -> Findings:
-    """Return a warning if a policy would deny even a private, protected HSM in this one's place.
+    """Return a warning if a policy would deny even a private, protected replacement for `hsm`.
 
-    A plan can choose these two settings by itself. Anything else needs people, before an incident.
+    A plan can choose these two settings by itself. Any other requirement must be met manually,
+    before an incident.
     """
     if hsm is None:
         return ()
@@ -119,9 +123,9 @@ DISCOVERIES: Final = (
         discover_policies,
         (
             *(
-                replace(one, is_input="")
-                for one in CREATE.spec.parameters
-                if one.name != "purge_protection"
+                replace(parameter, is_input="")
+                for parameter in CREATE.spec.parameters
+                if parameter.name != "purge_protection"
             ),
             Parameter("source_hsm", "its predecessor", required=False, type="string"),
             Parameter("inventory", "the source's inventory", required=False, type="object"),

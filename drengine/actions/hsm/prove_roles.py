@@ -20,7 +20,7 @@ from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, 
 from drengine.model.cloud import role_entry
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.findings import counted, named, ok, warn
-from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
+from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory, RoleEntry
 from drengine.model.known_inputs import as_names
@@ -28,12 +28,9 @@ from drengine.model.run import WORK_LEFT
 from drengine.rules.roles import SHOWN, caution, removal, role_name
 from drengine.shell import command
 
-_READER: Final = "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"
-"""Managed HSM Crypto Auditor: it lists keys, and can neither use nor give anything."""
-
 _ALL_KEYS: Final = "/keys"
 _MOST_KEYS: Final = 250
-"""So many keys' own role assignments are compared while databases wait for their key.
+"""The most keys whose own role assignments are compared while databases wait for their key.
 
 Each takes a request, and an HSM answers five of them a second. Source: its service limits.
 """
@@ -44,24 +41,27 @@ class ProveRoles(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """List the assignments and compare scope, role and principal."""
-        inventory, data = inventory_of(ctx), ctx.cloud.hsm(str(ctx.values["uri"]))
-        keys, why = _keys_compared(ctx, inventory), "it takes a request for each key"
+        inventory = inventory_of(ctx)
+        data = ctx.cloud.hsm(str(ctx.values["uri"]))
+        keys = _keys_to_compare(ctx, inventory)
+        why_skipped = "it takes a request for each key"
         try:
             assignments = await data.role_assignments(*keys)
         except AzureError as error:
             if error.transient or not keys:
                 raise
-            keys, why = [], error.message
+            keys = []
+            why_skipped = error.message
             assignments = await data.role_assignments()
         scopes = {"/", _ALL_KEYS, *(f"{_ALL_KEYS}/{key}".lower() for key in keys)}
-        recorded = _by_key(inventory["roles"])
-        expected = {key: role for key, role in recorded.items() if key[0] in scopes}
-        found = _by_key([role_entry(assignment) for assignment in assignments])
-        missing = sorted(expected[key] for key in expected.keys() - found.keys())
-        extra = sorted(found[key] for key in found.keys() - expected.keys())
+        recorded = _index_roles(inventory["roles"])
+        expected = {role_id: role for role_id, role in recorded.items() if role_id[0] in scopes}
+        actual = _index_roles([role_entry(assignment) for assignment in assignments])
+        missing = sorted(expected[role_id] for role_id in expected.keys() - actual.keys())
+        extra = sorted(actual[role_id] for role_id in actual.keys() - expected.keys())
         evidence = {
             "expected": len(expected),
-            "found": len(found),
+            "found": len(actual),
             "missing": missing,
             "extra": extra,
         }
@@ -70,17 +70,19 @@ class ProveRoles(ReadAction):
         findings = []
         if missing:
             text = f"{len(missing)} of {len(expected)} role assignments are not {looked_in(ctx)}"
-            text += f": {_roles_named(missing)}"
+            text += f": {_format_roles(missing)}"
             findings.append(warn("roles", text, why_gone(ctx, "taken away", "given")))
-        strangers = _of_strangers(ctx, extra)
-        owners = await _find_owners(ctx, inventory) if strangers else {}
+        unknown_roles = _roles_of_unknown_principals(ctx, extra)
+        owners = await _find_owners(ctx, inventory) if unknown_roles else {}
         if extra:
-            some = counted(len(extra), "role assignment is", "role assignments are")
-            held = [
+            subject = counted(len(extra), "role assignment is", "role assignments are")
+            extra_with_owners = [
                 [scope, role, owners.get(principal.lower(), principal)]
                 for scope, role, principal in extra
             ]
-            findings.append(warn("roles", f"{some} not in the inventory: {_roles_named(held)}"))
+            findings.append(
+                warn("roles", f"{subject} not in the inventory: {_format_roles(extra_with_owners)}")
+            )
         if not findings:
             text = f"all {len(expected)} role assignments are as in the inventory"
             if not inventory.get("key_roles_known"):
@@ -88,15 +90,16 @@ class ProveRoles(ReadAction):
             elif unread := len(keys_with_roles(inventory)) - len(keys):
                 text += f"; {counted(unread, 'key was', 'keys were')} not asked for new ones"
             findings.append(ok("roles", text))
-        if left := len(recorded) - len(expected):
-            verb = "is" if left == 1 else "are"
-            text = f"{counted(left, 'role assignment')} of single keys {verb} not compared: {why}"
-            listed = command(
+        if uncompared := len(recorded) - len(expected):
+            verb = "is" if uncompared == 1 else "are"
+            subject = counted(uncompared, "role assignment")
+            text = f"{subject} of single keys {verb} not compared: {why_skipped}"
+            list_command = command(
                 "az keyvault role assignment list --hsm-name {} --scope /keys/KEY", ctx.target.name
             )
-            findings.append(warn("roles", text, f"Compare them later: {listed}"))
-        work_left = [*_list_tasks(ctx, strangers, owners)][:SHOWN]
-        return Verified(tuple(findings), {WORK_LEFT: work_left} if work_left else {}, evidence)
+            findings.append(warn("roles", text, f"Compare them later: {list_command}"))
+        tasks = [*_unknown_role_tasks(ctx, unknown_roles, owners)][:SHOWN]
+        return Verified(tuple(findings), {WORK_LEFT: tasks} if tasks else {}, evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return f"az keyvault role assignment list --hsm-name {ctx.target.name}"
@@ -116,7 +119,7 @@ async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]
         only_likely=True,
         skipped=as_names(ctx.values.get("written_off")),
     )
-    instances = [seen.instance for seen in users.instances]
+    instances = [current.instance for current in users.instances]
     instances += [stopped.instance for stopped in users.stopped]
     owners = [(MANAGED_INSTANCE, instance.name, instance.principals) for instance in instances]
     owners += [(consumer.type, consumer.name, consumer.principals) for consumer in users.consumers]
@@ -127,10 +130,10 @@ async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]
     }
 
 
-def _list_tasks(
+def _unknown_role_tasks(
     ctx: StepContext, roles: Sequence[list[str]], owners: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a task for each unknown role, except the one that a consumer needs for its key."""
+    """Yield a manual task for each unknown role, unless a consumer needs it to use its key."""
     for scope, role, principal in roles:
         owner = owners.get(principal.lower())
         task = (
@@ -144,50 +147,55 @@ def _list_tasks(
             yield f"{task} Check whether it needs that role; it must stay able to use its key"
 
 
-def _keys_compared(ctx: StepContext, inventory: Inventory) -> list[str]:
-    """Return the keys whose own role assignments are compared, those that instances use first."""
+def _keys_to_compare(ctx: StepContext, inventory: Inventory) -> list[str]:
+    """Return the keys whose own role assignments are compared, at most `_MOST_KEYS`.
+
+    The keys that instances use come first, then those with recorded assignments. The other keys
+    are added only if all keys fit within the limit.
+    """
     used = _keys_in_use(ctx, inventory)
     prefix = f"{_ALL_KEYS}/"
     scopes = {str(role["scope"]) for role in inventory["roles"]}
-    having = {scope.removeprefix(prefix) for scope in scopes if scope.startswith(prefix)}
-    every = keys_with_roles(inventory)
-    others = every - used - having if len(every) <= _MOST_KEYS else set()
-    return [*sorted(used), *sorted(having - used), *sorted(others)][:_MOST_KEYS]
+    with_assignments = {scope.removeprefix(prefix) for scope in scopes if scope.startswith(prefix)}
+    all_keys = keys_with_roles(inventory)
+    others = all_keys - used - with_assignments if len(all_keys) <= _MOST_KEYS else set()
+    return [*sorted(used), *sorted(with_assignments - used), *sorted(others)][:_MOST_KEYS]
 
 
 def _keys_in_use(ctx: StepContext, inventory: Inventory) -> set[str]:
     """Return the keys of the inventory that instances have linked, in whatever letter case."""
-    linked = {key.lower() for key in keys_of(_members(ctx))}
+    linked = {key.lower() for key in keys_of(_planned_instances(ctx))}
     return {key for key in keys_with_roles(inventory) if key.lower() in linked}
 
 
-def _members(ctx: StepContext) -> list[Mapping[str, Any]]:
+def _planned_instances(ctx: StepContext) -> list[Mapping[str, Any]]:
     return [member for group in ctx.plan.get("groups") or () for member in group["members"]]
 
 
-def _by_key(roles: Sequence[RoleEntry]) -> dict[tuple[str, str, str], list[str]]:
-    """Return each assignment (scope, role, principal) by the same in lower case.
+def _index_roles(roles: Sequence[RoleEntry]) -> dict[tuple[str, str, str], list[str]]:
+    """Return each assignment as [scope, role, principal], keyed by those three in lower case.
 
-    Role and principal are GUIDs and names of keys know no case: nothing else is in them.
+    Case doesn't matter: roles and principals are GUIDs, and key names are case-insensitive.
     """
-    found = {}
+    index = {}
     for role in roles:
         scope, name, principal = (str(role[part]) for part in ("scope", "role", "principal"))
-        found[scope.lower(), name.lower(), principal.lower()] = [scope, name, principal]
-    return found
+        index[scope.lower(), name.lower(), principal.lower()] = [scope, name, principal]
+    return index
 
 
 async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
-    """Who may administer the restored HSM or use its keys, and is not in the inventory?
+    """List the roles on the restored HSM that administer or use keys and aren't in the inventory.
 
-    The run's own principal and the identities of its instances are known. An HSM that this run
-    did not make has other people than the lost one. Of single keys, those of the instances are
-    looked at: a gate is checked more than once.
+    The run's own principal and the identities of its instances count as known. Nothing is listed
+    if this run didn't create the HSM, because it then has other principals than the lost one. Roles
+    on single keys are read only for the instances' keys, because a gate is checked more than once.
     """
     facts: dict[str, Any] = {"hsm": ctx.target.name, "roles": [], "unread": ""}
     if not ctx.inputs.get("own_target"):
         return facts
-    if not (inventory := inventory_if_any(ctx)):
+    inventory = inventory_if_any(ctx)
+    if not inventory:
         return {**facts, "no_inventory": True}
     data = ctx.cloud.hsm(ctx.target.uri)
     keys = _keys_in_use(ctx, inventory)
@@ -195,27 +203,36 @@ async def observe_unknown_roles(ctx: StepContext) -> dict[str, Any]:
         assignments = await data.role_assignments(*sorted(keys))
     except AzureError as error:
         if ctx.step and error.transient:
-            raise  # a run tries again; a plan says what it knows
+            raise  # a run tries again; a plan reports that the roles are unread
         return {**facts, "unread": error.message}
-    found = _by_key([role_entry(one) for one in assignments])
-    unknown = found.keys() - _by_key(inventory.get("roles") or ()).keys()
-    facts["roles"] = _of_strangers(ctx, sorted(found[key] for key in unknown))
+    actual = _index_roles([role_entry(assignment) for assignment in assignments])
+    unknown = actual.keys() - _index_roles(inventory.get("roles") or ()).keys()
+    facts["roles"] = _roles_of_unknown_principals(
+        ctx, sorted(actual[role_id] for role_id in unknown)
+    )
     return facts
 
 
-def _of_strangers(ctx: StepContext, roles: Sequence[list[str]]) -> list[list[str]]:
-    """Leave out the assignments that only read, and those of this run's own principals."""
-    members = _members(ctx)
-    known = [ctx.where.principal, *(str(p) for one in members for p in one.get("principals") or ())]
+def _roles_of_unknown_principals(ctx: StepContext, roles: Sequence[list[str]]) -> list[list[str]]:
+    """Return `roles` without those of the operator and the instances, and without auditors.
+
+    Managed HSM Crypto Auditor lists keys, and can neither use them nor grant roles.
+    """
+    own_principals = [ctx.where.principal]
+    for instance in _planned_instances(ctx):
+        own_principals += map(str, instance.get("principals") or ())
+
+    def is_own(principal: str) -> bool:
+        return any(is_same_id(principal, own_principal) for own_principal in own_principals)
+
     return [
         [scope, role, principal]
         for scope, role, principal in roles
-        if role.lower() != _READER and not any(is_same_id(principal, one) for one in known)
+        if role.lower() != CRYPTO_AUDITOR and not is_own(principal)
     ]
 
 
-def _roles_named(roles: Sequence[Sequence[str]]) -> str:
-    """Name role assignments by principal, role and scope."""
+def _format_roles(roles: Sequence[Sequence[str]]) -> str:
     return named(
         [f"{principal} ({role_name(role)} at {scope})" for scope, role, principal in roles]
     )

@@ -22,7 +22,7 @@ from drengine.shell import command
 
 
 class ProtectHsm(UpdateTarget):
-    """Switch purge protection on for the HSM that this run has created.
+    """Enable purge protection on the HSM that this run has created. This can't be undone.
 
     Source: PATCH Microsoft.KeyVault/managedHSMs, `enablePurgeProtection`.
     """
@@ -45,8 +45,8 @@ class ProtectHsm(UpdateTarget):
     async def verify(self, ctx: StepContext) -> Verified:
         hsm = await our_target(ctx)
         if hsm.purge_protection:
-            found = ok("purge-protection", f"{hsm.name} has purge protection")
-            return self.compared(ctx, hsm, Verified((found,)))
+            finding = ok("purge-protection", f"{hsm.name} has purge protection")
+            return self.compared(ctx, hsm, Verified((finding,)))
         return Verified((block("purge-protection", f"{hsm.name} has no purge protection yet"),))
 
     def manual(self, ctx: StepContext) -> str:

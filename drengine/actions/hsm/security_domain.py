@@ -51,25 +51,31 @@ if TYPE_CHECKING:
     from drengine.ceremony.session.verify import Proven
 
 
-_NOT_LET_IN: Final = (0, 403)
-"""What a client outside of its networks sees of an HSM: no address, or a refusal."""
+_BLOCKED_STATUSES: Final = (0, 403)
+"""What a client outside an HSM's networks gets: no connection (0), or Forbidden."""
 
 _ACTIVATION_SHOWN_MS: Final = 600_000
 """How long Resource Manager may take to show an activation. Recorded: up to four minutes."""
 
 _ENDPOINT_SECONDS: Final = 24 * 3600.0
-_ENDPOINT_LOOK_SECONDS: Final = 60.0
+_ENDPOINT_POLL_SECONDS: Final = 60.0
 
 
-def _is_closed(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether it is private, as planned or because of a policy with the effect Modify."""
-    is_denied = str(hsm.network.get("defaultAction")).lower() == "deny"
-    is_like_source = bool(planned_network(ctx).get("firewall"))
-    return is_private(ctx) or (is_denied and (is_like_source or not hsm.network.get("ipRules")))
+def _is_private_target(ctx: StepContext, hsm: HsmResource) -> bool:
+    """Whether the target is private, as planned or because of a policy with the effect Modify."""
+    if is_private(ctx):
+        return True
+    if str(hsm.network.get("defaultAction")).lower() != "deny":
+        return False
+    has_source_firewall = bool(planned_network(ctx).get("firewall"))
+    return has_source_firewall or not hsm.network.get("ipRules")
 
 
 async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResource) -> None:
-    """Let the first request to a private HSM wait until this machine has a path to it."""
+    """Make `error` transient, so that the run waits until this machine can reach a private HSM.
+
+    The error's hint is set to say what is missing, and how to create it.
+    """
     changes = await endpoint_changes(ctx)
     missing = [
         await add_remedy(ctx, change) for change in changes if change.next is not Next.NOTHING
@@ -79,8 +85,10 @@ async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResour
     commands = "" if is_under_way else one_line(missing)
     error.transient = True
     error.patience_seconds = _ENDPOINT_SECONDS
-    # If everything is in place, this machine may only have cached an old DNS response.
-    error.retry_after_seconds = _ENDPOINT_LOOK_SECONDS / (6 if changes and not commands else 1)
+    error.retry_after_seconds = _ENDPOINT_POLL_SECONDS
+    if changes and not commands:
+        # If everything is in place, this machine may only have cached an old DNS response.
+        error.retry_after_seconds = _ENDPOINT_POLL_SECONDS / 6
     if not changes:
         commands = (
             command("az network private-endpoint create -g {} -n {}", hsm.resource_group, hsm.name)
@@ -105,11 +113,11 @@ async def _wait_for_endpoint(ctx: StepContext, error: AzureError, hsm: HsmResour
 
 
 class ExchangeKey(Action):
-    """Put the target into recovery mode and keep its exchange certificate.
+    """Put the target into recovery mode and store its exchange certificate.
 
-    Source: GET /securitydomain/upload. Whether a later GET returns the same key is not
-    documented, so it is read twice: where the key changed, the second one holds and is not
-    read again before the upload, which would void it under a finished blob.
+    Source: GET /securitydomain/upload. It isn't documented whether a later GET returns the same
+    key, so the key is read twice. If it changed, the second key is used and not read again before
+    the upload: another read would invalidate a finished restore blob.
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -126,21 +134,21 @@ class ExchangeKey(Action):
         try:
             key = await ctx.cloud.hsm(hsm.uri).transfer_key()
         except AzureError as error:
-            if _is_closed(ctx, hsm) and error.status in _NOT_LET_IN:
+            if _is_private_target(ctx, hsm) and error.status in _BLOCKED_STATUSES:
                 await _wait_for_endpoint(ctx, error, hsm)
             raise
         sha256 = ctx.objects.put_object(key.certificate_der)
         return {"x5t_256": key.x5t_256, "certificate": sha256, "uri": hsm.uri, "stable": True}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the key once more: does this service show the same one?"""
-        kept = ctx.outputs[ctx.step]
-        if "uri" not in kept:  # a person marked the step as done
+        """Read the key again, and record whether the service returns the same one."""
+        recorded = ctx.outputs[ctx.step]
+        if "uri" not in recorded:  # a person marked the step as done
             return Verified((block("exchange-key-stable", "this run has not read the key"),))
-        key = await ctx.cloud.hsm(str(kept["uri"])).transfer_key()
-        if key.x5t_256 == kept["x5t_256"]:
-            found = ok("exchange-key-stable", f"exchange key {key.x5t_256} read twice, equal")
-            return Verified((found,))
+        key = await ctx.cloud.hsm(str(recorded["uri"])).transfer_key()
+        if key.x5t_256 == recorded["x5t_256"]:
+            text = f"exchange key {key.x5t_256} read twice, equal"
+            return Verified((ok("exchange-key-stable", text),))
         finding = warn(
             "exchange-key-stable",
             f"this HSM shows another exchange key at each read; the last one, {key.x5t_256}, holds"
@@ -148,8 +156,8 @@ class ExchangeKey(Action):
             "No one else may read the exchange key until the blob is uploaded.",
         )
         sha256 = ctx.objects.put_object(key.certificate_der)
-        newer = {"x5t_256": key.x5t_256, "certificate": sha256, "stable": False}
-        return Verified((finding,), newer)
+        outputs = {"x5t_256": key.x5t_256, "certificate": sha256, "stable": False}
+        return Verified((finding,), outputs)
 
     def manual(self, ctx: StepContext) -> str:
         name = ctx.target.name
@@ -160,14 +168,14 @@ class ExchangeKey(Action):
 
 
 class UploadDomain(Action):
-    """Upload the restore blob: gives the target the source's security domain for ever.
+    """Upload the restore blob, which permanently gives the target the source's security domain.
 
-    Source: POST /securitydomain/upload, GET /securitydomain/upload/pending (a singleton:
-    its effect can always be found by looking).
+    Source: POST /securitydomain/upload, GET /securitydomain/upload/pending. An HSM has only one
+    upload status, so the effect of a request can always be read.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Look at activation, the pending operation, and whether the blob still fits."""
+        """Check the activation, the pending upload, and whether the blob still matches the key."""
         hsm = await our_target(ctx)
         data = ctx.cloud.hsm(hsm.uri)
         if hsm.activation_status == "Active":
@@ -187,8 +195,11 @@ class UploadDomain(Action):
             return InProgress(_upload_operation(hsm.uri), pending.detail)
         if pending is not None and pending.state is OperationState.SUCCEEDED:
             return Busy("the upload succeeded; the resource does not show it as active yet")
-        if (kept := unstable_key(ctx)) is not None:
-            return Absent(f"not active, no upload pending; the key {kept} is not read again")
+        recorded_key = unstable_key(ctx)
+        if recorded_key is not None:
+            return Absent(
+                f"not active, no upload pending; the key {recorded_key} is not read again"
+            )
         key = await data.transfer_key()
         if key.x5t_256 != ctx.values["exchange"]:
             return Stale(
@@ -206,7 +217,7 @@ class UploadDomain(Action):
         return await ctx.cloud.hsm(hsm.uri).start_upload(blob)
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Ask the singleton; an answer that there is none means: read the resource."""
+        """Read the HSM's upload status. If it has none, the operation counts as lost."""
         status = await ctx.cloud.hsm(operation.resource).upload_status()
         return status or OperationStatus(OperationState.LOST)
 
@@ -224,7 +235,7 @@ class UploadDomain(Action):
 
 
 def unstable_key(ctx: StepContext) -> str | None:
-    """Return the recorded exchange key where reading it again would replace it, else None."""
+    """Return the recorded exchange key if reading it again would replace it, else None."""
     for outputs in ctx.outputs.values():
         if outputs.get("stable") is False and "x5t_256" in outputs:
             return str(outputs["x5t_256"])
@@ -251,8 +262,8 @@ def check_restore_blob(data: bytes, expects: JsonObject) -> Findings:
                 "Make the blob again for this run's exchange certificate.",
             ),
         )
-    size, parts = blob.size_bytes, len(blob.tags)
-    return (ok("restore-blob", f"a restore blob of {size} bytes, {parts} parts, for this key"),)
+    text = f"a restore blob of {blob.size_bytes} bytes, {len(blob.tags)} parts, for this key"
+    return (ok("restore-blob", text),)
 
 
 EXCHANGE_KEY = ExchangeKey(
@@ -303,8 +314,8 @@ UPLOAD = UploadDomain(
 )
 
 
-def _founding() -> ModuleType:
-    # Loads the cryptographic library: only where a domain is really made.
+def _new_domain_module() -> ModuleType:
+    # This loads the cryptographic library, so it is imported only when a domain is created.
     return import_module("drengine.ceremony.register.new_domain")
 
 
@@ -313,13 +324,13 @@ def _founding() -> ModuleType:
 class DownloadDomain(Action):
     """Download the security domain of an active HSM, wrapped for new custodians.
 
-    Source: POST /securitydomain/download; the domain is in the answer only.
+    Source: POST /securitydomain/download; only the response contains the domain.
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the certificates; keep the answer before anything else is done with it."""
+        """POST the certificates, and store the response before anything else is done with it."""
         hsm = await self._hsm(ctx)
-        certificates, required = _wanted(ctx)
+        certificates, required = _custodians_and_quorum(ctx)
         domain, operation = await ctx.cloud.hsm(hsm.uri).start_download(certificates, required)
         return replace(operation, job=ctx.objects.put_object(domain))
 
@@ -333,25 +344,25 @@ class DownloadDomain(Action):
         return hsm
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check that what was kept is the domain that was asked for."""
+        """Check that the stored domain has the requested custodians and quorum."""
         if ctx.operation is None:
             return Verified((block("domain-kept", "nothing was downloaded in this run"),))
         sha256 = ctx.operation.job
         try:
-            certificates, required = _wanted(ctx)
-            found = _founding().check_new_domain(
+            certificates, required = _custodians_and_quorum(ctx)
+            domain = _new_domain_module().check_new_domain(
                 ctx.objects.get_object(sha256), certificates, required
             )
         except DrError as error:
             return Verified((block("domain-kept", error.message, error.hint),))
-        said = f"the domain is kept: {required} of {len(certificates)} custodians, SHA-256 {sha256}"
+        text = f"the domain is kept: {required} of {len(certificates)} custodians, SHA-256 {sha256}"
         outputs = {
             "sha256": sha256,
-            "size": found.size_bytes,
+            "size": domain.size_bytes,
             "required": required,
-            "custodians": list(found.custodians),
+            "custodians": list(domain.custodians),
         }
-        return Verified((ok("domain-kept", said),), outputs)
+        return Verified((ok("domain-kept", text),), outputs)
 
     def manual(self, ctx: StepContext) -> str:
         return (
@@ -361,39 +372,47 @@ class DownloadDomain(Action):
         )
 
 
-def _wanted(ctx: StepContext) -> tuple[list[bytes], int]:
+def _custodians_and_quorum(ctx: StepContext) -> tuple[list[bytes], int]:
+    """Return the step's custodian certificates, after checking them, and the quorum."""
     bundle = ctx.objects.get_object(str(ctx.values["custodians"]))
     required = int(str(ctx.values["required"]))
-    return _founding().check_custodians(_founding().certificates_in(bundle), required), required
+    new_domain = _new_domain_module()
+    return new_domain.check_custodians(new_domain.certificates_in(bundle), required), required
 
 
 async def observe_custodians(ctx: StepContext) -> dict[str, Any]:
-    """Return who the new custodians are: what the approval of a re-keying binds."""
-    given: Any = ctx.inputs["custodians"]
-    bundle = ctx.objects.get_object(str(given["sha256"]))
+    """Return the new custodians and their quorum, to which the approval of a rekey is bound."""
+    bundle_file: Any = ctx.inputs["custodians"]
+    bundle = ctx.objects.get_object(str(bundle_file["sha256"]))
     required = int(str(ctx.inputs["quorum"]))
     return {
         "required": required,
-        "custodians": names_of(_founding().certificates_in(bundle), required),
+        "custodians": _describe_custodians(_new_domain_module().certificates_in(bundle), required),
     }
 
 
 async def discover_custodians(ctx: StepContext) -> dict[str, Any]:
-    """Return who the new custodians are, so that a wrong file is refused by the plan.
+    """Return the new custodians while planning, so that the plan refuses a wrong file.
 
     Raises:
-        InputError: it holds no certificates, or no quorum can be formed of them.
+        InputError: the file has no certificates, or they can't form the quorum.
     """
-    given, quorum = ctx.values["file"], ctx.values["quorum"]
-    return await observe_custodians(replace(ctx, inputs={"custodians": given, "quorum": quorum}))
+    inputs = {"custodians": ctx.values["file"], "quorum": ctx.values["quorum"]}
+    return await observe_custodians(replace(ctx, inputs=inputs))
 
 
-def names_of(certificates: list[bytes], required: int) -> list[dict[str, str]]:
+def _describe_custodians(certificates: list[bytes], required: int) -> list[dict[str, str]]:
     """Return subject and x5t#S256 of each certificate, after checking the quorum."""
     from drengine.ceremony.crypto.certificates import load_certificate, subject_of, thumbprint_of  # noqa: PLC0415 - only for this observation
 
-    loaded = [load_certificate(der) for der in _founding().check_custodians(certificates, required)]
-    return [{"subject": subject_of(one), "x5t_256": thumbprint_of(one)} for one in loaded]
+    loaded = [
+        load_certificate(der)
+        for der in _new_domain_module().check_custodians(certificates, required)
+    ]
+    return [
+        {"subject": subject_of(certificate), "x5t_256": thumbprint_of(certificate)}
+        for certificate in loaded
+    ]
 
 
 DOWNLOAD = DownloadDomain(
@@ -434,8 +453,8 @@ _RULE = "ceremony"
 def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
     """Return what a custodian's attestation says, and whether it is for this delivery.
 
-    The signature must verify under the key that the attestation itself names; that this
-    is the enrolled key is proved with the transcript, whose request names it.
+    The signature must verify under the key that the attestation itself names. The transcript later
+    proves that this is the enrolled key, because its request names that key too.
     """
     from drengine.ceremony.documents.contribution import check_signature, parse_attestation  # noqa: PLC0415 - as below
 
@@ -446,9 +465,9 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
         return Attached((block(_RULE, error.message, error.hint),))
     statement = attestation.statement
     made_for = {"exchange": statement.exchange_x5t_256}
-    wrong = _misfit(statement.run_class, made_for, expects, run_class)
-    if wrong is not None:
-        return Attached((wrong,))
+    mismatch = _find_mismatch(statement.run_class, made_for, expects, run_class)
+    if mismatch is not None:
+        return Attached((mismatch,))
     if not attestation.is_signed:
         advice = "It counts when the transcript is attached."
         message = f"the attestation of {statement.custodian} is not signed"
@@ -461,8 +480,8 @@ def check_attestation(data: bytes, expects: JsonObject, run_class: RunClass) -> 
         "holder": statement.holder.kind,
         "required": statement.required,
     }
-    said = f"{statement.custodian} contributed to ceremony {statement.ceremony}, signed"
-    return Attached((ok(_RULE, said),), facts)
+    text = f"{statement.custodian} contributed to ceremony {statement.ceremony}, signed"
+    return Attached((ok(_RULE, text),), facts)
 
 
 def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> Attached:
@@ -476,9 +495,9 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
     made_for = {"exchange": proven.exchange_x5t_256, "domain": proven.domain_sha256}
     if proven.request is not None:
         made_for["target"] = proven.request.target
-    wrong = _misfit(proven.run_class, made_for, expects, run_class)
-    if wrong is not None:
-        return Attached((wrong,))
+    mismatch = _find_mismatch(proven.run_class, made_for, expects, run_class)
+    if mismatch is not None:
+        return Attached((mismatch,))
     findings: list[Finding] = [
         ok(_RULE, f"the transcript holds: {proven.outcome}, {len(proven.attestations)} contributed")
     ]
@@ -498,31 +517,34 @@ def check_transcript(data: bytes, expects: JsonObject, run_class: RunClass) -> A
         "blob": proven.blob_sha256,
         "head": proven.head,
         "required": proven.required,
-        "custodians": [one.statement.x5t_256 for one in proven.attestations],
+        "custodians": [attestation.statement.x5t_256 for attestation in proven.attestations],
         "signed": list(proven.signed),
         "deviations": list(proven.remarks),
-        **_people_of(proven),
+        **_participants(proven),
     }
     return Attached(tuple(findings), facts)
 
 
-def _people_of(proven: Proven) -> dict[str, Any]:
-    """Return who held a ceremony, and whether each of them used a machine of their own."""
+def _participants(proven: Proven) -> dict[str, Any]:
+    """Return who took part in a ceremony, and whether each custodian used a separate machine."""
     request = proven.request
     if request is None:
         return {"apart": False}
-    hosts = [one.statement.host.split()[-1:] for one in proven.attestations]
-    machines = [*hosts, request.combiner_host.split()[-1:]]
-    return {
-        "names": [one.statement.custodian for one in proven.attestations],
+    statements = [attestation.statement for attestation in proven.attestations]
+    participants: dict[str, Any] = {
+        "names": [statement.custodian for statement in statements],
         "combiner": request.combiner,
         "witnesses": list(request.witnesses),
-        **({"channel": proven.channel} if proven.channel else {}),
-        "apart": all(machines.count(each) == 1 for each in hosts),
     }
+    if proven.channel:
+        participants["channel"] = proven.channel
+    custodian_machines = [statement.host.split()[-1:] for statement in statements]
+    all_machines = [*custodian_machines, request.combiner_host.split()[-1:]]
+    participants["apart"] = all(all_machines.count(machine) == 1 for machine in custodian_machines)
+    return participants
 
 
-_WRONG: Final[Mapping[str, tuple[str, str]]] = {
+_MISMATCH_TEXTS: Final[Mapping[str, tuple[str, str]]] = {
     "exchange": (
         "exchange key",
         "The exchange key changed, or this is another run's: hold a new ceremony.",
@@ -533,23 +555,25 @@ _WRONG: Final[Mapping[str, tuple[str, str]]] = {
     ),
     "target": ("target", "It was held for another HSM: hold a new ceremony."),
 }
-"""What a ceremony is for: its name, and what to do where the run waits for another."""
+"""Each thing that a ceremony is bound to -> its name in messages, and the advice on a mismatch."""
 
 
-def _misfit(
-    of_class: str, made_for: Mapping[str, str], expects: JsonObject, run_class: RunClass
+def _find_mismatch(
+    ceremony_class: str, made_for: Mapping[str, str], expects: JsonObject, run_class: RunClass
 ) -> Finding | None:
-    if of_class != str(run_class):
+    """Return a blocking finding if a ceremony was not held for this run; else None."""
+    if ceremony_class != str(run_class):
         return block(
             _RULE,
-            f"it is of a ceremony of class {of_class}, this run is of class {run_class}",
+            f"it is of a ceremony of class {ceremony_class}, this run is of class {run_class}",
             "A drill's ceremony never serves an incident: hold a new one.",
         )
-    for name, value in made_for.items():
-        # A runbook of one's own need not name the domain or the target.
-        if value != expects.get(name, "" if name == "exchange" else value):
-            what, advice = _WRONG[name]
-            why = f"it is of a ceremony for {what} {value}, the run waits for {expects.get(name)}"
+    for name, actual in made_for.items():
+        if name != "exchange" and name not in expects:
+            continue  # a custom runbook need not name the domain or the target
+        if actual != expects.get(name, ""):
+            what, advice = _MISMATCH_TEXTS[name]
+            why = f"it is of a ceremony for {what} {actual}, the run waits for {expects.get(name)}"
             return block(_RULE, why, advice)
     return None
 

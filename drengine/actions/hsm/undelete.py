@@ -1,6 +1,6 @@
-"""Bring a soft-deleted HSM back: its name, keys and roles return with it.
+"""Undelete a soft-deleted HSM, with its name, keys and roles.
 
-Nothing here takes anything away: an HSM that lived is never deleted, by a rollback neither.
+Nothing here removes anything: not even a rollback deletes an HSM that existed before the run.
 """
 
 from __future__ import annotations
@@ -38,28 +38,28 @@ from drengine.model.runbook import RunClass
 from drengine.model.times import HOUR_MS, instant_ms, utc_text
 from drengine.shell import command, subscription_option
 
-GONE: Final = "is neither alive nor soft-deleted in any subscription that you can read"
-REBUILD: Final = (
+_NOT_FOUND: Final = "is neither alive nor soft-deleted in any subscription that you can read"
+_REBUILD_ADVICE: Final = (
     "Check the name and the subscription. If it was purged, its keys can only be restored from a"
     " backup: drengine recover"
 )
 
 
 async def _find_target(ctx: StepContext) -> HsmTrace:
-    """Find the HSM, with the place at which the plan saw it soft-deleted."""
+    """Find the target HSM, also by the id and region that the plan saw it soft-deleted with."""
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
     resource_id, region = str(planned.get("hsm_id") or ""), str(planned.get("location") or "")
     return await find_hsm(ctx, ctx.target.name, resource_id, region)
 
 
 async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
-    """Find a soft-deleted HSM, and by the activity log who deleted it.
+    """Find a soft-deleted HSM, and read from the activity log who deleted it.
 
-    That is frozen in the plan: the log has its entries late, and one that appears while people
-    decide would void what they approved.
+    The result is frozen in the plan: log entries arrive late, and one that appeared while people
+    decide would invalidate their approval. A tabletop run also accepts an HSM that isn't deleted.
 
     Raises:
-        InputError: there is nothing to bring back.
+        InputError: no soft-deleted HSM has that name, or it is unknown whether one has.
     """
     name = str(ctx.values["hsm"])
     trace = await find_recorded_hsm(ctx, name)
@@ -82,7 +82,8 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
         listed, _ = await try_read(ctx.cloud.hsms.deleted())
         others = ", ".join(hsm.name for hsm in listed or ()) or "none that you can read"
         raise InputError(
-            f"{name} {GONE}; nothing was sent", hint=f"Soft-deleted here: {others}. {REBUILD}"
+            f"{name} {_NOT_FOUND}; nothing was sent",
+            hint=f"Soft-deleted here: {others}. {_REBUILD_ADVICE}",
         )
     who, unread = await _who_deleted(ctx, deleted)
     group = group_of(deleted.hsm_id)
@@ -90,7 +91,7 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]:
-    """Return who deleted it, or why that is not known: this holds nothing up."""
+    """Return who deleted the HSM, and the error if the activity log can't be read."""
     since = (instant_ms(deleted.deletion_date) or ctx.now_ms) - HOUR_MS
     try:
         return await ctx.cloud.subscription.who_deleted(deleted.hsm_id, utc_text(since)), ""
@@ -99,27 +100,37 @@ async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]
 
 
 async def observe_deleted(ctx: StepContext) -> dict[str, Any]:
-    """Is the HSM soft-deleted, until when, and who deleted it? Or is it back?
+    """Read whether the HSM is soft-deleted or active again, until when, and who deleted it.
 
-    It comes back into its resource group, which may have been deleted with it.
+    An HSM is undeleted into its resource group. `lost_group` names that group if it is gone too.
     """
     trace = await _find_target(ctx)
     live, deleted = trace.live, trace.deleted
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
-    group = part_of_id(deleted.hsm_id, "resourceGroups") if deleted else ""
-    if deleted and not is_same_id(
-        part_of_id(deleted.hsm_id, "subscriptions"), ctx.where.subscription
-    ):
-        group = group_of(deleted.hsm_id)  # a bare name would mean the session's subscription
-    return {
+    facts = {
         "name": ctx.target.name,
         "soft_deleted": deleted.to_json() if deleted else None,
         "deleted_by": planned.get("deleted_by", ""),
-        "lost_group": "" if not group or await ctx.cloud.hsms.has_group(group) else group,
-        "state": live.provisioning_state if live else "",
-        "activation": live.activation_status if live else "",
-        **({"unknown": trace.why_unknown} if trace.why_unknown else {}),
+        "lost_group": await _lost_resource_group(ctx, deleted) if deleted else "",
+        "state": "",
+        "activation": "",
     }
+    if live:
+        facts.update(state=live.provisioning_state, activation=live.activation_status)
+    if trace.why_unknown:
+        facts["unknown"] = trace.why_unknown
+    return facts
+
+
+async def _lost_resource_group(ctx: StepContext, deleted: DeletedHsm) -> str:
+    """Return the resource group of a soft-deleted HSM if it no longer exists; else empty."""
+    if is_same_id(part_of_id(deleted.hsm_id, "subscriptions"), ctx.where.subscription):
+        group = part_of_id(deleted.hsm_id, "resourceGroups")
+    else:
+        group = group_of(deleted.hsm_id)  # a bare name would mean the session's subscription
+    if not group or await ctx.cloud.hsms.has_group(group):
+        return ""
+    return group
 
 
 class RecoverDeleted(Action):
@@ -133,9 +144,9 @@ class RecoverDeleted(Action):
         live, deleted = trace.live, trace.deleted
         if live is not None and live.provisioning_state.lower() in READY_STATES:
             return Present(hsm_outputs(live), "it is alive")
-        known = await known_operation(ctx, self)
-        if isinstance(known, InProgress):
-            return known
+        operation_result = await known_operation(ctx, self)
+        if isinstance(operation_result, InProgress):
+            return operation_result
         if live is not None:
             return Busy(f"it is {live.provisioning_state}")
         if deleted is not None:
@@ -147,7 +158,7 @@ class RecoverDeleted(Action):
         if trace.why_unknown:
             text = f"whether {ctx.target.name} is soft-deleted is not known: {trace.why_unknown}"
             return Undecidable(text, command("Once it can be read: drengine resume {}", ctx.root))
-        return Undecidable(f"{ctx.target.name} {GONE}", REBUILD)
+        return Undecidable(f"{ctx.target.name} {_NOT_FOUND}", _REBUILD_ADVICE)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """PUT the resource.
@@ -156,7 +167,7 @@ class RecoverDeleted(Action):
             GuardError: it is no longer soft-deleted.
         """
         deleted = (await _find_target(ctx)).deleted
-        if deleted is None:  # a PUT on one that is alive would change it
+        if deleted is None:  # a PUT would change an HSM that is active
             raise GuardError(
                 f"recovering {ctx.target.name}: Azure no longer shows it as soft-deleted; nothing"
                 " was sent",
@@ -166,7 +177,7 @@ class RecoverDeleted(Action):
         return await ctx.cloud.hsms.start_recover(deleted, ctx.where.tenant, sku)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the resource, and ask the HSM itself."""
+        """Read the resource, then check that the HSM itself responds."""
         live = (await find_listed_hsm(ctx, ctx.target.name)).live
         if live is None:
             return Verified((block("recovered", f"{ctx.target.name} is not listed yet"),))
@@ -174,10 +185,10 @@ class RecoverDeleted(Action):
             text = f"{live.name} is {live.provisioning_state}"
             return Verified((block("recovered", text),))
         evidence = {"resource": live.to_json()}
-        return Verified((await _answers(ctx, live),), hsm_outputs(live), evidence)
+        return Verified((await _check_response(ctx, live),), hsm_outputs(live), evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep it: it lived before this run."""
+        """Keep the HSM, because it existed before this run."""
         return Kept(f"{ctx.target.name} existed before this run: it is not deleted again")
 
     def manual(self, ctx: StepContext) -> str:
@@ -187,8 +198,8 @@ class RecoverDeleted(Action):
         return recover + subscription_option(deleted.get("resource_group"))
 
 
-async def _answers(ctx: StepContext, hsm: HsmResource) -> Finding:
-    """Say whether the HSM itself answers; a refusal is an answer, too."""
+async def _check_response(ctx: StepContext, hsm: HsmResource) -> Finding:
+    """Report whether the HSM's data plane responds. A refusal counts as a response."""
     if planned_endpoints(ctx).endpoints and not hsm.private_endpoints:
         # Its name may still resolve to a disconnected endpoint.
         return ok("recovered", f"Azure lists {hsm.name} again; it has no private endpoint yet")
@@ -211,7 +222,7 @@ RECOVER_DELETED: Final = RecoverDeleted(
         outputs=("id", "uri", "name", "location"),
         repeat=Repeat.BY_NAME,
         rest="PUT Microsoft.KeyVault/managedHSMs/{name}, createMode Recover",
-        # it may be listed as deleted until the recovery ends
+        # The HSM may be listed as deleted until the recovery ends.
         quiet_ms=600_000,
         poll_ms=15_000,
         settle_ms=900_000,

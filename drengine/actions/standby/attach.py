@@ -1,7 +1,8 @@
-"""Attach an old standby to the HSM that serves after a recovery.
+"""Attach an old standby to the production HSM after a recovery.
 
-Once it is attached, a refresh replaces all its keys. So it must have no user, and no key version
-that the serving HSM lacks. Here the serving HSM is the run's source, and the standby its target.
+Once it is attached, a refresh replaces all its keys. So it must have no consumer, and no key
+version that the production HSM lacks. Here the production HSM is the run's source, and the standby
+is its target.
 """
 
 from __future__ import annotations
@@ -38,16 +39,16 @@ from drengine.model.key_users import KeyUsers
 from drengine.model.standby import OF_TAG, STATE_TAG, StandbyState, standby_of
 
 _RULE: Final = "standby-attached"
-_AGAIN: Final = "Find out who changed its tags, then plan again."
+_PLAN_AGAIN: Final = "Find out who changed its tags, then plan again."
 
 
 async def observe_old_standby(ctx: StepContext) -> dict[str, Any]:
-    """Who uses the standby, and how its key versions differ from those of the serving HSM.
+    """Read the standby's consumers, and compare its key versions with the production HSM's.
 
     Raises:
         AzureError: one of the two HSMs can't be read.
     """
-    serving, held, found = await gather(
+    production_keys, standby_keys, users = await gather(
         key_versions(ctx.cloud.hsm(ctx.source.uri)),
         key_versions(ctx.cloud.hsm(ctx.target.uri)),
         standby_users(ctx),
@@ -55,50 +56,58 @@ async def observe_old_standby(ctx: StepContext) -> dict[str, Any]:
     return {
         "standby": ctx.target.name,
         "serving": ctx.source.name,
-        "users": sorted(found.names),
-        "gaps": sorted(await _gaps(ctx, found)),
-        "common": len(serving.keys() & held.keys()),
-        "only_standby": sorted("/".join(place) for place in held.keys() - serving.keys()),
-        "lacks": len(serving.keys() - held.keys()),
+        "users": sorted(users.names),
+        "gaps": sorted(await _unchecked_scopes(ctx, users)),
+        "common": len(production_keys.keys() & standby_keys.keys()),
+        "only_standby": sorted(
+            "/".join(version_id) for version_id in standby_keys.keys() - production_keys.keys()
+        ),
+        "lacks": len(production_keys.keys() - standby_keys.keys()),
     }
 
 
-async def _gaps(ctx: StepContext, found: KeyUsers) -> tuple[str, ...]:
-    """Return what may hide a user of the standby.
+async def _unchecked_scopes(ctx: StepContext, users: KeyUsers) -> tuple[str, ...]:
+    """Return the unchecked scopes and unknown principals that may hide a consumer of the standby.
 
-    Most of its role assignments came with a restore, so a principal that the serving HSM has too is
-    no gap. After a failback it is one: applications were given the standby's address.
+    Most of its role assignments came with a restore, so a principal that the production HSM has too
+    counts as known. After a failback it doesn't: applications were given the standby's address.
     """
-    found = await with_roles_of(ctx, ctx.target, found)
-    if str((inventory_if_any(ctx).get("hsm") or {}).get("name")).lower() == ctx.target.name.lower():
-        known = (await find_users(ctx.cloud, ctx.where, ctx.source.name)).principals
+    users = await with_roles_of(ctx, ctx.target, users)
+    inventoried_name = str((inventory_if_any(ctx).get("hsm") or {}).get("name"))
+    is_after_failback = inventoried_name.lower() == ctx.target.name.lower()
+    if is_after_failback:
+        known_principals = (await find_users(ctx.cloud, ctx.where, ctx.source.name)).principals
     else:
-        serving = await with_roles_of(ctx, ctx.source, KeyUsers((), ()))
-        raise_if_passing(serving)
-        known = frozenset(one.principal.lower() for one in serving.roles or ())
-    raise_if_passing(found)
-    return replace(found, principals=found.principals | known).gaps
+        production_users = await with_roles_of(ctx, ctx.source, KeyUsers((), ()))
+        raise_if_passing(production_users)
+        known_principals = frozenset(
+            assignment.principal.lower() for assignment in production_users.roles or ()
+        )
+    raise_if_passing(users)
+    return replace(users, principals=users.principals | known_principals).gaps
 
 
-def _wanted(ctx: StepContext) -> dict[str, str]:
-    # The time of its keys stays as it is until they are refreshed.
+def _attached_tags(ctx: StepContext) -> dict[str, str]:
+    # The tag with the time of the last refresh stays as it is until the next refresh.
     return {OF_TAG: ctx.source.name, STATE_TAG: StandbyState.READY.value}
 
 
 def is_attached(hsm: HsmResource, serving: str) -> bool:
-    """Whether an HSM is a standby of the serving one that may be refreshed."""
-    now = standby_of(hsm)
-    return bool(now and now.source.lower() == serving.lower() and now.state == StandbyState.READY)
+    """Whether an HSM is tagged as a ready standby of `serving`, so that it may be refreshed."""
+    standby = standby_of(hsm)
+    if standby is None:
+        return False
+    return standby.source.lower() == serving.lower() and standby.state == StandbyState.READY
 
 
-def _changed(ctx: StepContext, hsm: HsmResource | None) -> str:
-    """Return how the standby differs from the plan, as it does once a takeover has begun."""
+def _change_since_plan(ctx: StepContext, hsm: HsmResource | None) -> str:
+    """Return how the standby differs from the plan, as it does in a takeover; empty if not."""
     if hsm is None:
         return f"{ctx.target.name} does not exist"
-    now = standby_of(hsm)
-    if now and (now.source, now.state) == (ctx.values["of"], ctx.values["state"]):
+    standby = standby_of(hsm)
+    if standby and (standby.source, standby.state) == (ctx.values["of"], ctx.values["state"]):
         return ""
-    tags = f"{now.state} for {now.source}" if now else "no standby"
+    tags = f"{standby.state} for {standby.source}" if standby else "no standby"
     return f"the tags of {hsm.name} changed since the plan was made, and now say: {tags}"
 
 
@@ -112,8 +121,9 @@ class AttachStandby(UpdateTarget):
         hsm = await target_hsm(ctx)
         if hsm is not None and is_attached(hsm, ctx.source.name):
             return Present({}, f"{hsm.name} is the standby of {ctx.source.name}", by_anyone=True)
-        if (why := _changed(ctx, hsm)) or hsm is None:
-            return Undecidable(why, _AGAIN)
+        why = _change_since_plan(ctx, hsm)
+        if why or hsm is None:
+            return Undecidable(why, _PLAN_AGAIN)
         if hsm.provisioning_state.lower() not in READY_STATES:
             return Busy(f"it is {hsm.provisioning_state}")
         return Absent(f"{hsm.name} is not attached to {ctx.source.name}")
@@ -122,27 +132,29 @@ class AttachStandby(UpdateTarget):
         """PATCH the tags.
 
         Raises:
-            GuardError: they changed since the plan was made.
+            GuardError: the standby is gone, or its tags have changed since the plan was made.
         """
         hsm = await target_hsm(ctx)
-        if (why := _changed(ctx, hsm)) or hsm is None:
-            raise GuardError(f"attaching the standby: {why}; nothing was sent", hint=_AGAIN)
-        patch = {"tags": {**hsm.tags, **_wanted(ctx)}}
+        why = _change_since_plan(ctx, hsm)
+        if why or hsm is None:
+            raise GuardError(f"attaching the standby: {why}; nothing was sent", hint=_PLAN_AGAIN)
+        patch = {"tags": {**hsm.tags, **_attached_tags(ctx)}}
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm, standby = await target_hsm(ctx), f"the standby of {ctx.source.name}"
+        hsm = await target_hsm(ctx)
+        standby = f"the standby of {ctx.source.name}"
         if hsm is None or not is_attached(hsm, ctx.source.name):
             return Verified((block(_RULE, f"{ctx.target.name} is not {standby} yet"),))
-        found = Verified((ok(_RULE, f"{hsm.name} is {standby}"),), {"attached": True})
-        return self.compared(ctx, hsm, found)
+        verified = Verified((ok(_RULE, f"{hsm.name} is {standby}"),), {"attached": True})
+        return self.compared(ctx, hsm, verified)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Keep the tags: the next refresh completes the work."""
         return Kept(f"{ctx.target.name} stays the standby of {ctx.source.name}")
 
     def manual(self, ctx: StepContext) -> str:
-        return tag_command(ctx, _wanted(ctx))
+        return tag_command(ctx, _attached_tags(ctx))
 
 
 ATTACH: Final = AttachStandby(

@@ -21,18 +21,21 @@ from drengine.model.findings import Finding, block, counted, named, ok, warn
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import instant_ms, utc_seconds
 
-Places = Collection[tuple[str, str]]
+VersionIds = Collection[tuple[str, str]]
 """Key versions, each by name and version."""
 
 _RULE: Final = "refreshed-keys"
 
 
 async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
-    """The age of the standby's keys, and which of them the backup would take away.
+    """Read the age of the standby's keys, and which of them restoring the backup would remove.
 
-    The keys are read, too: a refresh that couldn't write the tag leaves newer keys than it says.
+    The keys are read too, because a refresh that couldn't write the tag leaves newer keys than the
+    tag says. `younger` lists the versions created after the backup, and `deleted` those that are
+    older than the inventory and not in it.
     """
-    hsm, taken_ms = await target_hsm(ctx), folder_time_ms(ctx.plan["backup"]["folder"]) or 0
+    hsm = await target_hsm(ctx)
+    taken_ms = folder_time_ms(ctx.plan["backup"]["folder"]) or 0
     standby = (standby_of(hsm) if hsm else None) or Standby("", "", "")
     facts = {
         "standby": ctx.target.name,
@@ -45,57 +48,76 @@ async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
     }
     if standby.source.lower() != ctx.source.name.lower():
         return facts
-    there = await key_versions(ctx.cloud.hsm(ctx.target.uri))
-    created_ms = {place: 1000 * (key.created or 0) for place, key in there.items()}
+    standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
+    created_ms = {version_id: 1000 * (key.created or 0) for version_id, key in standby_keys.items()}
     inventory = inventory_if_any(ctx)
-    listed = {(key["name"], key["version"]) for key in inventory.get("keys") or ()}
-    listed_ms = instant_ms(inventory.get("taken_at")) or 0
+    recorded = {(key["name"], key["version"]) for key in inventory.get("keys") or ()}
+    inventory_ms = instant_ms(inventory.get("taken_at")) or 0
+    younger = [version_id for version_id in standby_keys if created_ms[version_id] > taken_ms]
+    unrecorded = standby_keys.keys() - recorded
+    deleted = [version_id for version_id in unrecorded if created_ms[version_id] < inventory_ms]
     return {
         **facts,
-        "younger": _shown([place for place, ms in created_ms.items() if ms > taken_ms]),
-        "deleted": _shown([one for one in there.keys() - listed if created_ms[one] < listed_ms]),
+        "younger": _format_version_ids(younger),
+        "deleted": _format_version_ids(deleted),
     }
 
 
-def _shown(places: Places) -> list[str]:
-    return sorted("/".join(place) for place in places)
+def _format_version_ids(version_ids: VersionIds) -> list[str]:
+    return sorted("/".join(version_id) for version_id in version_ids)
 
 
-def needed_versions(ctx: StepContext, there: Places) -> list[str]:
-    """Return the versions on the standby that, by the inventory, the lost HSM's users need."""
+def needed_versions(ctx: StepContext, standby_keys: VersionIds) -> list[str]:
+    """Return the standby's key versions that the inventory shows the lost HSM's consumers using."""
     inventory = inventory_if_any(ctx)
     uris = [
-        *((one.get("protector") or {}).get("uri") for one in inventory.get("instances") or ()),
-        *(one.get("used_uri") or one.get("key_uri") for one in inventory.get("consumers") or ()),
+        (instance.get("protector") or {}).get("uri")
+        for instance in inventory.get("instances") or ()
+    ]
+    uris += [
+        consumer.get("used_uri") or consumer.get("key_uri")
+        for consumer in inventory.get("consumers") or ()
     ]
     used = used_keys(ctx.source, (str(uri).lower() for uri in uris if uri))
-    return _shown([(name, at) for name, at in there if (name.lower(), at.lower()) in used])
+    return _format_version_ids(
+        [
+            (name, version)
+            for name, version in standby_keys
+            if (name.lower(), version.lower()) in used
+        ]
+    )
 
 
-def caught_up(ctx: StepContext, there: Places, lacking: Sequence[str]) -> Iterator[Finding]:
-    """Yield whether the standby can serve at least what it could before the restore.
+def caught_up(
+    ctx: StepContext, standby_keys: VersionIds, lacking: Sequence[str]
+) -> Iterator[Finding]:
+    """Report whether the standby still has the key versions in use after a catch-up restore.
+
+    The lost HSM can't be read, so the standby is compared with the inventory, and with the keys
+    that it had before.
 
     Parameters:
-        lacking: versions of the inventory that are older than the backup, and are not there.
+        lacking: the inventory's versions that are older than the backup and not on the standby.
     """
-    name, before = ctx.target.name, dict[str, Any](ctx.before)
-    older = "Plan again with an older backup, or take over with the keys that the standby had."
-    if not there:
-        yield block(_RULE, f"{name} has no key: the backup is of an empty HSM", older)
+    name = ctx.target.name
+    before = dict[str, Any](ctx.before)
+    advice = "Plan again with an older backup, or take over with the keys that the standby had."
+    if not standby_keys:
+        yield block(_RULE, f"{name} has no key: the backup is of an empty HSM", advice)
         return
-    if gone := sorted({*before.get("needed", ())} - {*_shown(there)}):
+    if gone := sorted({*before.get("needed", ())} - {*_format_version_ids(standby_keys)}):
         text = f"the backup lacks key versions that are in use, and that {name} had: {named(gone)}"
-        yield block(_RULE, text, older)
+        yield block(_RULE, text, advice)
         return
     if lacking:
         text = f"the backup lacks {counted(len(lacking), 'key version')} of the inventory"
         yield warn(_RULE, f"{text}: {named(lacking)}", "Check that nothing needs them.")
-    elif len(there) < before.get("count", 0):
+    elif len(standby_keys) < before.get("count", 0):
         text = f"{name} has fewer key versions than before; the others are in the restore point"
         yield warn(_RULE, text, "Check before the takeover that nothing needs them.")
-    had = f" ({before['count']} before)" if "count" in before else ""
+    count_before = f" ({before['count']} before)" if "count" in before else ""
     taken = utc_seconds(folder_time_ms(str(ctx.values["folder"])) or 0)
-    text = f"{name} has {counted(len(there), 'key version')}{had}"
+    text = f"{name} has {counted(len(standby_keys), 'key version')}{count_before}"
     yield ok(_RULE, f"{text}: those of the backup of {ctx.source.name} at {taken}")
 
 

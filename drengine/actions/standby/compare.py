@@ -1,6 +1,6 @@
-"""Compare the standbys after a recovery with those before it, and name the HSMs left over.
+"""Compare the standbys after a recovery with those before it, and list the HSMs that are left over.
 
-Here the serving HSM is the run's target, and the lost one its source.
+Here the production HSM is the run's target, and the lost HSM is its source.
 """
 
 from __future__ import annotations
@@ -45,12 +45,14 @@ _TEAM: Final = "HSM administrator"
 
 
 @dataclass(frozen=True, slots=True)
-class _Old:
-    """An HSM that is, or was, a standby of the estate.
+class _OldStandby:
+    """An HSM that is or was a standby of the estate, with what it needs next.
 
     Attributes:
+        next: `PUT` if this run can attach and refresh it, `PEOPLE` if that is a manual task, and
+            `NOTHING` if it is attached and up to date.
         why: why this run can't attach and refresh it; `commands` remove that obstacle.
-        gaps: what may hide one of its users.
+        gaps: the unchecked scopes that may hide one of its consumers.
     """
 
     hsm: HsmResource
@@ -61,12 +63,12 @@ class _Old:
 
 
 def _as_refresh(ctx: StepContext, hsm: HsmResource) -> StepContext:
-    """Return the context in which a refresh of that HSM would run."""
+    """Return the context of a refresh from the production HSM into `hsm`."""
     names = {"source_hsm": ctx.target.name, "target_hsm": hsm.name}
     return replace(ctx, inputs={**ctx.inputs, **names, "resource_group": hsm.resource_group})
 
 
-def _recorded(ctx: StepContext) -> dict[str, StandbyEntry]:
+def _inventory_standbys(ctx: StepContext) -> dict[str, StandbyEntry]:
     return recorded_standbys(inventory_if_any(ctx))
 
 
@@ -76,7 +78,7 @@ async def _list_hsms(ctx: StepContext) -> Sequence[HsmResource]:
     A session lists only the subscriptions that it was told about. So each comparison locates the
     standbys itself: a plan must see the same ones as the end of its run.
     """
-    recorded_ids = [str(standby.get("id") or "") for standby in _recorded(ctx).values()]
+    recorded_ids = [str(standby.get("id") or "") for standby in _inventory_standbys(ctx).values()]
     for name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
         with suppress(AzureError):  # during an outage, a standby is reported as unreadable
             await ctx.cloud.hsms.locate((), recorded_ids, standbys_of=name)
@@ -84,35 +86,44 @@ async def _list_hsms(ctx: StepContext) -> Sequence[HsmResource]:
 
 
 def _predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> set[str]:
-    """Return the HSMs that had the keys before the serving one, in lower case.
+    """Return the lower-case names of the HSMs that had the keys before the production HSM.
 
-    One that only the lineage names, and that still exists, may need its standby for itself.
+    An HSM that only the lineage names is left out if it still exists: it may need its standby.
     """
     named_only = lineage_of(inventory_if_any(ctx)).names(ctx.source.name)
     gone = {name for name in named_only if find_named(hsms, name) is None}
-    return gone | {one.name.lower() for one in lost_hsms(ctx)}
+    return gone | {hsm.name.lower() for hsm in lost_hsms(ctx)}
 
 
-def _candidates(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[HsmResource]:
-    """Return the standbys of the serving HSM and its predecessors, and one that has served."""
-    lost, serving = _predecessors(ctx, hsms), ctx.target.name.lower()
-    found = [
-        hsm
-        for hsm in hsms
-        if (tags := standby_of(hsm)) and hsm.name.lower() != serving
-        if tags.source.lower() in {*lost, serving} or hsm.name.lower() in lost
-    ]
-    return sorted(found, key=lambda hsm: hsm.name.lower())
+def _related_standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[HsmResource]:
+    """Return the standbys of the production HSM and of its predecessors, sorted by name.
+
+    A predecessor that has standby tags itself is included: it was in production after a takeover.
+    """
+    predecessors = _predecessors(ctx, hsms)
+    production = ctx.target.name.lower()
+    standbys = []
+    for hsm in hsms:
+        tags = standby_of(hsm)
+        if tags is None or hsm.name.lower() == production:
+            continue
+        if tags.source.lower() in {*predecessors, production} or hsm.name.lower() in predecessors:
+            standbys.append(hsm)
+    return sorted(standbys, key=lambda hsm: hsm.name.lower())
 
 
 def _may_be_taking_over(ctx: StepContext, hsm: HsmResource, tags: Standby) -> bool:
-    """Whether its mark may be that of a takeover from the serving HSM that has switched nothing."""
-    if tags.state == StandbyState.READY or tags.source.lower() != ctx.target.name.lower():
+    """Whether a takeover from the production HSM may have marked it, and switched nothing yet."""
+    if tags.state == StandbyState.READY:
         return False
+    if tags.source.lower() != ctx.target.name.lower():
+        return False
+    inventoried = inventory_if_any(ctx).get("hsm") or {}
+    if str(inventoried.get("name")).lower() != hsm.name.lower():
+        return True
     # A failback has an inventory of the standby, with the mark of the takeover that it ends.
-    before = inventory_if_any(ctx).get("hsm") or {}
-    is_same = str(before.get("name")).lower() == hsm.name.lower()
-    return not (is_same and tags.tags.items() <= (before.get("tags") or {}).items())
+    is_old_mark = tags.tags.items() <= (inventoried.get("tags") or {}).items()
+    return not is_old_mark
 
 
 async def _why_source_may_need(ctx: StepContext, hsm: HsmResource, tags: Standby) -> str:
@@ -128,206 +139,257 @@ async def _why_source_may_need(ctx: StepContext, hsm: HsmResource, tags: Standby
     return ""
 
 
-async def _judge(ctx: StepContext, listed: HsmResource, serving: HsmResource) -> _Old:
+async def _assess_standby(
+    ctx: StepContext, listed: HsmResource, production: HsmResource
+) -> _OldStandby:
     # The list of all HSMs may show earlier tags.
+    """Decide whether this run can attach and refresh a standby, or what must be done first."""
     hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) or listed
-    tags, here = standby_of(hsm) or Standby("", "", ""), _as_refresh(ctx, hsm)
+    tags = standby_of(hsm) or Standby("", "", "")
+    refresh_ctx = _as_refresh(ctx, hsm)
     if why := await _why_source_may_need(ctx, hsm, tags):
-        return _Old(hsm, Next.PEOPLE, why, (_plan_again(ctx),))
-    seen = await observe_old_standby(here)
-    if why := why_not_attachable(seen):
-        # Keys that were deleted on purpose: the refresh's own gate lets a person accept their loss.
-        may_refresh = is_attached(hsm, serving.name) and seen["common"] and not seen["users"]
-        return _Old(hsm, Next.PEOPLE, why, (_plan_refresh(here),) if may_refresh else ())
+        return _OldStandby(hsm, Next.PEOPLE, why, (_follow_up_command(ctx),))
+    comparison = await observe_old_standby(refresh_ctx)
+    if why := why_not_attachable(comparison):
+        if is_attached(hsm, production.name) and comparison["common"] and not comparison["users"]:
+            # Keys were deleted on purpose: the refresh's own gate lets a person accept their loss.
+            return _OldStandby(hsm, Next.PEOPLE, why, (_refresh_command(refresh_ctx),))
+        return _OldStandby(hsm, Next.PEOPLE, why)
     if _may_be_taking_over(ctx, hsm, tags):
-        ready = tag_command(here, {OF_TAG: serving.name, STATE_TAG: StandbyState.READY})
+        ready = tag_command(refresh_ctx, {OF_TAG: production.name, STATE_TAG: StandbyState.READY})
         why = "a takeover has marked it; make sure that it was cancelled, then mark it as ready"
-        return _Old(hsm, Next.PEOPLE, why, (ready, _plan_again(ctx)))
-    # One that was attached by a run whose refresh failed has keys from before the recovery.
+        return _OldStandby(hsm, Next.PEOPLE, why, (ready, _follow_up_command(ctx)))
+    # A standby that was attached by a run whose refresh failed has keys from before the recovery.
     has_served = hsm.name.lower() == ctx.source.name.lower()
-    since = inventory_if_any(ctx).get("taken_at") if has_served else serving.created_at
+    since = inventory_if_any(ctx).get("taken_at") if has_served else production.created_at
     is_current = (instant_ms(tags.refreshed_at) or 0) + 1000 > (instant_ms(since) or 0)
-    if is_attached(hsm, serving.name) and is_current and not seen["lacks"]:
-        return _Old(hsm, Next.NOTHING)
+    if is_attached(hsm, production.name) and is_current and not comparison["lacks"]:
+        return _OldStandby(hsm, Next.NOTHING)
     if not ctx.inputs.get("container_url"):
-        again = f"{_plan_again(ctx)} --input container_url=URL"
-        return _Old(hsm, Next.PEOPLE, "its refresh needs a backup container", (again,))
+        follow_up = f"{_follow_up_command(ctx)} --input container_url=URL"
+        return _OldStandby(hsm, Next.PEOPLE, "its refresh needs a backup container", (follow_up,))
     identity = str(ctx.inputs.get("storage_identity") or "")
     if identity and identity.lower() not in map(str.lower, hsm.identities):
-        add = command(
+        add_identity = command(
             "az keyvault update-hsm --hsm-name {} -g {} --mi-user-assigned {}",
-            *(hsm.name, hsm.resource_group, [*hsm.identities, identity]),
+            hsm.name,
+            hsm.resource_group,
+            [*hsm.identities, identity],
         )
         why = "it lacks the identity that may read the backups"
-        return _Old(hsm, Next.PEOPLE, why, (add, _plan_again(ctx)))
-    return _Old(hsm, Next.PUT, gaps=tuple(seen["gaps"]))
+        return _OldStandby(hsm, Next.PEOPLE, why, (add_identity, _follow_up_command(ctx)))
+    return _OldStandby(hsm, Next.PUT, gaps=tuple(comparison["gaps"]))
 
 
-async def _standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[_Old]:
-    """Return each standby with what it needs. A run attaches one, and names the others."""
-    if (serving := find_named(hsms, ctx.target.name)) is None:
+async def _assess_standbys(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[_OldStandby]:
+    """Return each standby with what it needs; empty if the production HSM is not in `hsms`.
+
+    A run attaches only one standby, so any further ones become manual tasks.
+    """
+    production = find_named(hsms, ctx.target.name)
+    if production is None:
         return []
 
-    async def judged(hsm: HsmResource) -> _Old:
+    async def assess(hsm: HsmResource) -> _OldStandby:
         try:
-            return await _judge(ctx, hsm, serving)
+            return await _assess_standby(ctx, hsm, production)
         except AzureError as error:  # a standby in a lost region must not stop the rest
             why = f"its keys and users can't be compared: {error.message}"
-            return _Old(hsm, Next.PEOPLE, why, (_plan_again(ctx),))
+            return _OldStandby(hsm, Next.PEOPLE, why, (_follow_up_command(ctx),))
 
-    found = await each(judged, _candidates(ctx, hsms))
-    later = [one for one in found if one.next is Next.PUT][1:]
-    why, again = "one run attaches one standby", (_plan_again(ctx),)
-    return [_Old(one.hsm, Next.PEOPLE, why, again) if one in later else one for one in found]
+    standbys = await each(assess, _related_standbys(ctx, hsms))
+    postponed = [standby for standby in standbys if standby.next is Next.PUT][1:]
+    why = "one run attaches one standby"
+    commands = (_follow_up_command(ctx),)
+    return [
+        _OldStandby(standby.hsm, Next.PEOPLE, why, commands) if standby in postponed else standby
+        for standby in standbys
+    ]
 
 
-def _plan_again(ctx: StepContext) -> str:
+def _follow_up_command(ctx: StepContext) -> str:
     return protect_command(ctx.plan["recovery"]["run"], ctx.run_class)
 
 
-def _plan(ctx: StepContext, runbook: str, inputs: Mapping[str, object]) -> str:
+def _plan_command(ctx: StepContext, runbook: str, inputs: Mapping[str, object]) -> str:
     """Return the command that plans a runbook with these inputs and the run's backup storage."""
     storage = {
         "container_url": ctx.inputs.get("container_url") or "URL",
         "storage_identity": ctx.inputs.get("storage_identity"),
     }
-    given = (f"{name}={value}" for name, value in {**inputs, **storage}.items() if value)
-    words = [word for one in given for word in ("--input", one)]
+    words: list[str] = []
+    for name, input_value in {**inputs, **storage}.items():
+        if input_value:
+            words += ["--input", f"{name}={input_value}"]
     return command(
         "drengine plan {} --class {} {} --out standby.json", runbook, ctx.run_class, words
     )
 
 
-def _plan_refresh(ctx: StepContext) -> str:
+def _refresh_command(ctx: StepContext) -> str:
     names = {"source_hsm": ctx.source.name, "standby_hsm": ctx.target.name}
-    return _plan(
+    return _plan_command(
         ctx, "mhsm-standby-refresh", {**names, "resource_group": ctx.inputs["resource_group"]}
     )
 
 
-def _absent(ctx: StepContext, hsms: Sequence[HsmResource]) -> Iterator[tuple[str, str, str, str]]:
-    """Yield name, resource group, region and fate of each earlier standby that is none now."""
-    recorded, lost = _recorded(ctx), ctx.source.name.lower()
-    serving = find_named(hsms, ctx.target.name)
-    tags = standby_of(serving) if serving else None
-    if serving and tags and tags.source.lower() == lost != serving.name.lower():
-        # Earlier inventories record no standbys, but this HSM's tags show that there was one.
-        recorded.setdefault(serving.name.lower(), {"name": serving.name, "id": serving.id})
-    present = {one.name.lower() for one in _candidates(ctx, hsms)}
-    before = inventory_if_any(ctx).get("hsm") or {}
-    for key in sorted(recorded.keys() - present):
-        name = str(recorded[key]["name"])
-        place: StandbyEntry | HsmEntry = recorded[key]
-        if key == ctx.target.name.lower():  # the two swap places
-            fate, place = "serves now", cast("HsmEntry", {**place, **before})
+def _former_standbys(
+    ctx: StepContext, hsms: Sequence[HsmResource]
+) -> Iterator[tuple[str, str, str, str]]:
+    """Yield (name, resource group, region, fate) of each HSM that is no longer a standby."""
+    recorded = _inventory_standbys(ctx)
+    lost_name = ctx.source.name.lower()
+    production = find_named(hsms, ctx.target.name)
+    if production and production.name.lower() != lost_name:
+        tags = standby_of(production)
+        if tags and tags.source.lower() == lost_name:
+            # Earlier inventories record no standbys, but this HSM's tags show that there was one.
+            recorded.setdefault(
+                production.name.lower(), {"name": production.name, "id": production.id}
+            )
+    present = {hsm.name.lower() for hsm in _related_standbys(ctx, hsms)}
+    inventoried = inventory_if_any(ctx).get("hsm") or {}
+    for lower_name in sorted(recorded.keys() - present):
+        name = str(recorded[lower_name]["name"])
+        place: StandbyEntry | HsmEntry = recorded[lower_name]
+        if lower_name == ctx.target.name.lower():
+            fate = "serves now"
+            # The two swap places: the new standby goes where the lost HSM was.
+            place = cast("HsmEntry", {**place, **inventoried})
+        elif find_named(hsms, name):
+            fate = "has other tags now"
         else:
-            fate = "has other tags now" if find_named(hsms, name) else "is gone, or can't be read"
+            fate = "is gone, or can't be read"
         yield name, group_of(str(place.get("id") or "")), str(place.get("location") or ""), fate
 
 
-def _build(ctx: StepContext, hsms: Sequence[HsmResource], group: str, region: str) -> list[str]:
-    """Return the commands that plan a new standby where an earlier one was."""
-    serving, name = find_named(hsms, ctx.target.name), ctx.target.name
-    own = region_key(serving.location) if serving else ""
+def _build_commands(
+    ctx: StepContext, hsms: Sequence[HsmResource], group: str, region: str
+) -> list[str]:
+    """Return the commands that plan a new standby in an earlier one's resource group and region."""
+    name = ctx.target.name
+    production = find_named(hsms, name)
+    production_region = region_key(production.location) if production else ""
     recovery: Any = ctx.plan["recovery"]
-    region = region_key(region) or own
+    region = region_key(region) or production_region
     if region == recovery.get("lost_region"):
-        region = "REGION"  # people choose another one, unless it is back
-    names = (f"{name[:20].rstrip('-')}-sb{number}" for number in range(1, 10))
-    taken = {*_recorded(ctx), ctx.source.name.lower(), *(hsm.name.lower() for hsm in hsms)}
-    domain = recovery.get("sd_file") or "SECURITY_DOMAIN_FILE"
-    if not group or (serving and group_of(serving.id).lower() == group.lower()):
-        group = f"{group_of(serving.id) if serving else ctx.inputs['resource_group']}-standby"
+        region = "REGION"  # people choose another region, unless the lost one is online again
+    new_names = (f"{name[:20].rstrip('-')}-sb{number}" for number in range(1, 10))
+    taken = {
+        *_inventory_standbys(ctx),
+        ctx.source.name.lower(),
+        *(hsm.name.lower() for hsm in hsms),
+    }
+    free_names = (new_name for new_name in new_names if new_name.lower() not in taken)
+
+    commands = []
+    if production and (not group or group_of(production.id).lower() == group.lower()):
+        group = f"{group_of(production.id)}-standby"
         create = "az group create --subscription {} -n {} -l {}"
-        first = [command(create, *group.split("/")[2::2], region)] if serving else []
-    else:
-        first = []
+        commands.append(command(create, *group.split("/")[2::2], region))
+    elif not group:
+        group = f"{ctx.inputs['resource_group']}-standby"
     inputs = {
         "source_hsm": name,
-        "standby_hsm": next((one for one in names if one.lower() not in taken), "NAME"),
-        "against": "hsm" if region == own else "region",
+        "standby_hsm": next(free_names, "NAME"),
+        "against": "hsm" if region == production_region else "region",
         "resource_group": group,
         "location": region,
     }
-    if ctx.signed.version:  # the kit supplies the inventory and the security domain
-        return [*first, _plan(ctx, "mhsm-standby-build", inputs)]
-    inputs |= {"inventory": f"{name}.json", "sd_file": domain}
-    take = command(
-        "drengine inventory --hsm {} --sd-file {} --out {}", name, domain, f"{name}.json"
-    )
-    return [*first, take, _plan(ctx, "mhsm-standby-build", inputs)]
+    if not ctx.signed.version:  # a kit would supply the inventory and the security domain
+        domain = recovery.get("sd_file") or "SECURITY_DOMAIN_FILE"
+        inputs |= {"inventory": f"{name}.json", "sd_file": domain}
+        take_inventory = "drengine inventory --hsm {} --sd-file {} --out {}"
+        commands.append(command(take_inventory, name, domain, f"{name}.json"))
+    return [*commands, _plan_command(ctx, "mhsm-standby-build", inputs)]
 
 
-def _title(ctx: StepContext, one: _Old) -> str:
-    title = f"the standby {one.hsm.name}"
-    if one.next is not Next.PUT:
+def _change_title(ctx: StepContext, standby: _OldStandby) -> str:
+    title = f"the standby {standby.hsm.name}"
+    if standby.next is not Next.PUT:
         return title
     title += (
         f": attach it to {ctx.target.name}, replace all its keys and role assignments with that"
         " HSM's, and link its keys to the instances"
     )
-    gaps = f". This accepts that a user of it may be hidden: {'; '.join(one.gaps)}"
-    return title + (gaps if one.gaps else "")
+    if standby.gaps:
+        title += f". This accepts that a user of it may be hidden: {'; '.join(standby.gaps)}"
+    return title
 
 
 async def standby_changes(ctx: StepContext) -> list[Change]:
     """Return a change for each standby that the estate had, unless a new one has replaced it."""
     hsms = await _list_hsms(ctx)
-    found = await _standbys(ctx, hsms)
+    standbys = await _assess_standbys(ctx, hsms)
     changes: list[Change] = []
-    missing = [
+    manual_tasks = [
         Change(
             f"standby/{name}",
             f"a standby of {ctx.target.name}",
             _TEAM,
             Next.PEOPLE,
-            commands=tuple(_build(ctx, hsms, group, region)),
+            commands=tuple(_build_commands(ctx, hsms, group, region)),
             why=f"{name} {fate}, and a new one needs a quorum of custodians",
         )
-        for name, group, region, fate in _absent(ctx, hsms)
+        for name, group, region, fate in _former_standbys(ctx, hsms)
     ]
-    for one in found:
-        hsm, commands = one.hsm, one.commands
-        if one.next is Next.PEOPLE and not commands:
-            commands = tuple(_build(ctx, hsms, group_of(hsm.id), hsm.location))
-        elif one.next is Next.PUT:
-            commands = (_plan_again(ctx),)
-        change = Change(hsm.id, _title(ctx, one), _TEAM, one.next, commands=commands, why=one.why)
-        (missing if one.next is Next.PEOPLE else changes).append(change)
-    old = {*_recorded(ctx), ctx.source.name.lower()}
-    lost_ms = instant_ms(ctx.plan["recovery"].get("incident_at")) or 0
-    built = sum(
-        one.next is not Next.PEOPLE
-        and one.hsm.name.lower() not in old
-        and (instant_ms(one.hsm.created_at) or 0) >= lost_ms
-        for one in found
+    for standby in standbys:
+        hsm = standby.hsm
+        if standby.next is Next.PEOPLE and not standby.commands:
+            commands = tuple(_build_commands(ctx, hsms, group_of(hsm.id), hsm.location))
+        elif standby.next is Next.PUT:
+            commands = (_follow_up_command(ctx),)
+        else:
+            commands = standby.commands
+        title = _change_title(ctx, standby)
+        change = Change(hsm.id, title, _TEAM, standby.next, commands=commands, why=standby.why)
+        if standby.next is Next.PEOPLE:
+            manual_tasks.append(change)
+        else:
+            changes.append(change)
+    # Each usable standby that was built since the incident replaces one that is missing.
+    old_names = {*_inventory_standbys(ctx), ctx.source.name.lower()}
+    incident_ms = instant_ms(ctx.plan["recovery"].get("incident_at")) or 0
+    built_count = sum(
+        standby.next is not Next.PEOPLE
+        and standby.hsm.name.lower() not in old_names
+        and (instant_ms(standby.hsm.created_at) or 0) >= incident_ms
+        for standby in standbys
     )
-    return changes + missing[built:]
+    return changes + manual_tasks[built_count:]
 
 
 async def discover_old_standby(ctx: StepContext) -> dict[str, Any]:
     """Find the standby that the run attaches and refreshes; its `name` is empty without one."""
     values: Any = ctx.values
-    here = replace(ctx, inputs=KnownValues(values["inputs"]), plan={"recovery": values["recovery"]})
-    for one in await _standbys(here, await _list_hsms(here)):
-        if one.next is Next.PUT and (tags := standby_of(one.hsm)):
-            place = {"name": one.hsm.name, "resource_group": one.hsm.resource_group}
-            return {**place, "of": tags.source, "state": tags.state, "gaps": list(one.gaps)}
+    ctx = replace(ctx, inputs=KnownValues(values["inputs"]), plan={"recovery": values["recovery"]})
+    for standby in await _assess_standbys(ctx, await _list_hsms(ctx)):
+        tags = standby_of(standby.hsm)
+        if standby.next is Next.PUT and tags:
+            return {
+                "name": standby.hsm.name,
+                "resource_group": standby.hsm.resource_group,
+                "of": tags.source,
+                "state": tags.state,
+                "gaps": list(standby.gaps),
+            }
     return {"name": "", "resource_group": "", "of": "", "state": "", "gaps": []}
 
 
-async def _task_for(ctx: StepContext, hsm: HsmResource) -> str:
-    """Return what to do with an HSM that is left over; never its deletion while it is needed."""
+async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
+    """Return the manual task for a left-over HSM. It never advises deleting one that is needed."""
     cost = f"It costs about {MONTHLY_COST} a month until it is purged"
+    conditions = ["no database backup needs its keys"]
     try:
-        seen = await observe_old_standby(_as_refresh(ctx, hsm))
+        comparison = await observe_old_standby(_as_refresh(ctx, hsm))
     except AzureError:
-        seen, condition = {}, "you have checked its keys and users, which can't be read now"
+        conditions.append("you have checked its keys and users, which can't be read now")
     else:
-        condition = f"its audit log shows no use ({named(seen['gaps'])})" if seen["gaps"] else ""
-    if seen and (why := why_not_attachable(seen)):
-        return f"do not delete {hsm.name}: {why}. {cost}"
-    until = " and ".join(filter(None, ("no database backup needs its keys", condition)))
+        if why := why_not_attachable(comparison):
+            return f"do not delete {hsm.name}: {why}. {cost}"
+        if comparison["gaps"]:
+            conditions.append(f"its audit log shows no use ({named(comparison['gaps'])})")
+    until = " and ".join(conditions)
     delete = command("az keyvault delete --hsm-name {} -g {}", hsm.name, hsm.resource_group)
     return f"{hsm.name} is left over. {cost}. Keep it until {until}; then delete it: {delete}"
 
@@ -338,17 +400,17 @@ class NameLeftOver(ReadAction):
     async def verify(self, ctx: StepContext) -> Verified:
         hsms = await _list_hsms(ctx)
         # A standby that can be attached, once people have removed an obstacle, is still needed.
-        left = [
-            one.hsm
-            for one in await _standbys(ctx, hsms)
-            if one.next is Next.PEOPLE and not one.commands
+        left_over = [
+            standby.hsm
+            for standby in await _assess_standbys(ctx, hsms)
+            if standby.next is Next.PEOPLE and not standby.commands
         ]
-        names = {one.name.lower() for one in lost_hsms(ctx)} - {ctx.target.name.lower()}
-        left += [hsm for hsm in hsms if hsm.name.lower() in names and not standby_of(hsm)]
-        tasks = [f"{_TEAM}: {await _task_for(ctx, hsm)}" for hsm in left]
+        lost_names = {lost.name.lower() for lost in lost_hsms(ctx)} - {ctx.target.name.lower()}
+        left_over += [hsm for hsm in hsms if hsm.name.lower() in lost_names and not standby_of(hsm)]
+        tasks = [f"{_TEAM}: {await _left_over_task(ctx, hsm)}" for hsm in left_over]
         text = "no HSM that you can read is left over"
-        if left:
-            text = f"left over: {named([hsm.name for hsm in left])}"
+        if left_over:
+            text = f"left over: {named([hsm.name for hsm in left_over])}"
         return Verified((ok("left-over", text),), {WORK_LEFT: tasks})
 
     def manual(self, ctx: StepContext) -> str:

@@ -1,7 +1,7 @@
-"""Mark a standby HSM, and read whether it can take over.
+"""Mark a standby HSM with tags, and read whether it can take over.
 
-Its tags say what it is (`model/standby`). They are set where it has new keys, and before the first
-consumer is switched to it.
+The tags (`model/standby`) say whose standby it is, how old its keys are, and its state. They are
+set when it gets new keys, and before the first consumer is switched to it.
 """
 
 from __future__ import annotations
@@ -58,27 +58,37 @@ async def discover_standby(ctx: StepContext) -> dict[str, Any]:
     standby = standby_of(hsm) if hsm else None
     # Only a takeover passes an inventory: nothing may be restored into another HSM's standby.
     ctx = replace(ctx, inputs={**ctx.inputs, "inventory": ctx.values.get("inventory")})
-    if hsm is None or standby is None or not _fits(ctx, standby, source, is_takeover=True):
-        found = (
-            "is not in the subscriptions that are searched"
-            if hsm is None
-            else f"is not the standby of {source}"
+    if (
+        hsm is None
+        or standby is None
+        or not _may_use_as_standby(ctx, standby, source, is_takeover=True)
+    ):
+        if hsm is None:
+            problem = "is not in the subscriptions that are searched"
+        else:
+            problem = f"is not the standby of {source}"
+        others = standbys_for(source, hsms)
+        hint = (
+            f"Its standby is {others[0].name}." if others else _no_standby_hint(ctx, source, hsms)
         )
-        others = [one.name for one in standbys_for(source, hsms)]
-        hint = f"Its standby is {others[0]}." if others else _without_standby(ctx, source, hsms)
-        raise InputError(f"{name} {found}; nothing was sent", hint=hint)
-    catch_up = {"source_lost": True, "state": standby.state}
-    return {
+        raise InputError(f"{name} {problem}; nothing was sent", hint=hint)
+    discovery: dict[str, Any] = {
         "id": hsm.id,
         "uri": hsm.uri,
         "location": hsm.location,
         "refreshed_at": standby.refreshed_at,
-        **(catch_up if ctx.values.get("source_lost") else {}),
     }
+    if ctx.values.get("source_lost"):
+        discovery.update(source_lost=True, state=standby.state)
+    return discovery
 
 
 async def _refuse_if_it_may_exist(ctx: StepContext, name: str) -> None:
-    """Keep people from a rebuild while an unlisted standby may be hidden or soft-deleted."""
+    """Keep people from a rebuild while an unlisted standby may still exist.
+
+    Raises:
+        InputError: the standby is soft-deleted, or it can't be read.
+    """
     trace = await find_hsm(ctx, name)
     if deleted := trace.deleted:
         undelete = command(
@@ -91,7 +101,9 @@ async def _refuse_if_it_may_exist(ctx: StepContext, name: str) -> None:
         raise InputError(f"{name} can't be read; nothing was sent", hint=hint)
 
 
-def _fits(ctx: StepContext, standby: Standby, source: str, *, is_takeover: bool) -> bool:
+def _may_use_as_standby(
+    ctx: StepContext, standby: Standby, source: str, *, is_takeover: bool
+) -> bool:
     """Whether the run may use an HSM with these tags as the standby of `source`."""
     if standby.source.lower() == source.lower():
         return True
@@ -99,7 +111,7 @@ def _fits(ctx: StepContext, standby: Standby, source: str, *, is_takeover: bool)
 
 
 def _is_inherited(ctx: StepContext, standby: Standby, source: str) -> bool:
-    """Whether it is the unused standby of a predecessor that the inventory records."""
+    """Whether the tags are those of an unused standby of a predecessor that the inventory has."""
     if standby.state != StandbyState.READY or standby.source.lower() == source.lower():
         return False
     return standby.source.lower() in lineage_of(inventory_if_any(ctx)).names(source)
@@ -110,9 +122,9 @@ def is_catch_up(ctx: StepContext) -> bool:
     return bool((ctx.plan.get("standby") or {}).get("source_lost"))
 
 
-def _without_standby(ctx: StepContext, source: str, hsms: Sequence[HsmResource]) -> str:
+def _no_standby_hint(ctx: StepContext, source: str, hsms: Sequence[HsmResource]) -> str:
     is_id = str(ctx.inputs.get("resource_group")).startswith("/")
-    hint = "" if is_id else _ELSEWHERE
+    hint = "" if is_id else _OTHER_SUBSCRIPTION_HINT
     recover = command("drengine recover --hsm {}", source)
     if find_named(hsms, source) is None:
         return f"{hint}Without a standby: {recover}"
@@ -120,26 +132,31 @@ def _without_standby(ctx: StepContext, source: str, hsms: Sequence[HsmResource])
     return f"{hint}If {source} has no standby yet, build one: {build}\nIf it is lost: {recover}"
 
 
-_ELSEWHERE: Final = (
+_OTHER_SUBSCRIPTION_HINT: Final = (
     "In another subscription? Then give resource_group by its id,"
     " /subscriptions/ID/resourceGroups/NAME. "
 )
 
 
 async def observe_standby(ctx: StepContext) -> dict[str, Any]:
-    """The HSM that is to take over, and the keys of the inventory that are younger than its own."""
+    """Read the standby that is to take over, and the inventory's keys that are newer than it."""
     hsm = await target_hsm(ctx)
-    seen = {"name": ctx.target.name, "source": ctx.source.name, "exists": hsm is not None}
+    facts: dict[str, Any] = {
+        "name": ctx.target.name,
+        "source": ctx.source.name,
+        "exists": hsm is not None,
+    }
     if hsm is None:
-        return seen
+        return facts
     standby = standby_of(hsm) or Standby("", "", "")
     refreshed_ms = instant_ms(standby.refreshed_at)
     inventory = inventory_if_any(ctx)
-    return {
-        **seen,
-        "standby_of": standby.source,
+    facts["standby_of"] = standby.source
+    if _is_inherited(ctx, standby, ctx.source.name):
         # Absent otherwise, so that the facts of a waiting gate keep their digest.
-        **({"of_predecessor": True} if _is_inherited(ctx, standby, ctx.source.name) else {}),
+        facts["of_predecessor"] = True
+    return {
+        **facts,
         "refreshed_at": standby.refreshed_at,
         "state": standby.state,
         "location": hsm.location,
@@ -155,12 +172,12 @@ async def observe_standby(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_standby_answer(ctx: StepContext) -> dict[str, Any]:
-    """Does the standby answer? Not while a refresh restores into it."""
+    """Check whether the standby responds. It doesn't while a refresh restores into it."""
     return {"standby": ctx.target.name, **await answer_of(ctx, ctx.target)}
 
 
 async def observe_place(ctx: StepContext) -> dict[str, Any]:
-    """Where the HSM is, where its standby will be, and which consumers can't use it there."""
+    """Read the regions of the HSM and its new standby, and which consumers can't use it there."""
     location = region_key(str(ctx.inputs["location"]))
     users = await find_users(ctx.cloud, ctx.where, ctx.source.name, inventory=inventory_if_any(ctx))
     return {
@@ -168,34 +185,41 @@ async def observe_place(ctx: StepContext) -> dict[str, Any]:
         "source_location": await source_region(ctx),
         "location": location,
         "left_behind": sorted(
-            f"{one.name} ({kind_of(one.type).title})"
-            for one in users.consumers
-            if is_left_behind(one, [location])
+            f"{consumer.name} ({kind_of(consumer.type).title})"
+            for consumer in users.consumers
+            if is_left_behind(consumer, [location])
         ),
         "unread": list(users.unread),
     }
 
 
-def _wanted(ctx: StepContext, hsm: HsmResource) -> Standby:
-    """Return what the tags are to say; without a new backup the keys are as old as before."""
+def _tags_to_set(ctx: StepContext, hsm: HsmResource) -> Standby:
+    """Return the standby tags to set. Without a new backup, `refreshed_at` stays as it is."""
     taken_ms = folder_time_ms(str(ctx.values.get("backup") or ""))
-    now = standby_of(hsm)
-    refreshed_at = utc_seconds(taken_ms) if taken_ms else now.refreshed_at if now else ""
+    current = standby_of(hsm)
+    if taken_ms:
+        refreshed_at = utc_seconds(taken_ms)
+    elif current:
+        refreshed_at = current.refreshed_at
+    else:
+        refreshed_at = ""
     return Standby(ctx.source.name, refreshed_at, str(ctx.values["state"]))
 
 
-def _against(ctx: StepContext, hsm: HsmResource) -> str:
+def _why_not_mark(ctx: StepContext, hsm: HsmResource) -> str:
     """Return why an HSM may not be marked; empty if it may."""
-    now = standby_of(hsm)
+    current = standby_of(hsm)
     is_takeover = ctx.values["state"] == StandbyState.TAKEN_OVER
-    if now and not _fits(ctx, now, ctx.source.name, is_takeover=is_takeover):
-        return f"{hsm.name} is the standby of {now.source}, not of {ctx.source.name}"
-    if now and now.state == StandbyState.TAKEN_OVER != ctx.values["state"]:
+    if current is None:
+        return ""
+    if not _may_use_as_standby(ctx, current, ctx.source.name, is_takeover=is_takeover):
+        return f"{hsm.name} is the standby of {current.source}, not of {ctx.source.name}"
+    if current.state == StandbyState.TAKEN_OVER and not is_takeover:
         return f"{hsm.name} has taken over: consumers may use it"
     return ""
 
 
-_INSTEAD: Final = "Nothing was changed. Correct the names, or build a new standby."
+_MARK_ADVICE: Final = "Nothing was changed. Correct the names, or build a new standby."
 _ACTION: Final = "standby.mark"
 _RULE: Final = "standby-marked"
 
@@ -222,31 +246,33 @@ def _may_wait(ctx: StepContext) -> bool:
 
 
 def _began_ms(ctx: StepContext) -> int:
+    """Return when the step that marks the standby began; the current time if it has not."""
     step = ctx.by_action.get(_ACTION)
     return (step.began_ms if step else None) or ctx.now_ms
 
 
 class MarkStandby(UpdateTarget):
-    """Write on the target HSM whose standby it is, of what time its keys are, and its state.
+    """Tag the target HSM with whose standby it is, how old its keys are, and its state.
 
     In an incident, a mark that can't be written is a warning and a manual task. A refresh doesn't
-    depend on it: before its restore it searches for users of the standby.
+    depend on the mark: before its restore it searches for consumers of the standby.
 
     Source: PATCH Microsoft.KeyVault/managedHSMs, `tags`. The update may run for minutes after the
-    tags are shown: nothing waits for its end.
+    tags are shown, and nothing waits for it to end.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         hsm = await target_hsm(ctx)
         if hsm is None:
-            return Undecidable(f"{ctx.target.name} does not exist", _INSTEAD)
+            return Undecidable(f"{ctx.target.name} does not exist", _MARK_ADVICE)
         if hsm.provisioning_state.lower() == "deleting":  # nothing may be switched to it
             return Busy("it is being deleted")
-        if standby_of(hsm) == _wanted(ctx, hsm):
+        if standby_of(hsm) == _tags_to_set(ctx, hsm):
             return Present({}, f"{hsm.name} is marked as {ctx.values['state']}")
-        if why := _against(ctx, hsm):
-            return Undecidable(why, _INSTEAD)
-        is_ready, state = hsm.provisioning_state.lower() in READY_STATES, hsm.provisioning_state
+        if why := _why_not_mark(ctx, hsm):
+            return Undecidable(why, _MARK_ADVICE)
+        state = hsm.provisioning_state
+        is_ready = state.lower() in READY_STATES
         if not _may_wait(ctx) and (ctx.sends or not is_ready):
             why = "Azure did not confirm the update" if is_ready else f"it is {state}"
             return Present({_UNMARKED: why}, f"the run continues without the mark: {why}")
@@ -255,45 +281,51 @@ class MarkStandby(UpdateTarget):
         return Absent(f"{hsm.name} is not marked as {ctx.values['state']}")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PATCH the tags.
+        """PATCH the tags. In an incident, an error is recorded in the outputs instead of raised.
 
         Raises:
-            GuardError: it is another HSM's standby, or in use, since it was looked at.
+            GuardError: since the probe, the HSM was deleted, became another HSM's standby, or has
+                taken over.
         """
         hsm = await target_hsm(ctx)
-        if hsm is None or (why := _against(ctx, hsm)):
-            why = f"{ctx.target.name} does not exist" if hsm is None else why
-            raise GuardError(f"marking the standby: {why}; nothing was sent", hint=_INSTEAD)
-        patch = {"tags": {**hsm.tags, **_wanted(ctx, hsm).tags}}
+        why = f"{ctx.target.name} does not exist" if hsm is None else _why_not_mark(ctx, hsm)
+        if why or hsm is None:
+            raise GuardError(f"marking the standby: {why}; nothing was sent", hint=_MARK_ADVICE)
+        patch = {"tags": {**hsm.tags, **_tags_to_set(ctx, hsm).tags}}
         if ctx.values["state"] == StandbyState.TAKEN_OVER and PREDECESSOR_TAG in hsm.tags:
             # Only an existing tag is updated: a new one could exceed the limit and fail the mark.
             patch["tags"] |= predecessor_tag(ctx.source.name, _began_ms(ctx))
         try:
             await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
         except AzureError as error:
-            if not _is_in_incident(ctx) or (error.transient and _may_wait(ctx)):
+            if not _is_in_incident(ctx):
+                raise
+            if error.transient and _may_wait(ctx):
                 raise
             return {_UNMARKED: error.message}
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm, state = await target_hsm(ctx), ctx.values["state"]
+        hsm = await target_hsm(ctx)
+        state = ctx.values["state"]
         text = f"{ctx.target.name} is not marked as {state} yet"
         if hsm is None:
             return Verified((block(_RULE, text),))
         why = ctx.outputs[ctx.step].get(_UNMARKED)
-        if standby_of(hsm) == _wanted(ctx, hsm):
-            found = Verified((ok(_RULE, f"{hsm.name} is marked as {state}"),))
+        if standby_of(hsm) == _tags_to_set(ctx, hsm):
+            verified = Verified((ok(_RULE, f"{hsm.name} is marked as {state}"),))
         elif not why and _may_wait(ctx):
             return Verified((block(_RULE, text),))
         elif not why and hsm.provisioning_state.lower() == "updating":
             # Azure took the request, and databases wait for the switch that comes next.
-            found = Verified((ok(_RULE, f"Azure is marking {hsm.name} as {state}"),))
+            verified = Verified((ok(_RULE, f"Azure is marking {hsm.name} as {state}"),))
         else:
-            found = self._unmarked(ctx, f"{text}: {why or 'Azure does not show the new tags'}")
-        return self.compared(ctx, hsm, found)
+            verified = self._report_unmarked(
+                ctx, f"{text}: {why or 'Azure does not show the new tags'}"
+            )
+        return self.compared(ctx, hsm, verified)
 
-    def _unmarked(self, ctx: StepContext, text: str) -> Verified:
+    def _report_unmarked(self, ctx: StepContext, text: str) -> Verified:
         if ctx.values.get("attempt") == _FIRST:
             return Verified((warn(_RULE, text, "A later step tries again."),))
         task = f"HSM administrator: set the tags of the standby: {self.manual(ctx)}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from drengine.actions.action import (
     Absent,
@@ -44,13 +44,14 @@ from drengine.model.standby import StandbyState, standby_of
 from drengine.model.times import utc_seconds
 
 
-async def _standby(ctx: StepContext) -> HsmResource:
-    """Return the standby as it is now: a list of HSMs may show earlier tags.
+async def _read_standby(ctx: StepContext) -> HsmResource:
+    """Read the standby by itself, because the list of all HSMs may show outdated tags.
 
     Raises:
-        GuardError: it does not exist.
+        GuardError: the standby does not exist.
     """
-    if (hsm := await target_hsm(ctx)) is None:
+    hsm = await target_hsm(ctx)
+    if hsm is None:
         text = f"{ctx.target.name} does not exist in {ctx.inputs['resource_group']}"
         raise GuardError(f"{text}; nothing was sent", hint="Build a new standby.")
     return hsm
@@ -62,16 +63,16 @@ def _planned_state(ctx: StepContext) -> str:
     return StandbyState.TAKEN_OVER if was_marked else StandbyState.READY
 
 
-class _OfStandby(OfLivingHsm):
-    """An action on the standby of the living HSM."""
+class _StandbyAction(OfLivingHsm):
+    """An action on the standby of the production HSM."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
-        """Return the standby, if it is one and no one may use it.
+        """Return the target, after checking that it is the source's standby, in the planned state.
 
         Raises:
             GuardError: it is the standby of another HSM, or a takeover has begun.
         """
-        hsm = await _standby(ctx)
+        hsm = await _read_standby(ctx)
         refuse_if_superseded(hsm, ctx.holder, living_tag(ctx.root))
         standby = standby_of(hsm)
         if standby is None or standby.source.lower() != ctx.source.name.lower():
@@ -83,12 +84,12 @@ class _OfStandby(OfLivingHsm):
         raise GuardError(f"{why}; nothing was sent", hint="Build a new standby.")
 
 
-class BackUpStandby(_OfStandby, BackUpLiving):
-    """Back up what the standby holds: a failed refresh goes back to it."""
+class BackUpStandby(_StandbyAction, BackUpLiving):
+    """Back up the standby's keys, so that they can be restored if the refresh fails."""
 
 
-class CheckStandby(_OfStandby, CheckRestore):
-    """Let the service check the living HSM's backup against the standby."""
+class CheckStandby(_StandbyAction, CheckRestore):
+    """Let the service check the production HSM's backup against the standby before a restore."""
 
 
 async def _versions_digest(ctx: StepContext) -> str:
@@ -100,12 +101,13 @@ def _digest_of(versions: Iterable[tuple[str, str]]) -> str:
     return digest(sorted(map(list, versions)))
 
 
-def _moved_on(ctx: StepContext, hsm: HsmResource) -> str:
-    """Return what has become of the standby since the plan, so that nothing may be restored."""
+def _change_since_plan(ctx: StepContext, hsm: HsmResource) -> str:
+    """Return the change since the plan that forbids a restore into the standby; empty if none."""
     standby = standby_of(hsm)
     if standby is None:
         return ""
-    if standby.state == StandbyState.TAKEN_OVER != _planned_state(ctx):
+    was_planned_taken_over = _planned_state(ctx) == StandbyState.TAKEN_OVER
+    if standby.state == StandbyState.TAKEN_OVER and not was_planned_taken_over:
         return "a takeover has begun: consumers may use it"
     planned = (ctx.plan.get("standby") or {}).get("refreshed_at", standby.refreshed_at)
     if standby.refreshed_at != planned:
@@ -113,13 +115,18 @@ def _moved_on(ctx: StepContext, hsm: HsmResource) -> str:
     return ""
 
 
-def _updating(hsm: HsmResource) -> str:
-    """Return why a restore has to wait: Azure may be marking the HSM for a takeover."""
+def _why_wait(hsm: HsmResource) -> str:
+    """Return why a restore has to wait, or empty: an update may be marking a takeover."""
     is_updating = hsm.provisioning_state.lower() == "updating"
     return f"{hsm.name} is Updating: a takeover may have begun" if is_updating else ""
 
 
-class RestoreStandby(_OfStandby, RestoreHsm):
+def _may_have_restored(ctx: StepContext) -> bool:
+    """Whether this step has sent a restore that the service did not refuse."""
+    return ctx.sends > ctx.refused
+
+
+class RestoreStandby(_StandbyAction, RestoreHsm):
     """A restore into the standby."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
@@ -130,9 +137,11 @@ class RestoreStandby(_OfStandby, RestoreHsm):
             AzureError: its tags may be about to change.
         """
         hsm = await super().hsm(ctx)
-        if why := _moved_on(ctx, hsm):
-            raise GuardError(f"restoring into {hsm.name}: {why}; nothing was sent", hint=_AGAIN)
-        if why := _updating(hsm):
+        if why := _change_since_plan(ctx, hsm):
+            raise GuardError(
+                f"restoring into {hsm.name}: {why}; nothing was sent", hint=_PLAN_AGAIN
+            )
+        if why := _why_wait(hsm):
             hint = "It is tried again by itself."
             text = f"{why}; nothing was sent"
             raise AzureError(text, hint=hint, transient=True, retry_after_seconds=15)
@@ -140,7 +149,7 @@ class RestoreStandby(_OfStandby, RestoreHsm):
 
 
 class RefreshStandby(RestoreStandby):
-    """Restore the living HSM's new backup into the standby."""
+    """Restore the production HSM's new backup into the standby."""
 
     stays = (
         "the standby has the keys from before the refresh, unless mark-standby is done, a"
@@ -148,109 +157,128 @@ class RefreshStandby(RestoreStandby):
     )
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note the standby's key versions, to know a restore by its effect."""
-        there = await key_versions(ctx.cloud.hsm(ctx.target.uri))
-        needed = {"needed": needed_versions(ctx, there)} if is_catch_up(ctx) else {}
-        return {"versions": _digest_of(there), "count": len(there), **needed}
+        """Record the standby's key versions, so that a restore can be recognised by its effect."""
+        standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
+        state: dict[str, Any] = {"versions": _digest_of(standby_keys), "count": len(standby_keys)}
+        if is_catch_up(ctx):
+            state["needed"] = needed_versions(ctx, standby_keys)
+        return state
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Ask the recorded job; without one, look whether the versions of the backup are there."""
-        if known := await known_operation(ctx, self):
-            return known
-        if (old := grown_old(ctx)) is not None:
-            return old
-        if ctx.sends <= ctx.refused and (why := _updating(await _standby(ctx))):
-            return Busy(why, 15_000)
+        """Poll the recorded job; without one, check whether the standby has the backup's keys."""
+        if operation_result := await known_operation(ctx, self):
+            return operation_result
+        stale = grown_old(ctx)
+        if stale is not None:
+            return stale
+        if not _may_have_restored(ctx):
+            why = _why_wait(await _read_standby(ctx))
+            if why:
+                return Busy(why, 15_000)
         if ctx.intent_at_ms is None:
             return Absent("this run has not sent a restore")
         try:
-            there = await key_versions(ctx.cloud.hsm(ctx.target.uri))
-            lacking = await self._lacking(ctx, there)
+            standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
+            lacking = await self._missing_versions(ctx, standby_keys)
         except AzureError as error:
             if error.transient:
                 return Busy(f"the keys cannot be compared: {error.message}", 15_000)
             raise
-        if _digest_of(there) != ctx.before.get("versions") and not lacking:
+        if _digest_of(standby_keys) != ctx.before.get("versions") and not lacking:
             return Present({}, "its key versions changed, and are those of the backup")
         return Undecidable("its key versions do not tell whether it was restored into")
 
-    async def _lacking(self, ctx: StepContext, there: Collection[tuple[str, str]]) -> list[str]:
-        """Return the versions of the source HSM that are older than the backup and not there."""
+    async def _missing_versions(
+        self, ctx: StepContext, standby_keys: Collection[tuple[str, str]]
+    ) -> list[str]:
+        """Return the source's key versions that predate the backup and that the standby lacks."""
         taken_ms = folder_time_ms(str(ctx.values["folder"])) or 0
         if is_catch_up(ctx):
             recorded = inventory_if_any(ctx).get("keys") or ()
-            source = {(key["name"], key["version"]): key.get("created") for key in recorded}
+            creation_times = {(key["name"], key["version"]): key.get("created") for key in recorded}
         else:
             keys = await key_versions(ctx.cloud.hsm(ctx.source.uri))
-            source = {place: key.created for place, key in keys.items()}
+            creation_times = {version_id: key.created for version_id, key in keys.items()}
         return sorted(
-            "/".join(place)
-            for place, created in source.items()
-            if place not in there and 1000 * (created or 0) < taken_ms
+            "/".join(version_id)
+            for version_id, created in creation_times.items()
+            if version_id not in standby_keys and 1000 * (created or 0) < taken_ms
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
         """List both HSMs' keys: every version from before the backup must be on the standby."""
-        there = await key_versions(ctx.cloud.hsm(ctx.target.uri))
-        lacking = await self._lacking(ctx, there)
+        standby_keys = await key_versions(ctx.cloud.hsm(ctx.target.uri))
+        lacking = await self._missing_versions(ctx, standby_keys)
         if is_catch_up(ctx):
-            return Verified(tuple(caught_up(ctx, there, lacking)))
+            return Verified(tuple(caught_up(ctx, standby_keys, lacking)))
         if lacking:
             text = (
                 f"{ctx.target.name} lacks {counted(len(lacking), 'key version')}: {named(lacking)}"
             )
             return Verified((block("refreshed-keys", text),))
-        had = f" ({ctx.before['count']} before)" if "count" in ctx.before else ""
+        count_before = f" ({ctx.before['count']} before)" if "count" in ctx.before else ""
         taken = utc_seconds(folder_time_ms(str(ctx.values["folder"])) or 0)
-        text = f"{ctx.target.name} has {counted(len(there), 'key version')}{had}:"
+        text = f"{ctx.target.name} has {counted(len(standby_keys), 'key version')}{count_before}:"
         text += f" all that {ctx.source.name} had at {taken}"
         return Verified((ok("refreshed-keys", text),))
 
 
 class GoBack(RestoreStandby):
-    """Restore the standby's own backup where a refresh did not come to its end."""
+    """Restore the standby's own backup if a refresh did not finish."""
 
-    def _why_not(self, ctx: StepContext) -> str:
-        """Return why the standby keeps what it has, by the journal; empty if it goes back."""
-        marked = ctx.by_action.get(_MARK)
-        if marked is not None and marked.status is StepStatus.SUCCEEDED:
+    def _why_not_needed(self, ctx: StepContext) -> str:
+        """Return why the journal shows that there is nothing to undo; empty if there may be."""
+        mark_step = ctx.by_action.get(_MARK)
+        if mark_step is not None and mark_step.status is StepStatus.SUCCEEDED:
             return "the refresh was done"
-        return "" if was_sent(ctx.by_action.get(_REFRESH)) else "nothing was restored into it"
+        if not was_sent(ctx.by_action.get(_REFRESH)):
+            return "nothing was restored into it"
+        return ""
 
-    async def _why_keep(self, ctx: StepContext) -> str:
-        """Return why the new keys stay where the living HSM is lost: a takeover needs them."""
-        proof = ctx.by_action.get(_PROOF) or ctx.by_action.get(PROVE_KEYS.spec.name)
-        is_refuted = proof is not None and (proof.error or {}).get("code") == _READ_BACK_WRONG
-        is_restored = ctx.by_action[_REFRESH].status is StepStatus.SUCCEEDED
-        if not is_restored or is_refuted or ctx.sends > ctx.refused:
+    async def _why_keep_new_keys(self, ctx: StepContext) -> str:
+        """Return why the standby keeps its new keys; empty if it doesn't.
+
+        It keeps them if the production HSM is lost, because a takeover needs them.
+        """
+        if ctx.by_action[_REFRESH].status is not StepStatus.SUCCEEDED:
             return ""
+        proof = ctx.by_action.get(_PROOF) or ctx.by_action.get(PROVE_KEYS.spec.name)
+        if proof is not None and (proof.error or {}).get("code") == _VERIFICATION_FAILED:
+            return ""  # the new keys failed their proof
+        if _may_have_restored(ctx):
+            return ""  # the new keys may have been replaced already
         if is_catch_up(ctx):
             return f"{ctx.source.name} is lost, and these are its newest keys"
-        is_alive = (await observe_answer(ctx))["answers"]
-        return "" if is_alive else f"{ctx.source.name} does not answer, and these are its new keys"
+        if not (await observe_answer(ctx))["answers"]:
+            return f"{ctx.source.name} does not answer, and these are its new keys"
+        return ""
 
-    def _earlier(self, ctx: StepContext) -> str:
-        restored = ctx.by_action[_REFRESH]
-        return str(restored.before.get("versions") or "")
+    def _digest_before_refresh(self, ctx: StepContext) -> str:
+        refresh_step = ctx.by_action[_REFRESH]
+        return str(refresh_step.before.get("versions") or "")
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Read the journal, then compare the standby's key versions with those from before."""
-        if why := self._why_not(ctx):
+        if why := self._why_not_needed(ctx):
             return Present({NOT_NEEDED: why}, why, by_anyone=True)
-        if known := await known_operation(ctx, self):
-            return known
-        hsm = await _standby(ctx)
-        if why := _moved_on(ctx, hsm) or await self._why_keep(ctx):
+        if operation_result := await known_operation(ctx, self):
+            return operation_result
+        hsm = await _read_standby(ctx)
+        if why := _change_since_plan(ctx, hsm) or await self._why_keep_new_keys(ctx):
             return Present({"kept": why}, why, by_anyone=True)
-        if ctx.sends <= ctx.refused and (why := _updating(hsm)):
+        why = _why_wait(hsm)
+        if why and not _may_have_restored(ctx):
             return Busy(why, 15_000)
-        failed = ctx.by_action[_REFRESH].status is StepStatus.FAILED
-        if await _versions_digest(ctx) == self._earlier(ctx) and (failed or ctx.intent_at_ms):
+        refresh_failed = ctx.by_action[_REFRESH].status is StepStatus.FAILED
+        has_old_versions = await _versions_digest(ctx) == self._digest_before_refresh(ctx)
+        if has_old_versions and (refresh_failed or ctx.intent_at_ms):
             why = "it has the key versions from before the refresh"
             return Present({"kept": ""}, why, by_anyone=True)
-        if ctx.sends <= ctx.refused and (users := (await observe_standby_users(ctx))["users"]):
-            why = f"it is in use by {named(users)}"  # a takeover may have failed to mark it
-            return Present({"kept": why}, why, by_anyone=True)
+        if not _may_have_restored(ctx):
+            users = (await observe_standby_users(ctx))["users"]
+            if users:
+                why = f"it is in use by {named(users)}"  # a takeover may have failed to mark it
+                return Present({"kept": why}, why, by_anyone=True)
         if ctx.intent_at_ms is None:
             return Absent("it has other key versions than before the refresh")
         return Undecidable("its key versions are not those from before the refresh")
@@ -264,8 +292,8 @@ class GoBack(RestoreStandby):
 
     def folder(self, ctx: StepContext) -> str:
         """Return the backup that this run took of the standby."""
-        taken = ctx.by_action.get(_BACKUP)
-        return str(taken.outputs.get("folder") or "") if taken else ""
+        backup_step = ctx.by_action.get(_BACKUP)
+        return str(backup_step.outputs.get("folder") or "") if backup_step else ""
 
     def manual(self, ctx: StepContext) -> str:
         values = {"folder": self.folder(ctx) or "FOLDER"}
@@ -273,9 +301,9 @@ class GoBack(RestoreStandby):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Compare the key versions with those from before, unless the standby keeps what it has."""
-        if why := self._why_not(ctx) or ctx.outputs[ctx.step].get("kept"):
+        if why := self._why_not_needed(ctx) or ctx.outputs[ctx.step].get("kept"):
             return Verified((ok("went-back", f"{ctx.target.name} keeps its keys: {why}"),))
-        if await _versions_digest(ctx) == self._earlier(ctx):
+        if await _versions_digest(ctx) == self._digest_before_refresh(ctx):
             text = f"{ctx.target.name} has the keys from before the refresh"
             return Verified((ok("went-back", text),))
         text = f"{ctx.target.name} has not the keys from before the refresh"
@@ -286,8 +314,8 @@ _BACKUP: Final = "standby.backup"
 _REFRESH: Final = "standby.refresh"
 _MARK: Final = "standby.mark"
 _PROOF: Final = "proof.copy"
-_READ_BACK_WRONG: Final = "DR-S003"
-_AGAIN: Final = "If no takeover has begun, plan again."
+_VERIFICATION_FAILED: Final = "DR-S003"
+_PLAN_AGAIN: Final = "If no takeover has begun, plan again."
 _FOLDER: Final = Parameter("folder", "the backup folder of the production HSM", type="string")
 _RENEWED_BY: Final = RESTORE.spec.parameters[1]
 

@@ -24,7 +24,7 @@ from drengine.model.key_users import KeyUsers
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import HOUR_MS, instant_ms, utc_seconds, utc_text
 
-_LATE_MS: Final = 5 * 60_000
+_METRIC_DELAY_MS: Final = 5 * 60_000
 """The newest minutes of a metric are not aggregated yet: they come without a value, or as 0.
 
 Source: github.com/Azure/azure-libraries-for-net/issues/499
@@ -35,12 +35,13 @@ _SOON_MS: Final = 24 * HOUR_MS
 
 
 async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
-    """Reasons not to replace the standby's keys: it is in use, or the living HSM has trouble.
+    """Read the reasons not to refresh: the standby is in use, or the production HSM has an outage.
 
-    The standby is read by itself: the list of all HSMs may show earlier tags.
+    The standby is read by itself, because the list of all HSMs may show outdated tags.
     """
     hsms, hsm = await gather(ctx.cloud.hsms.all(), target_hsm(ctx))
-    listed, source = find_named(hsms, ctx.target.name), find_named(hsms, ctx.source.name)
+    listed = find_named(hsms, ctx.target.name)
+    source = find_named(hsms, ctx.source.name)
     standby = (standby_of(hsm) if hsm else None) or Standby("", "", "")
     facts = {
         "standby": ctx.target.name,
@@ -53,7 +54,7 @@ async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
     if hsm is None or source is None:
         why = "it is in no subscription that you can read"
         return {**facts, "answers": False, "why": why, "outages": [], "users": []}
-    end_ms = ctx.now_ms - _LATE_MS
+    end_ms = ctx.now_ms - _METRIC_DELAY_MS
     since, until = utc_text(end_ms - HOUR_MS), utc_text(end_ms)
     return {
         **facts,
@@ -64,102 +65,115 @@ async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_standby_users(ctx: StepContext) -> dict[str, list[str]]:
-    """What takes its key from the standby now, and what could not be searched for that."""
-    found = await standby_users(ctx)
-    return {"users": sorted(found.names), "unread": list(found.unread)}
+    """Return the names of the standby's consumers, and the scopes that could not be searched."""
+    users = await standby_users(ctx)
+    return {"users": sorted(users.names), "unread": list(users.unread)}
 
 
 async def standby_users(ctx: StepContext) -> KeyUsers:
-    """Return the users that take their key from the standby now.
+    """Return the consumers that take their key from the standby now.
 
-    A key that is only linked is not in use: each refresh links the standby's keys. Principals of no
-    known resource are no gaps here, because the standby's role assignments are the source's.
+    A key that is only linked is not in use: each refresh links the standby's keys. Unknown
+    principals are not reported here, because the standby's role assignments are the source's.
 
     Raises:
-        AzureError: the network or throttling kept something from being read.
+        AzureError: the network or throttling kept something from being read, except in a catch-up.
     """
     # The inventory is the source's. Its users are candidates only if their key can be read now.
     recorded = inventory_if_any(ctx)
-    readable = [one for one in recorded.get("consumers") or () if as_consumer(one).type in SWITCHED]
+    readable = [
+        consumer
+        for consumer in recorded.get("consumers") or ()
+        if as_consumer(consumer).type in SWITCHED
+    ]
     inventory: Inventory = {**recorded, "consumers": readable}
-    found = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory)
+    users = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory)
     if not is_catch_up(ctx):  # in an incident a region may stay silent, and the gate shows that
-        raise_if_passing(found)
+        raise_if_passing(users)
     # A recorded protector doesn't show what a stopped instance uses now.
     unknown = [
         f"the protector of {stopped.instance.name}, which is stopped"
-        for stopped in found.stopped
+        for stopped in users.stopped
         if not stopped.instance.key_id
     ]
     return replace(
-        found.protected_by_hsm(),
-        unread=(*found.unread, *unknown),
+        users.protected_by_hsm(),
+        unread=(*users.unread, *unknown),
         consumers=tuple(
-            one for one in found.consumers if not one.key_uri or ctx.target.holds(one.key_uri)
+            consumer
+            for consumer in users.consumers
+            if not consumer.key_uri or ctx.target.holds(consumer.key_uri)
         ),
     )
 
 
 async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
-    """What the living HSM lost since the last refresh, and who became an administrator.
+    """Read what the production HSM lost since the last refresh, and who became an administrator.
 
-    The standby is as the living HSM was then.
+    The standby still shows the state of the production HSM at that time.
     """
-    seen, users = await gather(observe_key_difference(ctx), observe_standby_users(ctx))
-    facts = {name: seen[name] for name in ("source", "target", "unread")}
+    difference, users = await gather(observe_key_difference(ctx), observe_standby_users(ctx))
+    facts = {name: difference[name] for name in ("source", "target", "unread")}
     # An approval is bound to these facts, and they are read again right before the restore. The
     # entries are absent when they are empty, so that approvals of earlier versions stay valid.
-    facts |= {f"standby_{name}": found for name, found in users.items() if found}
-    if seen["unread"]:
+    facts |= {f"standby_{name}": names for name, names in users.items() if names}
+    if difference["unread"]:
         return facts
-    roles = seen["roles_only_source"]
-    added = {who for who, role, _ in roles if any(is_same_id(role, one) for one in _ADMINISTRATORS)}
+    added = {
+        principal
+        for principal, role, _ in difference["roles_only_source"]
+        if any(is_same_id(role, admin_role) for admin_role in _ADMINISTRATOR_ROLES)
+    }
     return {
         **facts,
-        "vanished": seen["only_target"],
-        "weakened": await _weakened(ctx),
+        "vanished": difference["only_target"],
+        "weakened": await _weakened_versions(ctx),
         "administrators": sorted(added),
     }
 
 
-_ADMINISTRATORS: Final = (ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR)
+_ADMINISTRATOR_ROLES: Final = (ADMINISTRATOR, CRYPTO_OFFICER, POLICY_ADMINISTRATOR)
 """Roles whose holders give roles to others."""
 
 
-async def _weakened(ctx: StepContext) -> list[str]:
-    """Return which key versions can do less on the living HSM than on the standby, and why."""
+async def _weakened_versions(ctx: StepContext) -> list[str]:
+    """Describe the key versions that can do less on the production HSM than on the standby."""
     source, target = ctx.cloud.hsm(ctx.source.uri), ctx.cloud.hsm(ctx.target.uri)
-    now, then = await gather(key_versions(source), key_versions(target))
+    source_keys, standby_keys = await gather(key_versions(source), key_versions(target))
     hsm = await target_hsm(ctx)
-    refreshed = standby_of(hsm) if hsm else None
-    refreshed_ms = (instant_ms(refreshed.refreshed_at) if refreshed else None) or 0
+    standby = standby_of(hsm) if hsm else None
+    refreshed_ms = (instant_ms(standby.refreshed_at) if standby else None) or 0
 
-    # A list of versions has no operations: those of a version that was changed are read.
-    async def operations(place: tuple[str, str]) -> set[str]:
-        if 1000 * (now[place].updated or 0) <= refreshed_ms:
+    async def lost_operations(version_id: tuple[str, str]) -> set[str]:
+        # A listing doesn't include the operations, so each version that has changed is read.
+        if 1000 * (source_keys[version_id].updated or 0) <= refreshed_ms:
             return set()
-        kept, had = await gather(source.version(*place), target.version(*place))
-        return set(had.key_ops if had else ()) - set(kept.key_ops if kept else ())
+        current, earlier = await gather(source.version(*version_id), target.version(*version_id))
+        return set(earlier.key_ops if earlier else ()) - set(current.key_ops if current else ())
 
-    places = sorted(now.keys() & then.keys())
-    lost = await each(operations, places)
-    return [
-        f"{name}/{version[:8]} {why}"
-        for (name, version), gone in zip(places, lost, strict=True)
-        for why in _losses(now[name, version], then[name, version], gone, ctx.now_ms + _SOON_MS)
-    ]
+    common = sorted(source_keys.keys() & standby_keys.keys())
+    descriptions = []
+    for version_id, operations in zip(common, await each(lost_operations, common), strict=True):
+        name, version = version_id
+        losses = _describe_losses(
+            source_keys[version_id], standby_keys[version_id], operations, ctx.now_ms
+        )
+        descriptions += [f"{name}/{version[:8]} {loss}" for loss in losses]
+    return descriptions
 
 
-def _losses(now: KeyVersion, then: KeyVersion, operations: set[str], soon_ms: int) -> Iterator[str]:
+def _describe_losses(
+    current: KeyVersion, earlier: KeyVersion, lost_operations: set[str], now_ms: int
+) -> Iterator[str]:
     """Yield what a key version has lost since the last refresh."""
-    if then.enabled and not now.enabled:
+    if earlier.enabled and not current.enabled:
         yield "is disabled"
-    if now.exp and now.exp != then.exp and 1000 * now.exp <= soon_ms:
-        yield f"expires at {utc_seconds(1000 * now.exp)}"
-    if now.nbf and now.nbf != then.nbf and 1000 * now.nbf > soon_ms - _SOON_MS:
-        yield f"is valid only from {utc_seconds(1000 * now.nbf)}"
-    if operations:
-        yield f"lost {', '.join(sorted(operations))}"
+    if current.exp and current.exp != earlier.exp and 1000 * current.exp <= now_ms + _SOON_MS:
+        yield f"expires at {utc_seconds(1000 * current.exp)}"
+    if current.nbf and current.nbf != earlier.nbf and 1000 * current.nbf > now_ms:
+        yield f"is valid only from {utc_seconds(1000 * current.nbf)}"
+    if lost_operations:
+        yield f"lost {', '.join(sorted(lost_operations))}"
 
 
 FACTS: Final = (

@@ -45,7 +45,7 @@ def test_thousands_of_keys_that_end_together_fit_into_one_record():
 
 def test_gaps_are_information_and_hundreds_of_them_fit_into_one_record():
     gaps = [f"principal {number} may use all keys" for number in range(300)]
-    found = list(readiness._gaps(context(None, inventory={"gaps": gaps})))
+    found = list(readiness._gap_findings(context(None, inventory={"gaps": gaps})))
     assert {str(one.severity) for one in found} == {"info"}
     assert [one.message for one in found[:-1]] == gaps[:50]
     assert "250" in found[-1].message
@@ -54,7 +54,7 @@ def test_gaps_are_information_and_hundreds_of_them_fit_into_one_record():
 def test_gaps_that_are_only_counted_are_another_finding_if_they_are_other_gaps():
     def last_finding(hidden: str) -> str:
         gaps = [*(f"listing {number} failed" for number in range(50)), hidden]
-        return list(readiness._gaps(context(None, inventory={"gaps": gaps})))[-1].message
+        return list(readiness._gap_findings(context(None, inventory={"gaps": gaps})))[-1].message
 
     assert last_finding("listing a failed") == last_finding("listing a failed")
     assert last_finding("listing a failed") != last_finding("listing b failed")

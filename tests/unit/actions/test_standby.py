@@ -11,7 +11,7 @@ from support.fake_reads import context, target
 
 from drengine.actions.action import Absent, Busy, Present, Undecidable
 from drengine.actions.registry import REGISTRY
-from drengine.actions.standby.mark import _without_standby, observe_standby
+from drengine.actions.standby.mark import _no_standby_hint, observe_standby
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import Severity, all_hold
@@ -182,9 +182,9 @@ def test_who_approves_a_takeover_is_told_that_the_standby_is_being_restored_into
 
 
 def test_a_living_hsm_without_a_standby_is_told_to_build_one():
-    hint = _without_standby(context(None), "source", [target(name="source")])
+    hint = _no_standby_hint(context(None), "source", [target(name="source")])
     assert "If source has no standby yet, build one" in hint
-    assert "build one" not in _without_standby(context(None), "source", [])
+    assert "build one" not in _no_standby_hint(context(None), "source", [])
 
 
 def test_an_inventory_names_the_standbys_of_its_hsm_and_no_other():
