@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.hsm.create import READY_STATES
+from drengine.actions.hsm.grants import planned_groups
 from drengine.actions.hsm.network import needs_endpoint
-from drengine.actions.hsm.planned_roles import planned_groups
 from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import roles_for_writes, roles_now
 from drengine.actions.lookup.find_hsm import find_listed_hsm, find_recorded_hsm

@@ -30,11 +30,8 @@ from drengine.actions.hsm import (
     failback,
     grants,
     network,
-    old_name,
-    planned_roles,
     policies,
-    prove_keys,
-    prove_roles,
+    prove_restore,
     purge_protection,
     security_domain,
     undelete,
@@ -60,7 +57,7 @@ from drengine.actions.sql import (
 )
 from drengine.actions.sqlserver import estate, repoint
 from drengine.actions.sqlserver.output import check_output
-from drengine.actions.standby import attach, catch_up, mark, refresh, refresh_facts
+from drengine.actions.standby import attach, catch_up, mark, refresh
 from drengine.actions.standby import compare as compare_standbys
 from drengine.actions.vaults import vault_keys, vault_links, vault_pair
 from drengine.model.catalogue import Catalogue, Needs
@@ -93,12 +90,9 @@ MODULES: Final = (
     create,
     failback,
     grants,
-    planned_roles,
     network,
-    old_name,
     policies,
-    prove_keys,
-    prove_roles,
+    prove_restore,
     purge_protection,
     security_domain,
     undelete,
@@ -131,7 +125,6 @@ MODULES: Final = (
     compare_standbys,
     mark,
     refresh,
-    refresh_facts,
     vault_keys,
     vault_links,
     vault_pair,

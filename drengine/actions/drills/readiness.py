@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from drengine.actions import facts as general
 from drengine.actions import permissions
@@ -26,7 +26,6 @@ from drengine.actions.action import (
 from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
 from drengine.actions.backups.survival import survival_findings
 from drengine.actions.drills.consumer_keys import check_consumers
-from drengine.actions.drills.expiry import expiring, undated
 from drengine.actions.drills.standby_keys import standby_findings
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
@@ -34,8 +33,9 @@ from drengine.actions.inventory.take_inventory import inventory_bytes, take_inve
 from drengine.actions.lookup import storage_facts
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.predecessors import earlier_inventory
-from drengine.actions.lookup.storage import BACKUP_RIGHTS, RIGHTS, writable
+from drengine.actions.lookup.storage import BACKUP_RIGHTS, RIGHTS, sas_facts, writable
 from drengine.actions.lookup.storage import storage_of as place_of
+from drengine.actions.lookup.target import used_keys
 from drengine.actions.sql import switching
 from drengine.actions.sql.groups import discover_groups
 from drengine.errors import AzureError, DrError, JournalError, Waiting
@@ -45,7 +45,7 @@ from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, 
 from drengine.model.cloud import Operation, OperationState, OperationStatus, find_named
 from drengine.model.consumers import kind_of
 from drengine.model.findings import STOPS, Finding, Findings, Severity, counted, named, ok, warn
-from drengine.model.inventory import Inventory
+from drengine.model.inventory import Inventory, KeyEntry
 from drengine.model.keep_known import (
     KEPT_RESOURCES,
     UNREAD,
@@ -59,7 +59,7 @@ from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
 from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
-from drengine.model.times import DAY_MS, utc_seconds, utc_text
+from drengine.model.times import DAY_MS, typed_ms, utc_seconds, utc_text
 from drengine.rules.catalogue import RULES
 from drengine.rules.consumers import after_loss
 from drengine.rules.contract import Rule
@@ -77,6 +77,10 @@ _STOPS_OVERRIDES: Final = {"K09": False, "T02": True}
 
 A recovery succeeds without purge protection (K09). A database that has lost its key is down (T02).
 """
+
+_STILL_DECRYPTS: Final = "then it still decrypts and verifies, but no longer encrypts or signs"
+_MOST_DATES: Final = 50
+"""The most dates that get a finding each. With a policy, thousands of keys can expire together."""
 
 
 def _stopping_warning(rule: str, message: str, advice: str) -> Finding:
@@ -291,7 +295,7 @@ class CheckReadiness(ReadAction):
     """Find what a recovery of the production HSM would lack, and what expires soon."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check rules on the storage and the instances, dates, and the custodians."""
+        """Check the storage, instances, consumers, expiry dates, custodians and standbys."""
         await ctx.cloud.hsms.locate((), standbys_of=ctx.source.name)
         hsms = await ctx.cloud.hsms.all()
         hsm = find_named(hsms, ctx.source.name)
@@ -425,6 +429,95 @@ def _external_key_findings(ctx: StepContext) -> Iterator[Finding]:
         yield _stopping_warning(
             "H04", text, "Move them to another HSM, or ask Microsoft's support first."
         )
+
+
+class _Expiry(NamedTuple):
+    """A key or secret with its expiry date, and how to renew it."""
+
+    name: str
+    end_ms: int
+    advice: str
+
+
+def expiring(ctx: StepContext) -> Iterator[Finding]:
+    """Warn about what has expired or expires soon: the SAS, the input `expires`, and keys."""
+    soon_ms = ctx.now_ms + int(ctx.inputs["warn_before"])
+    expiries = (*_sas_expiry(ctx), *_input_expiries(ctx), *_key_expiries(ctx))
+    due = [expiry for expiry in expiries if expiry.end_ms <= soon_ms]
+    for name, end_ms, advice in sorted(due[:_MOST_DATES], key=lambda expiry: expiry.end_ms):
+        verb = "expired" if end_ms <= ctx.now_ms else "expires"
+        yield warn("expiry", f"{name} {verb} on {utc_seconds(end_ms)[:10]}", advice)
+    if overflow := due[_MOST_DATES:]:
+        names = [expiry.name for expiry in overflow]
+        text = f"{len(overflow)} more have expired or expire soon: {named(names)}"
+        yield warn("expiry", text, "The inventory of this check has the dates of all keys.")
+
+
+def _key_expiries(ctx: StepContext) -> Iterator[_Expiry]:
+    """Yield the expiry of each protector version, then of each key's newest version if enabled."""
+    inventory = inventory_of(ctx)
+    uris = [str(instance["protector"]["uri"]) for instance in inventory["instances"]]
+    protectors = used_keys(ctx.source, uris)
+    newest: dict[str, KeyEntry] = {}
+    for key in sorted(inventory["keys"], key=lambda version: version.get("created") or 0):
+        newest[key["name"]] = key
+
+    def is_protector(key: KeyEntry) -> bool:
+        return (key["name"], key["version"]) in protectors
+
+    for key in sorted(inventory["keys"], key=lambda version: not is_protector(version)):
+        expires = key.get("exp")
+        if not expires:
+            continue
+        if is_protector(key):
+            effect = "databases go down when it does"
+        elif key is newest[key["name"]] and key["enabled"]:
+            effect = _STILL_DECRYPTS
+        else:
+            continue
+        kid = f"{ctx.source.uri}keys/{key['name']}/{key['version']}"
+        renew = command("az keyvault key set-attributes --id {} --expires DATE", kid)
+        advice = f"Rotate it ({effect}), or: {renew}"
+        yield _Expiry(f"key {key['name']}", int(expires) * 1000, advice)
+
+
+def _sas_expiry(ctx: StepContext) -> Iterator[_Expiry]:
+    """Yield the expiry of the storage SAS, unless it is within a day: rule H05 reports that."""
+    reference = str(ctx.inputs.get("storage_sas") or "")
+    if reference.startswith(("env:", "file:")):
+        end_ms = sas_facts(ctx.secret(reference))["expires_ms"]
+        if end_ms is not None and end_ms > ctx.now_ms + DAY_MS:
+            advice = "Put a new one there, or use an identity."
+            yield _Expiry(f"the SAS in {reference}", end_ms, advice)
+
+
+def _input_expiries(ctx: StepContext) -> Iterator[_Expiry]:
+    """Yield the dates in the input `expires`, which can't be read from Azure."""
+    for entry in ctx.inputs["expires"]:
+        name, end_ms = _parse_expiry(str(entry))
+        if end_ms is not None:
+            yield _Expiry(name, end_ms, "Renew it, then enter its new date in the input expires.")
+
+
+def undated(ctx: StepContext) -> Iterator[Finding]:
+    """Warn about each entry of the input `expires` that is not NAME=YYYY-MM-DD."""
+    for entry in ctx.inputs["expires"]:
+        _, end_ms = _parse_expiry(str(entry))
+        if end_ms is None:
+            text = f"the input expires has {entry!r}, expected NAME=YYYY-MM-DD"
+            yield warn("expiry", f"{text}: it is not checked", "Correct it, then plan again.")
+
+
+def _parse_expiry(entry: str) -> tuple[str, int | None]:
+    """Split NAME=YYYY-MM-DD into the name and the time; the time is None if either is invalid."""
+    name, _, date = entry.rpartition("=")
+    name = name.strip()
+    if not name:
+        return name, None
+    try:
+        return name, typed_ms(f"{date.strip()}T00:00:00Z")
+    except ValueError:
+        return name, None
 
 
 def _after_loss_findings(ctx: StepContext) -> Iterable[Finding]:

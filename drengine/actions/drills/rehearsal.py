@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.drills.remove_copy import DELETE_COPY, PURGE_COPY
-from drengine.actions.hsm.prove_keys import KEYS
+from drengine.actions.hsm.prove_restore import KEYS
 from drengine.actions.inventory.canaries import make_canary, outcome_of_refusal, use_canary
 from drengine.actions.lookup.inventory import public_digest
 from drengine.actions.lookup.target import kid_on

@@ -1,8 +1,9 @@
-"""Delete and purge the HSM that a rehearsal has made, and its backups.
+"""Delete and purge the HSM that a rehearsal has created (the copy), and delete its backups.
 
-No other action purges an HSM. A copy holds every key of a living HSM until it is purged, and a
+No other action purges an HSM. A copy holds every key of a production HSM until it is purged, and a
 purge can't be undone. So each of the two requests needs a proof, read again directly before it,
-that this run created the HSM. A tag proves nothing by itself: anyone can copy it.
+that this run created the HSM. A tag proves nothing by itself: anyone can copy it. If the source HSM
+was lost in the meantime, a person decides whether the copy is removed at all.
 """
 
 from __future__ import annotations
@@ -25,13 +26,6 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.cached_reads import later
-from drengine.actions.drills.last_copy import (
-    could_replace_source,
-    is_kept,
-    kept,
-    stop_if_source_is_lost,
-    was_kept,
-)
 from drengine.actions.hsm.create import CREATE, is_newer
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
 from drengine.actions.key_use.key_users import users_of
@@ -50,7 +44,7 @@ from drengine.actions.lookup.target import (
     target_hsm,
     was_sent,
 )
-from drengine.errors import GuardError, NotAuthorized
+from drengine.errors import AzureError, GuardError, NotAuthorized, Waiting
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject
@@ -67,19 +61,21 @@ from drengine.model.findings import block, ok, warn
 from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.known_inputs import as_names
+from drengine.model.records import KEPT_COPY
 from drengine.model.run import WORK_LEFT, Effect, StepState
 from drengine.model.times import instant_ms
 from drengine.shell import command, subscription_option
 
 DELETE_ACTION: Final = "hsm.delete_copy"
 TRIAL_ACTION: Final = "practice.try_update"
-
 _DELETE_MS: Final = 12 * 60_000
 """How far the time of a deletion may be from its request. Recorded deletes took up to 9 minutes;
 to purge the HSM, create another and delete that, too, takes about as long again."""
 
 _ACTIVATING_ACTIONS: Final = ("securitydomain.upload", "practice.activate")
 """The actions that give an HSM its security domain."""
+
+_NO_RESPONSE: Final = "does not respond"
 
 
 def against_name(ctx: StepContext) -> Iterator[str]:
@@ -255,6 +251,125 @@ async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
     return deleted
 
 
+def _could_replace_source(ctx: StepContext) -> bool:
+    """Whether the run is a rehearsal that has given its copy the source's security domain.
+
+    Without the domain, keeping the copy saves no ceremony. A recovery doesn't count: its source was
+    lost from the start.
+    """
+    return "proof.copy" in ctx.by_action and was_sent(ctx.by_action.get("securitydomain.upload"))
+
+
+async def _how_source_is_lost(ctx: StepContext) -> str:
+    """Return what happened to the source; empty if it is active and responds."""
+    trace = await find_hsm(ctx, ctx.source.name)
+    if trace.why_unknown:
+        return f"can't be found ({trace.why_unknown})"
+    source = trace.live
+    if source is None:
+        return "is soft-deleted" if trace.deleted else "no longer exists"
+    if source.provisioning_state.lower() == "deleting":
+        return "is being deleted"
+    if source.activation_status != "Active":
+        return f"is {source.activation_status}"
+    try:
+        await ctx.cloud.hsm(source.uri).ask()
+    except AzureError as error:
+        if error.transient or not error.status:  # a refusal shows that the HSM is there
+            return _NO_RESPONSE
+    return ""
+
+
+async def stop_if_source_is_lost(ctx: StepContext, *, recover: str = "", remove: str) -> None:
+    """Stop the removal of a copy whose source is lost: it may be the only HSM with the keys.
+
+    A person decides in Azure, and the run reads the decision. Purge protection on the copy means
+    "keep it": SQL and every other consumer require that setting before they use the copy anyway.
+
+    Parameters:
+        recover: the command that undeletes the copy, if it is soft-deleted.
+        remove: the commands that remove it.
+
+    Raises:
+        Waiting: the source is lost.
+        AzureError: transient; the source does not respond, which may be over in a moment.
+    """
+    if not _could_replace_source(ctx):
+        return
+    how = await _how_source_is_lost(ctx)
+    if not how:
+        return
+    copy, source = ctx.target.name, ctx.source.name
+    protect = command(
+        "az keyvault update-hsm --hsm-name {} -g {} --enable-purge-protection true",
+        copy,
+        str(ctx.inputs["resource_group"]),
+    )
+    resume = command("drengine resume {}", ctx.root)
+    text = (
+        f"the source HSM {source} {how}, so {copy} may be the only HSM with its security domain"
+        " and keys. It was not removed: decide whether to keep it"
+    )
+    hint = (
+        "To keep it (purge protection can't be turned off): "
+        f"{' && '.join(filter(None, (recover, protect, resume)))}\n"
+        f"To remove it anyway: {remove} && {resume}\n"
+        f"If {source} can be restored, do that first, and the run removes the copy: {resume}"
+    )
+    if how == _NO_RESPONSE:
+        raise AzureError(text, hint=hint, transient=True)
+    raise Waiting(text, hint=hint)
+
+
+async def _is_kept(ctx: StepContext, hsm: HsmResource) -> bool:
+    """Whether a person has decided to keep the run's copy in place of the lost source."""
+    if not hsm.purge_protection:  # enabling it is how a person says "keep it"
+        return False
+    if not _could_replace_source(ctx):
+        return False
+    if any(against_own(ctx, hsm)):  # it may not be this run's copy
+        return False
+    return _was_kept(ctx) or bool(await _how_source_is_lost(ctx))
+
+
+def _was_kept(ctx: StepContext) -> bool:
+    """Whether an earlier clean-up step of the run found that the copy is kept."""
+    return any(outputs.get(KEPT_COPY) for outputs in ctx.outputs.values())
+
+
+def kept(ctx: StepContext, rule: str) -> Verified:
+    """Return the result of a clean-up step that leaves the copy in place, with what to do next."""
+    copy, source = ctx.target.name, ctx.source.name
+    finding = warn(rule, f"{copy} is kept in place of {source}, and is still billed")
+    if any(outputs.get(KEPT_COPY) for step, outputs in ctx.outputs.items() if step != ctx.step):
+        return Verified((finding,), {KEPT_COPY: True})
+    group = str(ctx.inputs["resource_group"])
+    tasks = []
+    if not was_sent(ctx.by_action.get("hsm.restore")):
+        tasks.append(
+            f"HSM administrator: {copy} has the security domain and no keys yet. Back it up, then"
+            f" restore the last backup of {source} into it, which needs no quorum (az keyvault"
+            " backup start, az keyvault restore start)"
+        )
+    tasks += [
+        command(
+            "network team: let Azure services through the copy's firewall, or create private"
+            " endpoints: az keyvault update-hsm --hsm-name {} -g {} --bypass AzureServices",
+            copy,
+            group,
+        ),
+        command(
+            "operator: switch the instances to the copy, then the other consumers"
+            " (consumers-repoint), and back it up: drengine plan sqlmi-repoint --class incident"
+            " --input source_hsm={} --input target_hsm={} --input resource_group={}",
+            source,
+            copy,
+            group,
+        ),
+    ]
+    return Verified((finding,), {KEPT_COPY: True, WORK_LEFT: tasks})
+
+
 async def _current_copy(ctx: StepContext) -> HsmResource | None:
     """Return the HSM with the copy's name; None if there is none, or it is a newer HSM."""
     hsm = await target_hsm(ctx)
@@ -275,7 +390,7 @@ async def observe_copy(ctx: StepContext) -> dict[str, Any]:
     facts = {"name": ctx.target.name, "alive": is_ours, "soft_deleted_until": until}
     if trace.why_unknown:
         return {**facts, "unknown": _describe_unknown(ctx, trace)}
-    if hsm is not None and is_ours and hsm.purge_protection and could_replace_source(ctx):
+    if hsm is not None and is_ours and hsm.purge_protection and _could_replace_source(ctx):
         return {**facts, "kept": True}
     return facts
 
@@ -340,7 +455,7 @@ class DeleteCopy(Action):
             return await _probe_unlisted_copy(ctx, create_step)
         if hsm.provisioning_state.lower() == "deleting":
             return InProgress(ctx.operation) if ctx.operation else Busy("it is being deleted")
-        if await is_kept(ctx, hsm):
+        if await _is_kept(ctx, hsm):
             return Present({}, f"{hsm.name} is kept", by_anyone=True)
         return Absent(f"{hsm.name} exists")
 
@@ -361,7 +476,7 @@ class DeleteCopy(Action):
             return Verified((ok(rule, "this run has created no HSM"),))
         hsm = await _current_copy(ctx)
         if hsm is not None:
-            if await is_kept(ctx, hsm):
+            if await _is_kept(ctx, hsm):
                 return kept(ctx, rule)
             return Verified((block(rule, f"{name} is still there: {hsm.provisioning_state}"),))
         trace = await _trace_copy(ctx)
@@ -436,7 +551,7 @@ class PurgeCopy(Action):
             return Verified((block(rule, f"{name} is still soft-deleted"),))
         hsm = await _current_copy(ctx)
         if hsm is not None:
-            if await is_kept(ctx, hsm):
+            if await _is_kept(ctx, hsm):
                 return kept(ctx, rule)
             text = f"{name} is alive: it was brought back after this run had deleted it"
             remedy = f"{_delete_command(ctx)} && {_purge_command(ctx)}"
@@ -476,7 +591,7 @@ class DeleteCopyBackups(Action):
     async def verify(self, ctx: StepContext) -> Verified:
         rule = "copy-backups"
         folders, is_listed = await _list_copy_backups(ctx)
-        if was_kept(ctx):
+        if _was_kept(ctx):
             return Verified((ok(rule, f"the backups of {ctx.target.name} are kept with it"),))
         if not folders and not is_listed:
             text = f"the backups of {ctx.target.name} could not be listed from this machine"
@@ -516,7 +631,7 @@ async def _list_copy_backups(ctx: StepContext) -> tuple[list[str], bool]:
         return [], True
     if list(against_name(ctx)):  # the name is the source's, or protected
         return [], True
-    if was_kept(ctx):  # the backups are kept with the copy
+    if _was_kept(ctx):  # the backups are kept with the copy
         return [], True
 
     created_ms = instant_ms(create_step.outputs.get("created_at"))

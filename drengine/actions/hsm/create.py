@@ -1,4 +1,4 @@
-"""Create the target HSM."""
+"""Create the target HSM, and check whether it may have the name of the lost HSM."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from drengine.actions.action import (
     Absent,
     Action,
     Busy,
+    FactSpec,
     Kept,
     Present,
     ProbeResult,
@@ -18,6 +19,7 @@ from drengine.actions.action import (
     known_operation,
 )
 from drengine.actions.key_use.key_users import instances_path, users_of
+from drengine.actions.lookup.find_hsm import find_recorded_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage_facts import try_read
 from drengine.actions.lookup.target import (
@@ -25,18 +27,20 @@ from drengine.actions.lookup.target import (
     HOLDER_TAG,
     RUN_TAG,
     SAME_MS,
+    against_own,
     has_old_name,
     our_target,
     refuse_if_superseded,
     target_hsm,
 )
-from drengine.errors import GuardError
+from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import HsmResource, NewHsm, Operation, find_named
 from drengine.model.findings import Findings, block, ok
 from drengine.model.gather import each
+from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.lineage import predecessor_tag
@@ -346,6 +350,44 @@ def hsm_outputs(hsm: HsmResource) -> dict[str, Any]:
     }
 
 
+async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
+    """Check whether the target may have the lost HSM's name, so that no consumer needs a change.
+
+    That is rare, because a deleted HSM keeps its name until it is purged.
+
+    Returns:
+        `made`: whether this run has already created the HSM; `refused`: why the name can't be
+        used, or empty. If the target has another name, nothing is read and the result is empty.
+    """
+    if not has_old_name(ctx):
+        return {}
+    trace = await find_recorded_hsm(ctx, ctx.target.name)
+    if trace.live is None:
+        return {"made": False, "refused": await _why_name_is_unavailable(ctx, trace)}
+    if why := "; ".join(against_own(ctx, trace.live)):
+        return {"made": False, "refused": f"it is taken: {why}"}
+    return {"made": True, "refused": ""}
+
+
+async def _why_name_is_unavailable(ctx: StepContext, trace: HsmTrace) -> str:
+    """Return why the target's name can't be used although no active HSM was found; else empty."""
+    if trace.deleted is not None:
+        return f"it is deleted, until {trace.deleted.scheduled_purge_date}"
+    try:
+        check = await ctx.cloud.hsms.check_name(ctx.target.name)
+    except NotAuthorized:
+        # No narrow built-in role lists this check, so evidence that the lost HSM is gone will do.
+        # Without that, Azure might accept a create under the name of a soft-deleted HSM.
+        if trace.why_unknown:
+            return f"whether it is free is not known: {trace.why_unknown}"
+        return ""
+    except AzureError as error:
+        return f"whether it is free is not known: {error.message}"
+    if check.available:
+        return ""
+    return check.message or check.reason or "it is taken"
+
+
 CREATE = CreateHsm(
     ActionSpec(
         name=CREATE_ACTION,
@@ -438,5 +480,8 @@ CREATE = CreateHsm(
     )
 )
 
-
 ACTIONS: Final = (CREATE,)
+
+FACTS: Final = (
+    FactSpec("old-name", observe_old_name, needs=Needs(("target_hsm",)), reads=("inventory",)),
+)

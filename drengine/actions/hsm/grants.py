@@ -1,45 +1,47 @@
-"""Grant roles on the target HSM: to the users of its keys, and to the operator."""
+"""Grant roles on the target HSM: to the consumers of its keys, and to the operator.
+
+An instance may already have its role through a Microsoft Entra group. The inventory shows whether
+it used its key without a role of its own, and the instance itself can be asked to try the key.
+
+The facts at the end show a gate's approvers who gains a role. They read only the plan and the
+inventory, so an outage can't keep a gate from asking.
+"""
 
 from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import (
     Absent,
     Action,
+    FactSpec,
     Present,
     ProbeResult,
     StepContext,
     Verified,
 )
-from drengine.actions.hsm.entra_groups import (
-    VALID,
-    VALIDATION,
-    poll_validation,
-    possible_groups,
-    start_validation,
-    used_key,
-    validation_for,
-)
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import (
+    key_parts,
     keys_of,
     named_target,
     our_target,
     quick_spec,
 )
-from drengine.errors import GuardError, NotAuthorized
+from drengine.actions.lookup.target_keys import read_target_keys
+from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions
-from drengine.model.cloud import Operation, OperationStatus, RoleAssignment
+from drengine.model.cloud import Operation, OperationState, OperationStatus, RoleAssignment
 from drengine.model.findings import block, counted, ok
 from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import RoleEntry
+from drengine.model.known_inputs import given_object
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10
@@ -52,6 +54,13 @@ _READER_ROLES: Final = (CRYPTO_AUDITOR, CRYPTO_USER)
 _KEY_USER_ROLES: Final = (CRYPTO_SERVICE_USER, CRYPTO_USER)
 _ALL_KEYS: Final = "/keys"
 _ASSIGNMENT_FIELDS: Final = ("name", "scope", "role", "principal")
+
+_VALIDATION: Final = "validation"
+"""The output with the result of the last validation: `_VALID`, or why it failed."""
+
+_VALID: Final = "valid"
+_VALIDATION_TIMEOUT_MS: Final = 30_000
+"""How long a validation may take. Databases are waiting, so the instance then gets its own role."""
 
 
 class GrantIdentities(Action):
@@ -81,14 +90,14 @@ class GrantIdentities(Action):
         grant = missing[0]
         if grant not in _recorded_grants(ctx, "validated"):
             assignments = await self._assignments(ctx)
-            if validation := await validation_for(ctx, *grant, assignments):
+            if validation := await _choose_validation(ctx, *grant, assignments):
                 return {"validate": {**validation, "grant": list(grant)}}
         return {"grant": list(grant)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         await named_target(ctx)
         if validation := ctx.before.get("validate"):
-            return await start_validation(ctx, validation["instance"], validation["kid"])
+            return await _start_validation(ctx, validation["instance"], validation["kid"])
         chosen = ctx.before.get("grant") or next(iter(await self._missing(ctx)), None)
         if not chosen:
             return {}
@@ -102,10 +111,10 @@ class GrantIdentities(Action):
         return {}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        return await poll_validation(ctx, operation)
+        return await _poll_validation(ctx, operation)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
-        return {VALIDATION: status.result}
+        return {_VALIDATION: status.result}
 
     async def verify(self, ctx: StepContext) -> Verified:
         """List the assignments again. Wait for one that was sent, instead of sending it again."""
@@ -154,13 +163,13 @@ def _recorded_grants(ctx: StepContext, output: str) -> list[tuple[str, str]]:
 def _record_validation(ctx: StepContext, missing: Sequence[tuple[str, str]]) -> Verified:
     """Record the result of a validation. If it failed, the next request grants the role."""
     principal, scope = grant = tuple(ctx.before["validate"]["grant"])
-    result = ctx.outputs.get(ctx.step, {}).get(VALIDATION) or "no result"
+    result = ctx.outputs.get(ctx.step, {}).get(_VALIDATION) or "no result"
 
     def with_grant(output: str) -> list[list[str]]:
         return [list(recorded) for recorded in (*_recorded_grants(ctx, output), grant)]
 
-    outputs: dict[str, Any] = {VALIDATION: "", "validated": with_grant("validated")}
-    if result == VALID:
+    outputs: dict[str, Any] = {_VALIDATION: "", "validated": with_grant("validated")}
+    if result == _VALID:
         outputs["through_group"] = with_grant("through_group")
         text = f"{principal} can use {scope} without a role assignment of its own"
         still_missing = [other_grant for other_grant in missing if other_grant != grant]
@@ -168,6 +177,53 @@ def _record_validation(ctx: StepContext, missing: Sequence[tuple[str, str]]) -> 
         text = f"{principal} gets a role at {scope}: it could not validate the key ({result})"
         still_missing = list(missing)
     return Verified((ok("I03", text),), outputs, more=bool(still_missing))
+
+
+@dataclass(frozen=True)
+class GrantSelf(Action):
+    """Let this principal list the target's keys, which the administrator role doesn't allow.
+
+    Only read access is granted, and the restore replaces it with the roles in the backup.
+
+    Attributes:
+        roles: the roles that are sufficient. The first is granted if the principal has none.
+    """
+
+    roles: tuple[str, ...] = _READER_ROLES
+
+    async def probe(self, ctx: StepContext) -> ProbeResult:
+        hsm = await our_target(ctx)
+        assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
+        for assignment in assignments:
+            is_own = is_same_id(assignment.principal, ctx.where.principal)
+            if is_own and assignment.role.lower() in self.roles:
+                return Present({}, "this principal has a role that reads keys")
+        return Absent("this principal has no role that reads keys")
+
+    async def start(self, ctx: StepContext) -> Operation | JsonObject:
+        hsm = await our_target(ctx)
+        principal = ctx.where.principal
+        name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{principal}#read")
+        grant = RoleAssignment(str(name), "/keys", self.roles[0], principal)
+        await ctx.cloud.hsm(hsm.uri).put_role_assignment(grant)
+        return {}
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List the keys: roles need a moment to take effect."""
+        hsm = await our_target(ctx)
+        try:
+            names = await ctx.cloud.hsm(hsm.uri).key_names()
+        except NotAuthorized as error:
+            return Verified((block("may-list-keys", error.message),), again_ms=5_000)
+        return Verified(
+            (ok("may-list-keys", f"the target's {counted(len(names), 'key')} can be listed"),)
+        )
+
+    def manual(self, ctx: StepContext) -> str:
+        return (
+            f"az keyvault role assignment create --hsm-name {ctx.target.name}"
+            f" --scope /keys --role {CRYPTO_AUDITOR} --assignee-object-id {ctx.where.principal}"
+        )
 
 
 def grant_command(hsm: str, principal: str, scope: str) -> str:
@@ -268,10 +324,10 @@ def had_group_role(
     Every principal that may be that group must still have its role in `assignments`.
     """
     roles = _inventory_roles(ctx)
-    if _may_use_keys(principal, scope, roles) or not used_key(ctx, principal, scope):
+    if _may_use_keys(principal, scope, roles) or not _could_use_key(ctx, principal, scope):
         return False
-    groups = possible_groups(ctx, scope, roles)
-    return bool(groups) and groups <= possible_groups(ctx, scope, assignments)
+    groups = _possible_entra_groups(ctx, scope, roles)
+    return bool(groups) and groups <= _possible_entra_groups(ctx, scope, assignments)
 
 
 def crowded_scopes(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> dict[str, int]:
@@ -312,51 +368,168 @@ def _may_use_keys(principal: str, scope: str, assignments: Sequence[RoleAssignme
     )
 
 
-@dataclass(frozen=True)
-class GrantSelf(Action):
-    """Let this principal list the target's keys, which the administrator role doesn't allow.
+def _possible_entra_groups(
+    ctx: StepContext,
+    scope: str,
+    assignments: Iterable[RoleAssignment],
+    members: Iterable[Mapping[str, Any]] = (),
+) -> set[str]:
+    """Return the principals with a role on the keys of `scope` that may be Entra groups.
 
-    Only read access is granted, and the restore replaces it with the roles in the backup.
-
-    Attributes:
-        roles: the roles that are sufficient. The first is granted if the principal has none.
+    These are all except the operator and the known identities of instances and other consumers. An
+    HSM lists only a group's id, and reading its members needs permissions in Microsoft Graph.
     """
+    inventory = inventory_if_any(ctx)
+    consumers = (*members, *(inventory.get("instances") or ()), *(inventory.get("consumers") or ()))
+    identities = {
+        str(principal).lower()
+        for consumer in consumers
+        for principal in consumer.get("principals") or ()
+    }
+    role_holders = {
+        assignment.principal.lower()
+        for assignment in assignments
+        if assignment.role.lower() in (CRYPTO_SERVICE_USER, CRYPTO_USER)
+        and assignment.scope.lower() in ("/", "/keys", scope.lower())
+    }
+    return role_holders - {*identities, ctx.where.principal.lower()}
 
-    roles: tuple[str, ...] = _READER_ROLES
 
-    async def probe(self, ctx: StepContext) -> ProbeResult:
-        hsm = await our_target(ctx)
-        assignments = await ctx.cloud.hsm(hsm.uri).role_assignments()
-        for assignment in assignments:
-            is_own = is_same_id(assignment.principal, ctx.where.principal)
-            if is_own and assignment.role.lower() in self.roles:
-                return Present({}, "this principal has a role that reads keys")
-        return Absent("this principal has no role that reads keys")
+def _could_use_key(ctx: StepContext, principal: str, scope: str) -> bool:
+    """Whether the inventory shows that an identity could use the key of `scope`.
 
-    async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        hsm = await our_target(ctx)
-        principal = ctx.where.principal
-        name = uuid.uuid5(uuid.NAMESPACE_URL, f"{hsm.uri}#{principal}#read")
-        grant = RoleAssignment(str(name), "/keys", self.roles[0], principal)
-        await ctx.cloud.hsm(hsm.uri).put_role_assignment(grant)
+    It could if its instance had that key as protector, and all of its databases were online.
+    """
+    for instance in inventory_if_any(ctx).get("instances") or ():
+        identities = instance.get("principals", ())[:1]
+        if not any(is_same_id(identity, principal) for identity in identities):
+            continue
+        protector_uri = str((instance.get("protector") or {}).get("uri") or "")
+        if not _is_key_of(scope, protector_uri):
+            continue
+        if {database["status"] for database in instance.get("databases") or ()} == {"Online"}:
+            return True
+    return False
+
+
+def _is_key_of(scope: str, kid: str) -> bool:
+    return "/keys/" in kid and scope.lower() == f"/keys/{key_parts(kid)[0]}".lower()
+
+
+async def _choose_validation(
+    ctx: StepContext, principal: str, scope: str, assignments: Iterable[RoleAssignment]
+) -> JsonObject:
+    """Return the instance and the key to validate before a role is granted.
+
+    The result is empty if the identity can't have its role through a group, or if no managed
+    instance can be asked to try the key.
+    """
+    members = ctx.values["members"]
+    instances = [
+        str(member["id"])
+        for member in members
+        if principal in member["principals"] and "/managedinstances/" in str(member["id"]).lower()
+    ]
+    is_for_key = scope.startswith("/keys/")  # a role on all keys replaces the identity's own role
+    if not (instances and is_for_key and _possible_entra_groups(ctx, scope, assignments, members)):
         return {}
+    if not ctx.cloud.sql.tries_keys():
+        return {}
+    # An instance names each linked key HSM_KEY_VERSION.
+    rows = (str(row).split("_") for member in members for row in member.get("keys") or ())
+    kids = ("/".join((f"https://{ctx.target.host}/keys", *row[1:])) for row in rows if row[1:])
+    kid = next(linked_kid for linked_kid in kids if _is_key_of(scope, linked_kid))
+    return {"instance": instances[0], "kid": (await read_target_keys(ctx, [kid])).newest(kid)}
 
-    async def verify(self, ctx: StepContext) -> Verified:
-        """List the keys: roles need a moment to take effect."""
-        hsm = await our_target(ctx)
-        try:
-            names = await ctx.cloud.hsm(hsm.uri).key_names()
-        except NotAuthorized as error:
-            return Verified((block("may-list-keys", error.message),), again_ms=5_000)
-        return Verified(
-            (ok("may-list-keys", f"the target's {counted(len(names), 'key')} can be listed"),)
-        )
 
-    def manual(self, ctx: StepContext) -> str:
-        return (
-            f"az keyvault role assignment create --hsm-name {ctx.target.name}"
-            f" --scope /keys --role {CRYPTO_AUDITOR} --assignee-object-id {ctx.where.principal}"
+async def _start_validation(ctx: StepContext, instance: str, kid: str) -> Operation | JsonObject:
+    """Ask an instance to try a key. An error is returned as the result, and a role is granted."""
+    try:
+        return await ctx.cloud.sql.start_validate(instance, kid) or {_VALIDATION: _VALID}
+    except (AzureError, UnknownOutcome) as error:
+        return {_VALIDATION: error.message}
+
+
+async def _poll_validation(ctx: StepContext, operation: Operation) -> OperationStatus:
+    """Return the state of a validation.
+
+    A validation that has failed or timed out also counts as succeeded: `result` is `_VALID`, or the
+    reason for the failure.
+    """
+    try:
+        status = await ctx.cloud.operations.poll(operation)
+    except AzureError as error:
+        status = OperationStatus(OperationState.FAILED, error.message)
+    is_late = ctx.now_ms - (ctx.intent_at_ms or 0) >= _VALIDATION_TIMEOUT_MS
+    if status.state is OperationState.RUNNING and not is_late:
+        return status
+    if status.state is OperationState.SUCCEEDED:
+        result = _VALID
+    else:
+        result = status.error_code or "the instance gave no result"
+    return replace(status, state=OperationState.SUCCEEDED, result=result)
+
+
+def planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+    """Return the groups of instances that a run switches: those of its plan, or its only one."""
+    group = given_object(ctx.inputs, "group")
+    if group and "groups" not in ctx.plan:
+        return [group]
+    return ctx.plan.get("groups") or ()
+
+
+def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
+    """Yield the planned resources, grouped by the keys that they share."""
+    yield from (group["members"] for group in planned_groups(ctx))
+    yield from ([consumer] for consumer in (ctx.plan.get("consumers") or {}).get("switched", ()))
+
+
+def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[dict[str, Any]]:
+    """Describe each (role, scope, principal), with the planned resources that own the principal."""
+    owners: dict[str, set[str]] = {}
+    for members in _key_sharing_groups(ctx):
+        for member in members:
+            for principal in member.get("principals", ()):
+                owners.setdefault(str(principal).lower(), set()).add(member["name"])
+    return [
+        {
+            "principal": principal,
+            "role": role,
+            "scope": scope,
+            "of": sorted(owners.get(principal.lower(), ())),
+        }
+        for role, scope, principal in sorted(roles)
+    ]
+
+
+async def observe_restored_roles(ctx: StepContext) -> dict[str, Any]:
+    """List the role assignments that a restore brings, according to the inventory."""
+    inventory = inventory_if_any(ctx)
+    roles = {
+        (
+            str(assignment.get("role")),
+            str(assignment.get("scope")),
+            str(assignment.get("principal")),
         )
+        for assignment in inventory.get("roles") or ()
+    }
+    return {
+        "inventory_at": inventory.get("taken_at", ""),
+        "key_roles_known": bool(inventory.get("key_roles_known")),
+        "roles": _role_rows(ctx, roles),
+    }
+
+
+async def observe_standby_roles(ctx: StepContext) -> dict[str, Any]:
+    """List the role assignments that the old standby gets; empty unless the plan attaches it."""
+    is_attached = (ctx.plan.get("changes") or {}).get("kinds", {}).get("standby")
+    return await observe_restored_roles(ctx) if is_attached else {}
+
+
+async def observe_planned_grants(ctx: StepContext) -> list[dict[str, Any]]:
+    """List the roles that the planned resources are granted if they can't use their keys."""
+    grants = needed_grants(ctx, ({"members": members} for members in _key_sharing_groups(ctx)))
+    return _role_rows(ctx, {(CRYPTO_SERVICE_USER, scope, principal) for principal, scope in grants})
 
 
 GRANT = GrantIdentities(
@@ -405,3 +578,11 @@ GRANT_SELF = GrantSelf(
 )
 
 ACTIONS: Final = (GRANT, GRANT_SELF)
+
+_ROLE_FACT_READS: Final = ("consumers.of", "inventory", "sqlmi.groups")
+
+FACTS: Final = (
+    FactSpec("restored-roles", observe_restored_roles, reads=_ROLE_FACT_READS),
+    FactSpec("standby-roles", observe_standby_roles, reads=(*_ROLE_FACT_READS, "estate.changes")),
+    FactSpec("planned-grants", observe_planned_grants, reads=_ROLE_FACT_READS),
+)

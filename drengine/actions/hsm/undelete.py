@@ -91,7 +91,7 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
 
 
 async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]:
-    """Return who deleted the HSM, and the error if the activity log can't be read."""
+    """Return who deleted the HSM, and why that is unknown. An unreadable log blocks nothing."""
     since = (instant_ms(deleted.deletion_date) or ctx.now_ms) - HOUR_MS
     try:
         return await ctx.cloud.subscription.who_deleted(deleted.hsm_id, utc_text(since)), ""

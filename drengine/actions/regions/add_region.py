@@ -23,7 +23,7 @@ from drengine.actions.action import (
 from drengine.actions.backups.living import living_hsm
 from drengine.actions.drills.rehearsal import prove_key
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
-from drengine.actions.hsm.prove_keys import KEYS
+from drengine.actions.hsm.prove_restore import KEYS
 from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
 from drengine.actions.lookup.storage_facts import try_read
 from drengine.actions.lookup.target import host_of

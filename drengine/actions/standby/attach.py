@@ -28,7 +28,7 @@ from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.standby.mark import tag_command
-from drengine.actions.standby.refresh_facts import standby_users
+from drengine.actions.standby.refresh import standby_users
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter

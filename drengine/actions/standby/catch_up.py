@@ -1,4 +1,4 @@
-"""Check the restore of a lost HSM's last backup into its standby.
+"""Check a catch-up: the restore of a lost HSM's last backup into its standby.
 
 The restore itself is that of a refresh. The lost HSM can't be read, so the standby is compared with
 the inventory, and with the keys that it had before.
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.hsm.failback import key_versions
-from drengine.actions.hsm.prove_keys import KEYS, ProveKeys
+from drengine.actions.hsm.prove_restore import KEYS, ProveKeys
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.model.backup_folders import folder_time_ms
@@ -92,9 +92,6 @@ def caught_up(
     ctx: StepContext, standby_keys: VersionIds, lacking: Sequence[str]
 ) -> Iterator[Finding]:
     """Report whether the standby still has the key versions in use after a catch-up restore.
-
-    The lost HSM can't be read, so the standby is compared with the inventory, and with the keys
-    that it had before.
 
     Parameters:
         lacking: the inventory's versions that are older than the backup and not on the standby.

@@ -281,7 +281,7 @@ class MarkStandby(UpdateTarget):
         return Absent(f"{hsm.name} is not marked as {ctx.values['state']}")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PATCH the tags. In an incident, an error is recorded in the outputs instead of raised.
+        """PATCH the tags. In an incident, an error that won't be retried only becomes an output.
 
         Raises:
             GuardError: since the probe, the HSM was deleted, became another HSM's standby, or has

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from drengine.actions.action import Action
 from drengine.actions.backups.backup import RestoreHsm
 from drengine.actions.drills.readiness import BackUpSource
-from drengine.actions.hsm.prove_keys import ProveKeys
+from drengine.actions.hsm.prove_restore import ProveKeys
 from drengine.actions.lookup.target import was_sent
 from drengine.actions.standby.refresh import RestoreStandby
 from drengine.app.reporter import SILENT, Reporter

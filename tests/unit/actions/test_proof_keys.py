@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.fake_reads import context, ours
 
-from drengine.actions.hsm.prove_roles import observe_unknown_roles
+from drengine.actions.hsm.prove_restore import observe_unknown_roles
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.cloud import KeyVersion, RoleAssignment

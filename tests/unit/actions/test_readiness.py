@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.fake_reads import context
 
-from drengine.actions.drills import expiry, readiness
+from drengine.actions.drills import readiness
 
 NOW_MS = 1_795_000_000_000
 SOON = {"exp": NOW_MS // 1000 + 3600, "enabled": True, "created": 1}
@@ -13,7 +13,7 @@ PROTECTOR = {"protector": {"uri": "https://source.managedhsm.azure.net/keys/prot
 
 
 def test_only_a_protector_takes_databases_down_with_it():
-    found = expiry.expiring(
+    found = readiness.expiring(
         context(
             None,
             inventory={"keys": KEYS, "instances": [PROTECTOR]},
@@ -29,7 +29,7 @@ def test_only_a_protector_takes_databases_down_with_it():
 def test_thousands_of_keys_that_end_together_fit_into_one_record():
     many = [{"name": f"key-{n}", "version": "1", **SOON} for n in range(5_000)]
     found = list(
-        expiry.expiring(
+        readiness.expiring(
             context(
                 None,
                 inventory={"keys": [*many, *KEYS], "instances": [PROTECTOR]},

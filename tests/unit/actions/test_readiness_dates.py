@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.fake_reads import context
 
-from drengine.actions.drills.expiry import expiring, undated
+from drengine.actions.drills.readiness import expiring, undated
 
 DAY = 86_400_000
 NOW = 1_795_000_000_000  # 2026-11-18

@@ -21,7 +21,7 @@ from drengine.actions.registry import REGISTRY
 from drengine.actions.sql.compare_rotation import protector_changes, set_protector_command
 from drengine.actions.sql.groups import discover_groups, discover_stopped
 from drengine.actions.sql.lost_copies import link_command
-from drengine.actions.standby.refresh_facts import observe_standby_users
+from drengine.actions.standby.refresh import observe_standby_users
 from drengine.errors import AzureError, InputError
 from drengine.model.cloud import Database, Instance, InstanceKey, Protector
 from drengine.model.findings import Severity
