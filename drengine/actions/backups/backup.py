@@ -1,12 +1,12 @@
 """Back up the target HSM, and restore the source's backup into it.
 
-A second backup only makes another folder. A restore replaces every key and role assignment, so
-after a lost answer it is never sent again without a person.
+A second backup only creates another folder. A restore replaces every key and role assignment, so
+after a lost response it is never sent again without a person's decision.
 
-Azure's documents disagree on how old the target's own backup must be, or may be: they ask for 30
-minutes before the restore, and asked for at most 30 minutes until 2022. Recorded restores were
-accepted seconds after one. So the restore is sent behind a backup that is younger than 25 minutes,
-and where it is refused, once more when that one is 30 minutes old.
+Azure's documents disagree on the age of the target's own backup. They ask for one that was taken 30
+minutes before the restore, and until 2022 for one that is at most 30 minutes old. Recorded restores
+were accepted seconds after a backup. So the restore is sent after a backup that is younger than 25
+minutes. If it is refused, it is sent again when that backup is 30 minutes old.
 """
 
 from __future__ import annotations
@@ -60,19 +60,19 @@ from drengine.model.times import MINUTE_MS, utc_seconds
 from drengine.shell import command
 
 _BAD_REQUEST: Final = 400
-_BACKUP_AGE_MS: Final = 30 * MINUTE_MS
+_REQUIRED_BACKUP_AGE_MS: Final = 30 * MINUTE_MS
 _FRESH_MS: Final = 25 * MINUTE_MS
-_COUNTED_FROM_END_MS: Final = 10 * MINUTE_MS
-"""A folder is named by when its backup began; so much later its age may be counted from the end."""
+_BACKUP_AGE_MARGIN_MS: Final = 10 * MINUTE_MS
+"""A folder's name shows when its backup began. Azure may count its age from the end instead."""
 
-_WAITED_FOR_MS: Final = 60 * MINUTE_MS
-"""So old a backup may become where the restore waits for its age; later a new one is taken."""
+_MAX_AGE_WHILE_WAITING_MS: Final = 60 * MINUTE_MS
+"""How old a backup may get while a refused restore waits. After that, a new backup is taken."""
 
-_NO_ANSWER_TO_IT: Final = ("", "Conflict", "TooManyRequests")
-"""Codes of a last failure that was no refusal of the restore itself."""
+_UNRELATED_CODES: Final = ("", "Conflict", "TooManyRequests")
+"""Error codes of a last failure that aren't a refusal of the restore itself."""
 
 _CLOCK_SKEW_MS = 120_000
-"""A folder's name carries the service's clock, the intent the engine's."""
+"""A folder's name uses the service's clock, but the time of a request uses this machine's."""
 
 
 class OfOneHsm(Action):
@@ -92,21 +92,22 @@ class OfOwnTarget(OfOneHsm):
 
 
 class BackUpHsm(OfOneHsm):
-    """Take a full backup of the target: the restore point, and a must before any restore.
+    """Take a full backup of the target. It is the restore point, and Azure requires it.
 
-    With `only_if_old` one that this run has taken will do while it is young.
+    With `only_if_old`, no new backup is taken if this run has a fresh one.
     Source: POST /backup; "A backup is required before any restore":
     https://learn.microsoft.com/azure/key-vault/managed-hsm/disaster-recovery-guide
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Ask the recorded job, then look for a folder younger than the intent."""
-        if known := await known_operation(ctx, self):
-            return known
+        """Poll the recorded job; without one, look for a folder that is newer than the request."""
+        if probed := await known_operation(ctx, self):
+            return probed
         if ctx.intent_at_ms is None:
-            if ctx.values.get("only_if_old") and (young := _young_backup(ctx)):
-                why = f"{young['folder']} is younger than 25 minutes"
-                return Present({**young, NOT_NEEDED: why}, why)
+            fresh = _find_fresh_backup(ctx) if ctx.values.get("only_if_old") else {}
+            if fresh:
+                why = f"{fresh['folder']} is younger than 25 minutes"
+                return Present({**fresh, NOT_NEEDED: why}, why)
             return Absent("this run has not sent a backup yet")
         newest = ctx.before.get("newest_folder")
         began_ms = ctx.intent_at_ms - _CLOCK_SKEW_MS if newest is None else _after_ms(newest)
@@ -128,22 +129,22 @@ class BackUpHsm(OfOneHsm):
 
     async def verify(self, ctx: StepContext) -> Verified:
         folder = str(ctx.outputs[ctx.step].get("folder", ""))
-        seen = await folder_facts(writable(ctx), folder) if folder else {}
+        contents = await folder_facts(writable(ctx), folder) if folder else {}
         outputs = {"folder": folder, "taken_ms": _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms}
-        if seen.get(UNLISTED):
+        if contents.get(UNLISTED):
             advice = "Only the HSM's backup job, which succeeded, shows that it was written."
             return Verified((warn("target-backup", unlisted_text(folder), advice),), outputs)
-        if not seen.get("blobs"):
+        if not contents.get("blobs"):
             why = f"folder {folder!r} holds no blob"
             return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
-        blobs = counted(seen["blobs"], "blob")
-        found = ok("target-backup", f"{folder}: {blobs}, {seen['size']} bytes")
+        blobs = counted(contents["blobs"], "blob")
+        finding = ok("target-backup", f"{folder}: {blobs}, {contents['size']} bytes")
         # Evidence has had this count from the beginning, and its readers may rely on it.
         evidence = {"backups_of_target": len(await folders_since(ctx, 0))}
-        return Verified((found,), outputs, evidence)
+        return Verified((finding,), outputs, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep the folder: nothing of ours deletes from the container of backups."""
+        """Keep the folder: drengine never deletes from the container of backups."""
         folder = (ctx.outputs.get(ctx.step) or {}).get("folder") or "of the target"
         return Kept(f"the backup {folder} is in the container, and does no harm")
 
@@ -161,11 +162,11 @@ def _after_ms(folder: str) -> int:
 
 
 async def folders_since(ctx: StepContext, since_ms: int) -> list[str]:
-    """Return the backups of the target that began since then, by their names, ordered."""
-    name, place = ctx.target.name, await storage_of(writable(ctx))
-    folders = await ctx.cloud.storage.list_folders(place, folder_prefix(name))
-    ours = [folder for folder in folders if is_folder_of(name, folder)]
-    return [folder for folder in ours if (folder_time_ms(folder) or 0) >= since_ms]
+    """Return the target's backup folders that began at `since_ms` or later, ordered by name."""
+    name, storage = ctx.target.name, await storage_of(writable(ctx))
+    folders = await ctx.cloud.storage.list_folders(storage, folder_prefix(name))
+    own_folders = [folder for folder in folders if is_folder_of(name, folder)]
+    return [folder for folder in own_folders if (folder_time_ms(folder) or 0) >= since_ms]
 
 
 async def folders_if_listed(ctx: StepContext, since_ms: int) -> list[str] | None:
@@ -199,80 +200,90 @@ def _source_folder(ctx: StepContext) -> str:
     )
 
 
-def _young_backup(ctx: StepContext) -> JsonObject:
-    """Return the newest backup of the target that this run has taken, nothing where it is old."""
-    taken = [one for one in ctx.outputs.values() if "folder" in one and "taken_ms" in one]
-    newest = max(taken, key=_taken_ms, default={})
+def _find_fresh_backup(ctx: StepContext) -> JsonObject:
+    """Return the outputs of this run's newest backup of the target; empty if it isn't fresh."""
+    backups = [
+        outputs for outputs in ctx.outputs.values() if "folder" in outputs and "taken_ms" in outputs
+    ]
+    newest = max(backups, key=_taken_ms, default={})
     return newest if ctx.now_ms - _taken_ms(newest) < _FRESH_MS else {}
 
 
 def _taken_ms(backup: JsonObject) -> int:
-    """Return when a backup was read back, by the engine's clock; folders are named by another."""
-    found = backup.get("taken_ms")
-    return found if isinstance(found, int) else 0
+    """Return when a backup was verified, by this machine's clock; 0 if it wasn't.
+
+    The time in a folder's name is from the service's clock instead.
+    """
+    taken_ms = backup.get("taken_ms")
+    return taken_ms if isinstance(taken_ms, int) else 0
 
 
-def _renewed_ms(ctx: StepContext) -> int:
-    """Return when the step that `renewed_by` names had a backup, 0 where there is none."""
+def _renewed_backup_ms(ctx: StepContext) -> int:
+    """Return when the step that `renewed_by` names verified its backup; 0 if there is none."""
     return _taken_ms(ctx.outputs.get(str(ctx.values.get("renewed_by"))) or {})
 
 
 def grown_old(ctx: StepContext) -> Stale | None:
-    """Say that the target's own backup has become too old, where nothing of ours is at work."""
-    taken_ms = _renewed_ms(ctx)
-    if not taken_ms or ctx.refused < ctx.sends:
+    """Return `Stale` if the target's own backup is too old for the restore, and None otherwise."""
+    taken_ms = _renewed_backup_ms(ctx)
+    if not taken_ms:
         return None
-    waits = ctx.intent_at_ms is not None and ctx.last_code not in _NO_ANSWER_TO_IT
-    if ctx.now_ms - taken_ms < (_WAITED_FOR_MS if waits else _FRESH_MS):
+    if ctx.refused < ctx.sends:
+        return None  # a request that wasn't refused may still be running
+    is_waiting_for_age = ctx.intent_at_ms is not None and ctx.last_code not in _UNRELATED_CODES
+    max_age_ms = _MAX_AGE_WHILE_WAITING_MS if is_waiting_for_age else _FRESH_MS
+    if ctx.now_ms - taken_ms < max_age_ms:
         return None
     return Stale(f"the target was last backed up at {utc_seconds(taken_ms)}: it is backed up again")
 
 
 async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
-    """Say of a refused restore whether its reason may be that the target's backup is too young.
+    """Add a hint to a refused restore's error if the target's backup may be too young.
 
-    Where this run sees to the backup, the restore is tried again when that one is old enough.
+    If this run renews that backup itself, the error is also made transient, so that the restore is
+    sent again when the backup is old enough.
     """
     times = [folder_time_ms(folder) or 0 for folder in await folders_if_listed(ctx, 0) or ()]
-    renewed_ms = _renewed_ms(ctx)
-    old_enough_ms = (renewed_ms or max(times, default=0)) + _BACKUP_AGE_MS
-    again = renewed_ms and error.service_code not in _NO_ANSWER_TO_IT
+    renewed_ms = _renewed_backup_ms(ctx)
+    old_enough_ms = (renewed_ms or max(times, default=0)) + _REQUIRED_BACKUP_AGE_MS
+    retries = renewed_ms and error.service_code not in _UNRELATED_CODES
     if old_enough_ms > ctx.now_ms:
-        then = (
-            "the restore is tried again by itself"
-            if again
-            else command("drengine resume {}", ctx.root)
-        )
+        if retries:
+            next_step = "the restore is tried again by itself"
+        else:
+            next_step = command("drengine resume {}", ctx.root)
         error.hint = (
             "The documents ask for a backup of the target 30 minutes before a restore, and its"
             " newest is younger. If the refusal is about that: after"
-            f" {utc_seconds(old_enough_ms)}, {then}"
+            f" {utc_seconds(old_enough_ms)}, {next_step}"
         )
-    if again and ctx.now_ms < old_enough_ms + _COUNTED_FROM_END_MS:
+    if retries and ctx.now_ms < old_enough_ms + _BACKUP_AGE_MARGIN_MS:
         error.transient = True
         error.retry_after_seconds = max(old_enough_ms - ctx.now_ms, MINUTE_MS) / 1000
-        error.patience_seconds = (_BACKUP_AGE_MS + _COUNTED_FROM_END_MS) / 1000
+        error.patience_seconds = (_REQUIRED_BACKUP_AGE_MS + _BACKUP_AGE_MARGIN_MS) / 1000
 
 
 class RestoreHsm(OfOneHsm):
     """Restore the source's full backup into the target.
 
-    Source: PUT /restore; the job id exists only in the answer, and there is no list of jobs.
+    Source: PUT /restore. The job's id is only in the response, and there is no list of jobs.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Ask the recorded job; without one, compare the target's keys with the inventory."""
-        if known := await known_operation(ctx, self):
-            return known
-        if (old := grown_old(ctx)) is not None:
-            return old
+        """Poll the recorded job; without one, compare the target's keys with the inventory."""
+        if probed := await known_operation(ctx, self):
+            return probed
+        stale = grown_old(ctx)
+        if stale is not None:
+            return stale
         if ctx.intent_at_ms is None:
             return Absent("this run has not sent a restore")
         hsm = await self.hsm(ctx)
         try:
             names = sorted(await ctx.cloud.hsm(hsm.uri).key_names())
         except NotAuthorized:
-            # Role assignments are replaced with the keys: losing ours is a sign, not a proof.
+            # A restore replaces the role assignments, too. Losing ours suggests that it took place,
+            # but doesn't prove it.
             return Undecidable(
                 "this principal may no longer list keys: the restore may have replaced the roles"
             )
@@ -283,26 +294,28 @@ class RestoreHsm(OfOneHsm):
         inventory = inventory_if_any(ctx)
         expected = sorted({str(key["name"]) for key in inventory.get("keys") or ()})
         recorded = f"the inventory has {len(expected)}" if inventory else "there is no inventory"
-        held = ctx.before.get("keys", "an unknown number of")
+        count_before = ctx.before.get("keys", "an unknown number of")
         if not names:
             return Absent("the target holds no key")
-        if names == expected and held == 0:
+        if names == expected and count_before == 0:
             return Present({}, f"the target was empty before and now holds all {len(names)} keys")
         if names == expected and ctx.before.get("names", digest(names)) != digest(names):
             return Present({}, "its keys were others before, and are those of the inventory now")
         return Undecidable(
-            f"the target holds {counted(len(names), 'key')}, it held {held} before the request, and"
-            f" {recorded}: whether this run's restore made them is not known"
+            f"the target holds {counted(len(names), 'key')}, it held {count_before} before the"
+            f" request, and {recorded}: whether this run's restore made them is not known"
         )
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note the target's keys: where there were none or others, later ones are the restore's."""
+        """Record the target's keys, so that `probe` can tell whether the restore replaced them."""
         hsm = await self.hsm(ctx)
         try:
             names = sorted(await ctx.cloud.hsm(hsm.uri).key_names())
-            return {"keys": len(names), **({"names": digest(names)} if names else {})}
         except NotAuthorized:
-            return {}  # nothing to compare with: after a lost answer a person must look
+            return {}  # nothing to compare with: after a lost response, a person must check
+        if not names:
+            return {"keys": 0}
+        return {"keys": len(names), "names": digest(names)}
 
     def folder(self, ctx: StepContext) -> str:
         """Return the folder to restore from.
@@ -316,37 +329,41 @@ class RestoreHsm(OfOneHsm):
         hsm = await self.hsm(ctx)
         folder = self.folder(ctx)
         try:
-            place = await storage_of(ctx, RESTORE_RIGHTS)
-            return await ctx.cloud.hsm(hsm.uri).start_restore(place, folder)
+            storage = await storage_of(ctx, RESTORE_RIGHTS)
+            return await ctx.cloud.hsm(hsm.uri).start_restore(storage, folder)
         except AzureError as error:
             if error.status == _BAD_REQUEST:
-                with suppress(DrError):  # the refusal is what counts, whatever else is known
+                with suppress(DrError):  # the refusal is raised even if it can't be explained
                     await _explain_refusal(ctx, error)
             raise
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the keys: every name of the inventory must be there, and some key without one."""
+        """List the keys, and compare their names with the inventory.
+
+        Some missing keys are a warning, and all missing keys block. Without an inventory, any key
+        is enough.
+        """
         hsm = await self.hsm(ctx)
         try:
             names = set(await ctx.cloud.hsm(hsm.uri).key_names())
         except NotAuthorized as error:
             # Local roles need a moment after they were replaced.
             return Verified((block("restored-keys", f"keys cannot be listed: {error.message}"),))
-        if not (inventory := inventory_if_any(ctx)):
-            return Verified((_without_inventory(len(names)),), evidence={"found": len(names)})
+        inventory = inventory_if_any(ctx)
+        if not inventory:
+            return Verified((_judge_without_inventory(len(names)),), evidence={"found": len(names)})
         expected = {str(key["name"]) for key in inventory["keys"]}
         evidence: dict[str, Any] = {"found": len(names), "expected": len(expected)}
         if missing := sorted(expected - names):
             text = f"{len(missing)} of {len(expected)} keys of the inventory are not in the backup"
             text += f": {named(missing)}"
-            gone = "They were deleted before it or made after it. Each database that needs one"
-            gone += " stops at its own switch."
-            found = (
-                warn("restored-keys", text, gone)
-                if names & expected
-                else block("restored-keys", text)
+            if names.isdisjoint(expected):
+                return Verified((block("restored-keys", text),), evidence=evidence)
+            advice = (
+                "They were deleted before it or made after it. Each database that needs one"
+                " stops at its own switch."
             )
-            return Verified((found,), evidence=evidence)
+            return Verified((warn("restored-keys", text, advice),), evidence=evidence)
         return Verified(
             (ok("restored-keys", f"all {len(expected)} keys of the inventory are listed"),),
             evidence=evidence,
@@ -363,37 +380,37 @@ class RestoreTarget(OfOwnTarget, RestoreHsm):
     """Restore into the HSM that the run has created."""
 
 
-def _without_inventory(keys: int) -> Finding:
-    """Say what a restore has brought where nothing tells what it should have."""
+def _judge_without_inventory(keys: int) -> Finding:
+    """Judge a restore only by its number of keys: an HSM without any key blocks."""
     if keys:
-        some = counted(keys, "key is", "keys are")
-        text = f"{some} listed; without an inventory, missing keys can't be detected"
+        count = counted(keys, "key is", "keys are")
+        text = f"{count} listed; without an inventory, missing keys can't be detected"
         return ok("restored-keys", text)
     text = "the HSM holds no key after the restore: the backup seems to be of an empty HSM"
     return block("restored-keys", text, "Plan again with an older backup.")
 
 
 class CheckRestore(OfOneHsm):
-    """Let the service check the backup against this HSM; changes nothing that lasts.
+    """Have Azure check the backup against this HSM. This changes nothing permanently.
 
-    Source: PUT /prerestore (7.6-preview.2 and later). Finds an incomplete folder or a
+    Source: PUT /prerestore (7.6-preview.2 and later). The check finds an incomplete folder or a
     backup of another security domain before anything is replaced. An HSM with an older API has no
-    such check, and the restore itself finds it.
+    such check, so there only the restore itself finds these problems.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        known = await known_operation(ctx, self)
-        return known or Absent("not checked yet")
+        probed = await known_operation(ctx, self)
+        return probed or Absent("not checked yet")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the check, where the HSM has one."""
+        """Start the check, if the HSM's API has it."""
         hsm = await self.hsm(ctx)
         if not ctx.cloud.hsm(hsm.uri).checks_restores():
             return {}
         folder = _source_folder(ctx)
-        # What the check needs is not documented: it gets what covers every use.
-        place = await storage_of(ctx, RIGHTS)
-        return await ctx.cloud.hsm(hsm.uri).start_restore_check(place, folder) or {}
+        # The permissions that the check needs aren't documented, so it gets those of every use.
+        storage = await storage_of(ctx, RIGHTS)
+        return await ctx.cloud.hsm(hsm.uri).start_restore_check(storage, folder) or {}
 
     async def verify(self, ctx: StepContext) -> Verified:
         folder = ctx.values["folder"]

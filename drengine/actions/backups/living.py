@@ -1,7 +1,7 @@
-"""Take a living HSM back to a backup of its own, and find the one from before a restore.
+"""Restore a production HSM to an earlier backup of its own, such as the one before a bad restore.
 
-The run did not create this HSM, so no tag says that it may be changed: a person does, who has seen
-what the HSM would lose. What it holds is backed up first.
+The run didn't create this HSM, so no tag shows that it may be changed. Instead, a person approves
+after seeing what the HSM would lose. Its current content is backed up first.
 """
 
 from __future__ import annotations
@@ -57,21 +57,24 @@ from drengine.model.run import WORK_LEFT
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 
 _AT_ONCE: Final = 24
-_RESTORES: Final = ("hsm.restore", "living.restore")
-_NAMED: Final = 20
-"""So many keys are named in the work that is left; the approved facts have them all."""
+_RESTORE_ACTIONS: Final = ("hsm.restore", "living.restore")
+_MAX_NAMED_KEYS: Final = 20
+"""The most keys that a manual task names. The approved facts have them all."""
+
+_Version = tuple[str, str]
+"""A key's name and one of its versions."""
 
 
-def _own(ctx: StepContext) -> StepContext:
-    """Return the context in which the HSM's backups are those of the HSM itself."""
+def _with_target_as_source(ctx: StepContext) -> StepContext:
+    """Return the context with the target as the source, so that its own backups are accepted."""
     return replace(ctx, inputs={**ctx.inputs, "source_hsm": ctx.target.name})
 
 
 async def living_hsm(ctx: StepContext) -> HsmResource:
-    """Return the HSM that the inputs name.
+    """Return the target HSM, which is looked up by its name alone.
 
     Raises:
-        GuardError: there is none of that name.
+        GuardError: there is no HSM of that name.
     """
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
     if hsm is None:
@@ -80,62 +83,61 @@ async def living_hsm(ctx: StepContext) -> HsmResource:
     return hsm
 
 
-async def discover_own_or_other(ctx: StepContext) -> dict[str, Any]:
-    """Resolve a backup: one from before a restore where the runbook asks for that."""
-    asks = {"restored_at", "restored_by"} & ctx.values.keys()
-    return await (discover_earlier if asks else discover_backup)(ctx)
+async def resolve_backup(ctx: StepContext) -> dict[str, Any]:
+    """Resolve the backup to restore. It is the one from before a restore if the runbook asks."""
+    if "restored_at" in ctx.values or "restored_by" in ctx.values:
+        return await discover_backup_before_restore(ctx)
+    return await discover_backup(ctx)
 
 
-async def discover_earlier(ctx: StepContext) -> dict[str, Any]:
+async def discover_backup_before_restore(ctx: StepContext) -> dict[str, Any]:
     """Find the backup of an HSM that was taken before a restore into it.
 
-    The journal of the run that restored names it. Without one it is the newest that is older than
-    the restore.
+    The journal of the run that restored names that backup. Without such a run, it is the newest
+    backup that is older than the restore.
 
     Raises:
-        InputError: it is not known when the restore was, or there is no backup from before it.
+        InputError: the time of the restore is not known, or there is no backup from before it.
     """
-    hsm, run = str(ctx.values["source_hsm"]), str(ctx.values.get("restored_by") or "")
-    by_run = _of_run(ctx.past_run(run), hsm) if run else {}
-    restored_ms = by_run.get("restored_ms") or instant_ms(ctx.values.get("restored_at"))
+    hsm = str(ctx.values["source_hsm"])
+    run = str(ctx.values.get("restored_by") or "")
+    from_journal = _read_restore_from_journal(ctx.past_run(run), hsm) if run else {}
+    restored_ms = from_journal.get("restored_ms") or instant_ms(ctx.values.get("restored_at"))
     if restored_ms is None:
         raise InputError(
             f"looking for the backup of {hsm} before the restore: it is not known when that was",
             hint="Give its time, --input incident_at=2026-11-22T03:00:00Z, or the run of drengine"
             " that restored, --input restored_by=RUN",
         )
-    given = {name: ctx.values.get(name) for name in ("container_url", "storage_sas")}
-    ctx = replace(ctx, inputs={**ctx.inputs, **given})
+    storage_inputs = {name: ctx.values.get(name) for name in ("container_url", "storage_sas")}
+    ctx = replace(ctx, inputs={**ctx.inputs, **storage_inputs})
     folder = str(ctx.values.get("folder") or LATEST)
     try:
         folders = await ctx.cloud.storage.list_folders(await storage_of(ctx), folder_prefix(hsm))
     except AzureError as error:
         if not await only_hsm_reaches(ctx, error):
             raise
-        if folder == LATEST and not by_run:
+        if folder == LATEST and not from_journal:
             error.hint = NAME_THE_FOLDER
             raise
         folders = ()
-    older = [one for one in folders if is_folder_of(hsm, one) and _time_ms(one) < restored_ms]
+    older = [name for name in folders if is_folder_of(hsm, name) and _time_ms(name) < restored_ms]
     if folder == LATEST:
-        folder = by_run.get("folder") or max(older, key=_time_ms, default="")
+        folder = from_journal.get("folder") or max(older, key=_time_ms, default="")
     if not folder:
         raise InputError(
-            f"{given['container_url']} has no backup of {hsm} from before"
+            f"{storage_inputs['container_url']} has no backup of {hsm} from before"
             f" {utc_seconds(restored_ms)}; nothing was sent",
             hint="Look in other containers. Its backups: " + (", ".join(folders[-5:]) or "none"),
         )
     facts = await discover_backup(replace(ctx, values={**ctx.values, "folder": folder}))
-    newer = sorted(one for one in older if _time_ms(one) > _time_ms(folder))
-    found = {
-        "restored_at": utc_text(restored_ms),
-        "keys_before": by_run.get("keys"),
-        "newer": newer,
-    }
+    newer = sorted(name for name in older if _time_ms(name) > _time_ms(folder))
     return {
         **facts,
-        **found,
-        "found_by": f"the journal of run {run}" if by_run else "the time of the restore",
+        "restored_at": utc_text(restored_ms),
+        "keys_before": from_journal.get("keys"),
+        "newer": newer,
+        "found_by": f"the journal of run {run}" if from_journal else "the time of the restore",
     }
 
 
@@ -143,13 +145,13 @@ def _time_ms(folder: str) -> int:
     return folder_time_ms(folder) or 0
 
 
-def _of_run(past: PastRun, hsm: str) -> dict[str, Any]:
-    """Return the backup that a run took before its restore, and how many keys there were.
+def _read_restore_from_journal(past: PastRun, hsm: str) -> dict[str, Any]:
+    """Return a run's last backup before its restore, when it restored, and the key count before.
 
     Raises:
-        InputError: it restored nothing, or into another HSM.
+        InputError: the run sent no restore, or took no backup of this HSM before it.
     """
-    steps = [past.by_action[name] for name in _RESTORES if name in past.by_action]
+    steps = [past.by_action[name] for name in _RESTORE_ACTIONS if name in past.by_action]
     restore = next((step for step in steps if was_sent(step)), None)
     if restore is None or restore.intent_at_ms is None:
         raise InputError(
@@ -158,26 +160,26 @@ def _of_run(past: PastRun, hsm: str) -> dict[str, Any]:
         )
     sent_ms = restore.intent_at_ms
     folders = [str(step.outputs.get("folder") or "") for step in past.state.steps.values()]
-    taken = [one for one in folders if 0 < _time_ms(one) < sent_ms]
-    own = [one for one in taken if is_folder_of(hsm, one)]
-    if not own:
+    taken = [folder for folder in folders if 0 < _time_ms(folder) < sent_ms]
+    of_hsm = [folder for folder in taken if is_folder_of(hsm, folder)]
+    if not of_hsm:
         others = f"; it has the backup {taken[-1]}" if taken else ""
         raise InputError(
             f"run {past.state.run} took no backup of {hsm} before its restore{others}",
             hint="Check the name of the HSM and the run; nothing was sent.",
         )
     return {
-        "folder": max(own, key=_time_ms),
+        "folder": max(of_hsm, key=_time_ms),
         "restored_ms": sent_ms,
         "keys": restore.before.get("keys"),
     }
 
 
 async def observe_earlier(ctx: StepContext) -> dict[str, Any]:
-    """What the HSM holds now, and what it would lose and get back by the earlier backup.
+    """Read what the HSM has now, and which keys it would lose and regain with the earlier backup.
 
-    A backup cannot be read. What is known of it: no key in it is younger, and the inventory names
-    those that there were.
+    A backup can't be read. All that is known is that none of its keys is newer than the backup,
+    and that the inventory names the keys that existed.
     """
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
@@ -196,7 +198,7 @@ async def observe_earlier(ctx: StepContext) -> dict[str, Any]:
     if live is None or live.activation_status != "Active":
         return facts
     try:
-        return facts | await _compared(ctx)
+        return facts | await _describe_difference(ctx)
     except AzureError as error:
         if error.transient:
             raise
@@ -204,93 +206,108 @@ async def observe_earlier(ctx: StepContext) -> dict[str, Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Difference:
-    """The key versions that an HSM has now, and those of its earlier backup.
+class _KeyDifference:
+    """The key versions that an HSM has now, compared with those of its earlier backup.
 
     Attributes:
-        then: what is known to be in the backup; `is_known`: whether that is all of it.
+        current: the versions that the HSM has now.
+        in_backup: the versions that are known to be in the backup.
+        is_complete: whether `in_backup` is all that the backup has.
+        lost: the current versions that the restore would remove.
     """
 
-    now: Mapping[tuple[str, str], KeyVersion]
-    then: set[tuple[str, str]]
-    is_known: bool
-    lost: set[tuple[str, str]]
+    current: Mapping[_Version, KeyVersion]
+    in_backup: set[_Version]
+    is_complete: bool
+    lost: set[_Version]
 
     @property
     def partly_lost(self) -> set[str]:
         """The keys that lose some versions and keep others."""
-        staying = {name for name, _ in self.then | (self.now.keys() - self.lost)}
+        staying = {name for name, _ in self.in_backup | (self.current.keys() - self.lost)}
         return {name for name, _ in self.lost} & staying
 
 
-async def _difference(ctx: StepContext) -> _Difference:
-    planned = ctx.plan.get("backup") or {}
-    now = await key_versions(ctx.cloud.hsm(ctx.target.uri), at_once=_AT_ONCE)
-    taken = int(planned.get("taken_at_ms") or 0) // 1000
-    keys = inventory_if_any(ctx).get("keys")
-    if planned.get("keys_before") == 0:  # by the journal of the run that restored: it was empty
-        keys = []
-    known = {(str(key["name"]), str(key["version"])): key.get("created") or 0 for key in keys or ()}
-    then = {place for place, created in known.items() if created <= taken}
-    lost = {
-        place
-        for place, key in now.items()
-        if (key.created or 0) > taken or (keys is not None and place not in then)
+async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
+    backup = ctx.plan.get("backup") or {}
+    current = await key_versions(ctx.cloud.hsm(ctx.target.uri), at_once=_AT_ONCE)
+    taken_seconds = int(backup.get("taken_at_ms") or 0) // 1000
+    recorded = inventory_if_any(ctx).get("keys")
+    if backup.get("keys_before") == 0:
+        recorded = []  # the journal of the run that restored shows that the HSM was empty
+    is_complete = recorded is not None
+    created_at = {
+        (str(key["name"]), str(key["version"])): key.get("created") or 0 for key in recorded or ()
     }
-    return _Difference(now, then, keys is not None, lost)
+    in_backup = {version for version, created in created_at.items() if created <= taken_seconds}
+    lost = set()
+    for version, key in current.items():
+        is_newer = (key.created or 0) > taken_seconds
+        is_unrecorded = is_complete and version not in in_backup
+        if is_newer or is_unrecorded:
+            lost.add(version)
+    return _KeyDifference(current, in_backup, is_complete, lost)
 
 
-async def _compared(ctx: StepContext) -> dict[str, Any]:
-    found = await _difference(ctx)
-    used = await _protectors(ctx, {place: key.created or 0 for place, key in found.now.items()})
+async def _describe_difference(ctx: StepContext) -> dict[str, Any]:
+    """Return the facts on which keys and protectors the restore would remove or bring back."""
+    difference = await _compare_with_backup(ctx)
+    created_at = {version: key.created or 0 for version, key in difference.current.items()}
+    lost_protectors = []
+    unsure_protectors = []
+    for uri, version in (await _find_protector_versions(ctx, created_at)).items():
+        if version in difference.lost:
+            lost_protectors.append(uri)
+        elif not difference.is_complete:
+            unsure_protectors.append(uri)
     return {
         "keys_before_restore": (ctx.plan.get("backup") or {}).get("keys_before"),
-        "keys_now": len(found.now),
-        "keys_then": len(found.then) if found.is_known else None,
-        "would_be_lost": _shown(found.lost),
-        "would_come_back": _shown(found.then - found.now.keys()),
-        "lost_protectors": sorted(uri for uri, place in used.items() if place in found.lost),
-        "unsure_protectors": []
-        if found.is_known
-        else sorted(uri for uri, place in used.items() if place not in found.lost),
+        "keys_now": len(difference.current),
+        "keys_then": len(difference.in_backup) if difference.is_complete else None,
+        "would_be_lost": _format_versions(difference.lost),
+        "would_come_back": _format_versions(difference.in_backup - difference.current.keys()),
+        "lost_protectors": sorted(lost_protectors),
+        "unsure_protectors": sorted(unsure_protectors),
     }
 
 
 async def observe_earlier_users(ctx: StepContext) -> dict[str, Any]:
-    """What uses the key versions that the earlier backup lacks, and the gaps in that answer."""
+    """Find the consumers of the key versions that the backup lacks, and the unchecked scopes."""
     if not (await observe_earlier(ctx)).get("would_be_lost"):
         return {"users": [], "gaps": [], "partly_lost": []}
-    found = await _difference(ctx)
-    users = await users_of_lost(ctx, ctx.target, found.now, found.lost)
-    return {**users, "partly_lost": sorted(found.partly_lost)}
+    difference = await _compare_with_backup(ctx)
+    users = await users_of_lost(ctx, ctx.target, difference.current, difference.lost)
+    return {**users, "partly_lost": sorted(difference.partly_lost)}
 
 
-def _shown(places: set[tuple[str, str]]) -> list[str]:
-    return sorted("/".join(place) for place in places)
+def _format_versions(versions: set[_Version]) -> list[str]:
+    return sorted("/".join(version) for version in versions)
 
 
-async def _protectors(
-    ctx: StepContext, there: Mapping[tuple[str, str], int]
-) -> dict[str, tuple[str, str]]:
-    """Return which keys of the HSM protect databases now, each with its name and version there.
+async def _find_protector_versions(
+    ctx: StepContext, created_at: Mapping[_Version, int]
+) -> dict[str, _Version]:
+    """Map the URI of each protector that is on the HSM to the key version that it refers to.
 
-    SQL has them in the letter case in which they were typed, and may have no version.
+    SQL keeps a URI in the letter case in which it was typed. A URI without a version refers to the
+    newest one, according to `created_at`.
     """
-    members = [one for group in ctx.plan.get("groups") or () for one in group["members"]]
-    uris = await each(partial(_protector, ctx), members)
-    places: dict[tuple[str, str], tuple[str, str]] = {}
-    for name, version in sorted(there, key=lambda place: there[place]):
-        places[name.lower(), version.lower()] = places[name.lower(), ""] = name, version
-    found = {}
+    members = [member for group in ctx.plan.get("groups") or () for member in group["members"]]
+    uris = await each(partial(_read_protector_uri, ctx), members)
+    by_lower_case: dict[_Version, _Version] = {}
+    for name, version in sorted(created_at, key=lambda version: created_at[version]):
+        by_lower_case[name.lower(), version.lower()] = name, version
+        by_lower_case[name.lower(), ""] = name, version  # the newest comes last
+    protectors = {}
     for uri in filter(ctx.target.holds, uris):
         name, version = key_parts(uri)
-        if place := places.get((name.lower(), version.lower())):
-            found[uri] = place
-    return found
+        if key_version := by_lower_case.get((name.lower(), version.lower())):
+            protectors[uri] = key_version
+    return protectors
 
 
-async def _protector(ctx: StepContext, member: Mapping[str, Any]) -> str:
-    """Return the key that protects an instance now; that of the plan if it cannot be read."""
+async def _read_protector_uri(ctx: StepContext, member: Mapping[str, Any]) -> str:
+    """Return the URI of an instance's protector; the plan's URI if it can't be read."""
     try:
         return (await ctx.cloud.sql.protector(str(member["id"]))).uri
     except AzureError as error:
@@ -300,75 +317,77 @@ async def _protector(ctx: StepContext, member: Mapping[str, Any]) -> str:
 
 
 class OfLivingHsm(OfOneHsm):
-    """An action on an HSM that lived before the run."""
+    """An action on an HSM that existed before the run."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
-        """Return the HSM that the inputs name, if it is this host's turn."""
+        """Return the target HSM, unless another machine has continued the run since."""
         hsm = await living_hsm(ctx)
         refuse_if_superseded(hsm, ctx.holder, living_tag(ctx.root))
         return hsm
 
 
 class BackUpLiving(OfLivingHsm, BackUpHsm):
-    """Back up what the HSM holds before it is replaced."""
+    """Back up the HSM's current content before it is replaced."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note its newest backup: after a lost answer only a newer one can be this run's."""
+        """Record the newest backup: after a lost response, only a newer one can be this run's."""
         folders = await folders_if_listed(ctx, 0)
-        return {} if folders is None else {"newest_folder": ["", *folders][-1]}
+        if folders is None:
+            return {}
+        return {"newest_folder": folders[-1] if folders else ""}
 
 
 class CheckLiving(OfLivingHsm, CheckRestore):
-    """Let the service check the earlier backup against the HSM that it is of."""
+    """Have Azure check the earlier backup against the HSM that it was taken from."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the check, where the HSM has one."""
-        return await super().start(_own(ctx))
+        """Start the check, if the HSM's API has it."""
+        return await super().start(_with_target_as_source(ctx))
 
 
 class RestoreLiving(OfLivingHsm, RestoreHsm):
     """Restore an earlier backup of the HSM into itself."""
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note the keys that are there, and name those that go."""
-        seen = await observe_earlier(ctx)
+        """Record the current keys, and name those that the restore will remove."""
+        facts = await observe_earlier(ctx)
         try:
             names = await ctx.cloud.hsm((await self.hsm(ctx)).uri).key_names()
-        except NotAuthorized:  # the restore that went wrong may have taken the role away
+        except NotAuthorized:  # the restore that went wrong may have removed this principal's role
             return {}
-        lost = {one.partition("/")[0] for one in seen.get("would_be_lost") or ()}
-        partly = (await _difference(ctx)).partly_lost if lost else set()
+        lost = {version.partition("/")[0] for version in facts.get("would_be_lost") or ()}
+        partly_lost = (await _compare_with_backup(ctx)).partly_lost if lost else set()
         return {
             "keys": len(names),
             "names": digest(sorted(names)),
-            "lost": sorted(lost - partly)[:_NAMED],
-            "partly_lost": sorted(partly)[:_NAMED],
+            "lost": sorted(lost - partly_lost)[:_MAX_NAMED_KEYS],
+            "partly_lost": sorted(partly_lost)[:_MAX_NAMED_KEYS],
             # The restore replaces the role assignments, so a later search can't find these gaps.
-            "gaps": (await observe_earlier_users(ctx))["gaps"][:_NAMED],
+            "gaps": (await observe_earlier_users(ctx))["gaps"][:_MAX_NAMED_KEYS],
         }
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Look as for any restore; one that failed, and changed no key, may be sent again."""
-        found = await super().probe(_own(ctx))
-        if not isinstance(found, Undecidable) or "names" not in ctx.before:
-            return found
+        """Probe as for any restore. A restore that failed and changed no key may be sent again."""
+        probed = await super().probe(_with_target_as_source(ctx))
+        if not isinstance(probed, Undecidable) or "names" not in ctx.before:
+            return probed
         try:
             names = sorted(await ctx.cloud.hsm((await self.hsm(ctx)).uri).key_names())
         except NotAuthorized:
-            return found
+            return probed
         if ctx.operation and digest(names) == ctx.before["names"]:
             status = await self.poll(ctx, ctx.operation)
             if status.state is OperationState.FAILED:
                 return Absent(
                     "the restore failed, and the keys have the names that they had before"
                 )
-        return found
+        return probed
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        return await super().start(_own(ctx))
+        return await super().start(_with_target_as_source(ctx))
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """List the keys; the journal of the earlier run may say how many there were."""
+        """List the keys. Without an inventory, compare their count with the journal's count."""
         hsm = await self.hsm(ctx)
         outputs = {
             "lost_keys": list(ctx.before.get("lost") or ()),
@@ -378,16 +397,16 @@ class RestoreLiving(OfLivingHsm, RestoreHsm):
         }
         if gaps := ctx.before.get("gaps"):
             outputs[WORK_LEFT] = [gap_task(gap) for gap in gaps]
-        before = (ctx.plan.get("backup") or {}).get("keys_before")
-        if before is None or inventory_if_any(ctx):
+        expected = (ctx.plan.get("backup") or {}).get("keys_before")
+        if expected is None or inventory_if_any(ctx):
             return replace(await super().verify(ctx), outputs=outputs)
-        there = len(await ctx.cloud.hsm(hsm.uri).key_names())
-        text = f"{there} keys are listed, and there were {before} before the restore that failed"
-        found = ok("restored-keys", text) if there == before else block("restored-keys", text)
-        return Verified((found,), outputs, {"found": there, "expected": before})
+        count = len(await ctx.cloud.hsm(hsm.uri).key_names())
+        text = f"{count} keys are listed, and there were {expected} before the restore that failed"
+        finding = ok("restored-keys", text) if count == expected else block("restored-keys", text)
+        return Verified((finding,), outputs, {"found": count, "expected": expected})
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep it: what was there before is in the backup that the run has taken."""
+        """Keep the restored keys: the previous content is in the backup that this run took."""
         return Kept(
             f"{ctx.target.name} keeps what {ctx.values['folder']} holds. What was there before is"
             " in the backup that this run took: to go back to that, plan again with this run as"
@@ -465,7 +484,7 @@ FACTS: Final = (
 DISCOVERIES: Final = (
     DiscoverySpec(
         "backup.resolve",
-        discover_own_or_other,
+        resolve_backup,
         (
             Parameter("source_hsm", "whose backups", type="string"),
             Parameter("container_url", "where they are", type="string"),

@@ -36,37 +36,46 @@ async def survival_findings(ctx: StepContext) -> list[Finding]:
 def storage_findings(
     hsm: str, inventory: Inventory, account: StorageAccount | None, hsm_suffix: str
 ) -> list[Finding]:
-    """Return the same for an inventory and the account of its backups, if that was read."""
+    """Return what would make an HSM's backups unreadable when they are needed.
+
+    `account` is the storage account of the backups; None if it couldn't be read.
+    """
     if account is None:
         text = "the storage account of the backups can't be read, so its region and its encryption"
         unknown = warn(_RULE, f"{text} key were not checked", "Get the Reader role on it.")
-        return [replace(unknown, severity=Severity.INFO), *_archived(inventory)]
-    findings = list(_own_key(hsm, inventory, account, hsm_suffix))
+        return [replace(unknown, severity=Severity.INFO), *_warn_of_archived(inventory)]
+    findings = list(_warn_of_own_key(hsm, inventory, account, hsm_suffix))
     region = inventory["hsm"].get("location") or ""
     if why := why_unreadable(account, region):
         needs_failover = survival_of(account, region) is Survival.AFTER_FAILOVER
         findings.append(warn(NEEDS_FAILOVER if needs_failover else _RULE, why, REMEDY))
-    return [*findings, *secondary_access_notes(_RULE, account, region), *_archived(inventory)]
+    return [
+        *findings,
+        *secondary_access_notes(_RULE, account, region),
+        *_warn_of_archived(inventory),
+    ]
 
 
-def _name(resource_id: str) -> str:
+def _short_name(resource_id: str) -> str:
     return resource_id.rpartition("/")[2]
 
 
-def _own_key(
+def _warn_of_own_key(
     hsm: str, inventory: Inventory, account: StorageAccount, suffix: str
 ) -> Iterator[Finding]:
-    """Yield whether reading the backups needs a key that is in them."""
-    name = _name(account.id)
+    """Yield a warning if the account or one of its encryption scopes uses a key of the HSM."""
+    name = _short_name(account.id)
     if hsm_of_key(account.key_vault, suffix) == hsm.lower():
         text = (
             f"the storage account {name} is encrypted with a key of {hsm}: if the HSM is lost,"
             " its backups can't be read"
         )
         yield warn(_RULE, text, key_remedy(account), **{STOPS: True})
-    ids = (str(one["id"]) for one in inventory.get("consumers") or ())
-    start = f"{account.id}/encryptionScopes/".lower()
-    if scopes := sorted(_name(one) for one in ids if one.lower().startswith(start)):
+    consumer_ids = (str(consumer["id"]) for consumer in inventory.get("consumers") or ())
+    scope_prefix = f"{account.id}/encryptionScopes/".lower()
+    if scopes := sorted(
+        _short_name(scope) for scope in consumer_ids if scope.lower().startswith(scope_prefix)
+    ):
         text = (
             f"the storage account {name} has encryption scopes with a key of {hsm}"
             f" ({named(scopes)}): backups in such a scope can't be read if the HSM is lost"
@@ -74,10 +83,14 @@ def _own_key(
         yield warn(_RULE, text, "Back up to an account that uses no key of this HSM.")
 
 
-def _archived(inventory: Inventory) -> Iterator[Finding]:
-    """Yield which backups are archived. Older ones often are on purpose: that is only reported."""
+def _warn_of_archived(inventory: Inventory) -> Iterator[Finding]:
+    """Yield a finding if backups are in the archive tier.
+
+    Older backups are often archived on purpose, so only an archived newest backup is a warning.
+    """
     backups = list(inventory.get("backups") or ())
-    if not (archived := [one for one in backups if one.get("archived")]):
+    archived = [backup for backup in backups if backup.get("archived")]
+    if not archived:
         return
     folder = str(archived[-1]["folder"])
     advice = rehydrate_advice(str(archived[-1]["container"]), folder)
@@ -85,6 +98,6 @@ def _archived(inventory: Inventory) -> Iterator[Finding]:
         text = f"the newest backup, {folder}, is in the archive tier: the HSM can't restore it"
         yield warn(_RULE, text, advice, **{STOPS: True})
     else:
-        some = counted(len(archived), "older backup is", "older backups are")
-        text = f"{some} in the archive tier and can't be restored at once; the newest is {folder}"
+        count = counted(len(archived), "older backup is", "older backups are")
+        text = f"{count} in the archive tier and can't be restored at once; the newest is {folder}"
         yield replace(warn(_RULE, text, advice), severity=Severity.INFO)

@@ -1,4 +1,4 @@
-"""Extend a living HSM to a second region, and prove that both regions hold the same keys."""
+"""Extend a production HSM to a second region, and prove that both regions have the same keys."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _REGION: Final = Parameter("region", "the second region", type="string")
 
 
 async def observe_extension(ctx: StepContext) -> dict[str, Any]:
-    """Can the HSM be extended to the region, and what is there already?"""
+    """Read whether the HSM can be extended to the region, and which regions it already has."""
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
     region = region_key(str(ctx.inputs["second_region"]))
     facts: dict[str, Any] = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
@@ -52,7 +52,7 @@ async def observe_extension(ctx: StepContext) -> dict[str, Any]:
         deleted, _ = await try_read(ctx.cloud.hsms.deleted())
         return facts | {"is_deleted": find_named(deleted or (), ctx.target.name) is not None}
     offer, _ = await try_read(ctx.cloud.subscription.hsm_offer())
-    places, _ = await try_read(ctx.cloud.subscription.geographies())
+    geographies, _ = await try_read(ctx.cloud.subscription.geographies())
     primary = region_key(hsm.location)
     return facts | {
         "activation": hsm.activation_status,
@@ -61,15 +61,15 @@ async def observe_extension(ctx: StepContext) -> dict[str, Any]:
         "sku": hsm.sku,
         "private_endpoints": len(hsm.private_endpoints),
         "offered": not (offer and offer.regions) or region in offer.regions,
-        "geographies": [(places or {}).get(place, "") for place in (primary, region)],
+        "geographies": [(geographies or {}).get(location, "") for location in (primary, region)],
     }
 
 
 class AddRegion(UpdateHsm):
-    """Extend the HSM to a second region; until that has ended nothing else may be changed on it.
+    """Extend the HSM to a second region. Nothing else on it may be changed until that has ended.
 
-    Source: PATCH Microsoft.KeyVault/managedHSMs, `regions`. It was once answered with a 500, and
-    taken when it was repeated.
+    Source: PATCH Microsoft.KeyVault/managedHSMs, `regions`. In one recording, the request failed
+    with a 500, and was accepted when it was repeated.
     """
 
     meant = (REGIONS,)
@@ -79,19 +79,18 @@ class AddRegion(UpdateHsm):
         return await living_hsm(ctx)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        hsm, region = find_named(await ctx.cloud.hsms.all(), ctx.target.name), _region(ctx)
+        hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+        region = _second_region(ctx)
         if hsm is None:
             return Absent(f"{ctx.target.name} is in no subscription that you can read")
-        if region == region_key(hsm.location):  # it is listed, and the guard refuses it
+        if region == region_key(hsm.location):  # Azure lists this region too; the guard refuses it
             return Absent(f"{region} is the region of {hsm.name}, and no second one")
-        known = await known_operation(ctx, self)
-        if isinstance(known, InProgress):
-            return known
+        probed = await known_operation(ctx, self)
+        if isinstance(probed, InProgress):
+            return probed
         state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "")
         if state.lower() in FAILED_STATES:
-            advice = command(
-                "az keyvault region remove --hsm-name {} --region {}", hsm.name, region
-            ) + subscription_option(hsm.resource_group)
+            advice = _remove_region_command(hsm, region)
             return Undecidable(f"{region} is {state}", f"Remove it, then resume: {advice}")
         is_ready = hsm.provisioning_state.lower() in READY_STATES
         if state.lower() in READY_STATES and is_ready:
@@ -105,36 +104,42 @@ class AddRegion(UpdateHsm):
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         hsm = await living_hsm(ctx)
         # The request replaces the list of regions, and a region that is removed is purged at once.
-        if others := [one for one in hsm.regions if one != _region(ctx)]:
-            text = f"{hsm.name} is already extended to {others[0]}; nothing was sent"
+        if other_regions := [region for region in hsm.regions if region != _second_region(ctx)]:
+            text = f"{hsm.name} is already extended to {other_regions[0]}; nothing was sent"
             raise GuardError(text, hint="An HSM can have only one second region.")
-        patch = {"properties": {"regions": [{"name": _region(ctx)}]}}
+        patch = {"properties": {"regions": [{"name": _second_region(ctx)}]}}
         return await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        hsm, region = await living_hsm(ctx), _region(ctx)
+        hsm = await living_hsm(ctx)
+        region = _second_region(ctx)
         state = (await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)).get(region, "absent")
-        if {state.lower(), hsm.provisioning_state.lower()} - {*READY_STATES}:
+        if state.lower() not in READY_STATES or hsm.provisioning_state.lower() not in READY_STATES:
             text = f"{region} is {state}, {hsm.name} is {hsm.provisioning_state}"
             return Verified((block("regions", text),))
         outputs = {"id": hsm.id, "ready_ms": ctx.now_ms, "endpoints": len(hsm.private_endpoints)}
-        found = ok("regions", f"{hsm.name} is extended to {region}")
-        return self.compared(ctx, hsm, Verified((found,), outputs))
+        finding = ok("regions", f"{hsm.name} is extended to {region}")
+        return self.compared(ctx, hsm, Verified((finding,), outputs))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep it: databases of that region may use it already."""
-        text = f"{ctx.target.name} stays extended to {_region(ctx)}, and is billed twice"
+        """Keep the region: its databases may already use it."""
+        text = f"{ctx.target.name} stays extended to {_second_region(ctx)}, and is billed twice"
         return Kept(f"{text}. To give it up: {self.manual(ctx).replace(' add ', ' remove ')}")
 
     def manual(self, ctx: StepContext) -> str:
-        name, region = ctx.target.name, _region(ctx)
-        return command(
-            "az keyvault region add --hsm-name {} --region {}", name, region
-        ) + subscription_option(ctx.inputs.get("resource_group"))
+        add = command(
+            "az keyvault region add --hsm-name {} --region {}", ctx.target.name, _second_region(ctx)
+        )
+        return add + subscription_option(ctx.inputs.get("resource_group"))
 
 
-def _region(ctx: StepContext) -> str:
+def _second_region(ctx: StepContext) -> str:
     return region_key(str(ctx.values["region"]))
+
+
+def _remove_region_command(hsm: HsmResource, region: str) -> str:
+    remove = command("az keyvault region remove --hsm-name {} --region {}", hsm.name, region)
+    return remove + subscription_option(hsm.resource_group)
 
 
 class ProveRegion(ReadAction):
@@ -147,9 +152,9 @@ class ProveRegion(ReadAction):
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Wrap with each key at the address of all regions, and unwrap in the second one."""
+        """Wrap with each key at the HSM's common address, and unwrap at the second region's."""
         hsm = await living_hsm(ctx)
-        host = f"{_region(ctx)}.{host_of(hsm.uri)}"
+        host = f"{_second_region(ctx)}.{host_of(hsm.uri)}"
         try:
             await ctx.cloud.hsm(f"https://{host}/").ask()
         except AzureError as error:
@@ -166,12 +171,15 @@ class ProveRegion(ReadAction):
 
 
 async def _verify_without_region(ctx: StepContext, hsm: HsmResource, why: str) -> Verified:
-    """Wait for the replication, and use the keys at the address of all regions."""
+    """Wait for the replication, and then use the keys at the HSM's common address.
+
+    This is for a region whose own address can't be reached; `why` is the reason.
+    """
     left_ms = int(ctx.values["since_ms"]) + REPLICATED_MS - ctx.now_ms
     if left_ms > 0:
         waiting = block(_REPLICATED, f"{why}; replication takes up to six minutes")
         return Verified((waiting,), again_ms=left_ms, watches=True)
-    host, region = host_of(hsm.uri), _region(ctx)
+    host, region = host_of(hsm.uri), _second_region(ctx)
     rows = await _use_keys(ctx, hsm, host)
     if failed := _find_failed_keys(rows, host):
         return Verified((failed,), evidence={"live_keys": rows}, again_ms=_AGAIN_MS)
@@ -189,9 +197,11 @@ async def _verify_without_region(ctx: StepContext, hsm: HsmResource, why: str) -
 
 async def _use_keys(ctx: StepContext, hsm: HsmResource, host: str) -> list[dict[str, Any]]:
     """Wrap with each key at the HSM's own address, unwrap at `host`, and return the outcomes."""
-    near, far = ctx.cloud.hsm(hsm.uri), ctx.cloud.hsm(f"https://{host}/")
-    prove = partial(prove_key, near, far, taken_ms=ctx.now_ms, now_ms=ctx.now_ms, host=host)
-    rows = await each(prove, await near.key_names(), at_once=_AT_ONCE)
+    wrapper, unwrapper = ctx.cloud.hsm(hsm.uri), ctx.cloud.hsm(f"https://{host}/")
+    prove = partial(
+        prove_key, wrapper, unwrapper, taken_ms=ctx.now_ms, now_ms=ctx.now_ms, host=host
+    )
+    rows = await each(prove, await wrapper.key_names(), at_once=_AT_ONCE)
     return [row for row in rows if row is not None]
 
 

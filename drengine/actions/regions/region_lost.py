@@ -1,7 +1,7 @@
-"""Find what a lost region took with it: the HSM, instances, and who must fail over.
+"""Find what was lost with a region: the HSM, instances, and the primaries of failover groups.
 
-A failover group whose primary was there fails over to its other region: planned where both sides
-are in sync, else with the loss of what the old primary had not sent.
+A failover group whose primary was in that region fails over to its other region. The failover is
+planned if both instances are in sync. Otherwise it is forced, and unreplicated writes are lost.
 """
 
 from __future__ import annotations
@@ -27,82 +27,95 @@ async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
     """Sort the groups of an HSM by what the loss of a region means for them.
 
     Returns:
-        `failovers`: groups that fail over, each with the region `to` and with `data_loss`;
-        `forced`: names of those that may lose data; `copies`: groups that lost only their
-        secondary; `living`: all groups, without the members that are lost; `instances`: the names
-        of these; `alone`: of these the ones without a partner elsewhere; `uri`: the HSM's address;
+        A dict with these keys, besides `region`:
         `hit`: whether the HSM was in that region, too.
+        `uri`: the HSM's address.
+        `failovers`: the groups that fail over, each with the region `to` and with `data_loss`.
+        `forced`: the names of the groups that may lose data.
+        `living`: all groups, without their lost members.
+        `instances`: the names of the lost instances.
+        `alone`: the lost instances that have no partner in another region.
+        `copies`: the names of the groups that lost only their secondary.
     """
-    region, groups = region_key(str(ctx.values["region"])), ctx.values["groups"]
-    living, alone, hit = [], [], []
+    region = region_key(str(ctx.values["region"]))
+    groups = ctx.values["groups"]
+    surviving_groups = []
+    lost_alone = []
+    split_groups = []  # failover groups that lost one member, each with the other member's region
     for group in groups:
-        gone = [str(one["name"]) for one in group["members"] if _is_in(region, one)]
-        left = [one for one in group["members"] if not _is_in(region, one)]
-        if left:
-            living.append({**group, "members": left})
-        if gone and left and group.get("failover_group"):
-            hit.append((group, str(left[0]["location"])))
+        lost = [str(member["name"]) for member in group["members"] if _is_in(region, member)]
+        survivors = [member for member in group["members"] if not _is_in(region, member)]
+        if survivors:
+            surviving_groups.append({**group, "members": survivors})
+        if lost and survivors and group.get("failover_group"):
+            split_groups.append((group, str(survivors[0]["location"])))
         else:
-            alone += gone
-    seen = await each(lambda one: group_in(ctx, *one), hit)
-    failovers = [
-        _failover(ctx, group, to, now)
-        for (group, to), now in zip(hit, seen, strict=True)
-        if not is_primary(now)
-    ]
+            lost_alone += lost
+
+    views = await each(lambda split: group_in(ctx, *split), split_groups)
+    failovers = []
+    lost_secondary = []
+    for (group, other_region), view in zip(split_groups, views, strict=True):
+        if is_primary(view):
+            lost_secondary.append(group["name"])
+        else:
+            failovers.append(_plan_failover(ctx, group, other_region, view))
+
     members = [member for group in groups for member in group["members"]]
     # A stopped instance has no partner, and can't be started in a region that is lost.
     stopped = ctx.values.get("stopped") or ()
-    alone += [str(instance["name"]) for instance in stopped if _is_in(region, instance)]
+    lost_alone += [str(instance["name"]) for instance in stopped if _is_in(region, instance)]
     members += stopped
     return {
         "region": region,
-        "hit": region in await _regions_of(ctx, str(ctx.values["hsm"])),
+        "hit": region in await _read_hsm_regions(ctx, str(ctx.values["hsm"])),
         "uri": NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix).uri,
         "failovers": failovers,
-        "forced": [one["name"] for one in failovers if one["data_loss"]],
-        "living": living,
-        "instances": sorted(str(one["name"]) for one in members if _is_in(region, one)),
-        "alone": sorted(alone),
-        "copies": [
-            group["name"] for (group, _), now in zip(hit, seen, strict=True) if is_primary(now)
-        ],
+        "forced": [failover["name"] for failover in failovers if failover["data_loss"]],
+        "living": surviving_groups,
+        "instances": sorted(str(member["name"]) for member in members if _is_in(region, member)),
+        "alone": sorted(lost_alone),
+        "copies": lost_secondary,
     }
 
 
-def _failover(
-    ctx: StepContext, group: Mapping[str, Any], to: str, now: FailoverGroup
+def _plan_failover(
+    ctx: StepContext, group: Mapping[str, Any], region: str, view: FailoverGroup
 ) -> dict[str, Any]:
-    in_sync = is_in_sync(now)
+    in_sync = is_in_sync(view)
     data_loss = not in_sync or bool(ctx.values.get("forced"))
-    return {**group, "to": to, "data_loss": data_loss, "in_sync": in_sync}
+    return {**group, "to": region, "data_loss": data_loss, "in_sync": in_sync}
 
 
-async def _regions_of(ctx: StepContext, name: str) -> list[str]:
+async def _read_hsm_regions(ctx: StepContext, name: str) -> list[str]:
     hsm = find_named(await ctx.cloud.hsms.all(), name)
     return sorted({region_key(hsm.location), *hsm.regions}) if hsm else []
 
 
 async def observe_lost_region(ctx: StepContext) -> dict[str, Any]:
-    """What was lost with the region, and in which regions is the HSM?"""
+    """Return the instances that were lost with the region, and the regions of the HSM."""
     return {
         "region": ctx.plan["lost"]["region"],
         "hsm": ctx.source.name,
-        "hsm_regions": await _regions_of(ctx, ctx.source.name),
+        "hsm_regions": await _read_hsm_regions(ctx, ctx.source.name),
         "instances": ctx.plan["lost"]["instances"],
         "without_partner": ctx.plan["lost"]["alone"],
     }
 
 
 async def observe_answer(ctx: StepContext) -> dict[str, Any]:
-    """Does the HSM answer from any region? That is not approved: it may change at any time."""
+    """Check whether the HSM responds from any region.
+
+    No approval is bound to this fact, because it may change at any time.
+    """
     return await answer_of(ctx, ctx.source)
 
 
 async def answer_of(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
-    """Return whether an HSM answers, and what it says otherwise.
+    """Return whether an HSM responds, and the error message if there is one.
 
-    A refusal is an answer, too; a fault may be that of something in between.
+    A refusal counts as a response. A transient error doesn't: it may come from something between
+    this machine and the HSM.
     """
     try:
         await ctx.cloud.hsm(hsm.uri).ask()
@@ -112,17 +125,21 @@ async def answer_of(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
 
 
 async def observe_failovers(ctx: StepContext) -> list[dict[str, Any]]:
-    """Which groups fail over, where to, and which of them without their old primary?"""
-    return [
-        {
+    """Return which groups fail over, from where to where, and whether they may lose data."""
+    failovers = []
+    for group in ctx.plan["lost"]["failovers"]:
+        members = group["members"]
+        former = [member["name"] for member in members if not _is_in(group["to"], member)]
+        databases = {database["name"] for member in members for database in member["databases"]}
+        failover = {
             "group": group["name"],
-            "from": [one["name"] for one in group["members"] if not _is_in(group["to"], one)],
+            "from": former,
             "to": group["to"],
-            "databases": sorted({d["name"] for one in group["members"] for d in one["databases"]}),
+            "databases": sorted(databases),
             "data_loss": group["data_loss"],
         }
-        for group in ctx.plan["lost"]["failovers"]
-    ]
+        failovers.append(failover)
+    return failovers
 
 
 FACTS: Final = (

@@ -38,12 +38,18 @@ _Obstacle = tuple[Next, str]
 
 
 async def protector_changes(ctx: StepContext) -> list[Change]:
-    """Return the protectors that rotated automatically. A primary is `LATER` than its secondary."""
-    return await of_each_instance(ctx, "automatic rotation", _compare)
+    """Compare each protector that rotated automatically before the loss with its state now.
+
+    The change of a primary is `LATER` until its secondary rotates again.
+    """
+    return await of_each_instance(ctx, "automatic rotation", _compare_rotation)
 
 
-def _rotated(ctx: StepContext, recorded: InstanceEntry) -> bool:
-    """Whether it followed a key of the lost HSM; no recovery touches another protector."""
+def _had_auto_rotation(ctx: StepContext, recorded: InstanceEntry) -> bool:
+    """Whether the inventory shows a protector that rotated automatically on the lost HSM.
+
+    No recovery changes a protector that is on another HSM.
+    """
     protector = recorded.get("protector")
     return (
         isinstance(protector, dict)
@@ -52,8 +58,9 @@ def _rotated(ctx: StepContext, recorded: InstanceEntry) -> bool:
     )
 
 
-async def _compare(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
-    if not _rotated(ctx, recorded):
+async def _compare_rotation(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
+    """Return the change that turns an instance's automatic rotation on; empty if it had none."""
+    if not _had_auto_rotation(ctx, recorded):
         return []
     instance = str(recorded["id"])
     protector = await ctx.cloud.sql.protector(instance)
@@ -68,7 +75,7 @@ async def _compare(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
         return [replace(change, next=Next.PEOPLE, why=why)]
     if protector.auto_rotation:
         return [change]
-    if newest := await _newer_version(ctx, protector):
+    if newest := await _find_newer_version(ctx, protector):
         why = f"this also changes the protector to the key's newest version, {newest}"
         kid = f"{protector.uri.rstrip('/').rpartition('/')[0]}/{newest}"
         links = [link_command(member, kid) for member in group_members(ctx, instance)]
@@ -80,25 +87,31 @@ async def _compare(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
                 commands=(*links, set_protector_command(instance, kid)),
             )
         ]
-    state, why = await _obstacle(ctx, instance, protector) or (Next.PUT, "")
+    obstacle = await _find_rotation_obstacle(ctx, instance, protector)
+    state, why = obstacle or (Next.PUT, "")
     change = replace(change, next=state, commands=(set_protector_command(instance, protector.uri),))
     if state is Next.PEOPLE:
         links = [
             link_command(member, protector.uri) for member in group_members(ctx, instance)[:-1]
         ]
         return [replace(change, why=why, commands=(*links, *change.commands))]
-    return [replace(change, title=f"{title}, {why}" if why else title, body=_body(protector))]
+    if why:
+        title = f"{title}, {why}"
+    return [replace(change, title=title, body=_rotation_body(protector))]
 
 
 def group_members(ctx: StepContext, instance: str) -> list[str]:
     """Return the recorded partner of an instance, if it has one, and then the instance."""
     groups = recorded_groups(ctx, instance)
-    pair = {str(one.get(role)).lower() for one in groups for role in ("primary", "secondary")}
-    known = (str(one["id"]) for one in recorded_instances(ctx))
-    return [*(one for one in known if one.lower() in pair and one != instance), instance]
+    members = {
+        str(group.get(role)).lower() for group in groups for role in ("primary", "secondary")
+    }
+    recorded_ids = [str(recorded["id"]) for recorded in recorded_instances(ctx)]
+    partners = [other for other in recorded_ids if other.lower() in members and other != instance]
+    return [*partners, instance]
 
 
-async def _newer_version(ctx: StepContext, protector: Protector) -> str:
+async def _find_newer_version(ctx: StepContext, protector: Protector) -> str:
     """Return the version that rotation would switch to; empty if the protector is the newest."""
     name, version = key_parts(protector.uri)
     try:
@@ -108,8 +121,10 @@ async def _newer_version(ctx: StepContext, protector: Protector) -> str:
     return newest.version if newest and newest.version.lower() != version.lower() else ""
 
 
-async def _obstacle(ctx: StepContext, instance: str, protector: Protector) -> _Obstacle | None:
-    """Return why the request can't be sent now."""
+async def _find_rotation_obstacle(
+    ctx: StepContext, instance: str, protector: Protector
+) -> _Obstacle | None:
+    """Return what to do instead of turning on the rotation now, and why; None if it can be done."""
     sql = ctx.cloud.sql
     live, busy, inaccessible = await gather(
         sql.get(instance), sql.busy(instance), sql.inaccessible(instance)
@@ -119,62 +134,73 @@ async def _obstacle(ctx: StepContext, instance: str, protector: Protector) -> _O
     if inaccessible:
         return Next.LATER, "once its databases are online"
     groups = await sql.failover_groups([live]) if live else ()
-    if (group := _group_of(groups, instance)) is None:
-        had_group = bool(recorded_groups(ctx, instance))
-        return (Next.LATER, "once its failover group exists again") if had_group else None
+    group = _find_group_with(groups, instance)
+    if group is None:
+        if recorded_groups(ctx, instance):
+            return Next.LATER, "once its failover group exists again"
+        return None
     if group.state.upper() == "SEEDING":
         return Next.LATER, "once its secondary is seeded"
     if group.role != PRIMARY:
         return None
     partner = group.secondary if is_same_id(group.primary, instance) else group.primary
-    return await _of_secondary(ctx, partner, protector)
+    return await _find_secondary_obstacle(ctx, partner, protector)
 
 
-def _group_of(groups: Sequence[FailoverGroup], instance: str) -> FailoverGroup | None:
-    pairs = ((one, (one.primary.lower(), one.secondary.lower())) for one in groups)
-    return next((one for one, pair in pairs if instance.lower() in pair), None)
+def _find_group_with(groups: Sequence[FailoverGroup], instance: str) -> FailoverGroup | None:
+    """Return the failover group that an instance is a member of; None if there is none."""
+    for group in groups:
+        if instance.lower() in (group.primary.lower(), group.secondary.lower()):
+            return group
+    return None
 
 
-async def _of_secondary(ctx: StepContext, secondary: str, protector: Protector) -> _Obstacle | None:
-    """Return what the secondary needs before its primary may rotate."""
+async def _find_secondary_obstacle(
+    ctx: StepContext, secondary: str, protector: Protector
+) -> _Obstacle | None:
+    """Return what the secondary needs before its primary may rotate; None if it is ready."""
     sql, name = ctx.cloud.sql, short_name(secondary)
-    keys, own, inaccessible = await gather(
+    keys, secondary_protector, inaccessible = await gather(
         sql.keys(secondary), sql.protector(secondary), sql.inaccessible(secondary)
     )
     if inaccessible:
         return Next.LATER, f"once {name} is reseeded"
     if protector.uri.lower() not in {key.uri.lower() for key in keys}:
         return Next.PEOPLE, f"its secondary {name} doesn't have the key {protector.uri}"
-    recorded = (one for one in recorded_instances(ctx) if is_same_id(one["id"], secondary))
-    if not own.auto_rotation and any(_rotated(ctx, one) for one in recorded):
+    entries = (entry for entry in recorded_instances(ctx) if is_same_id(entry["id"], secondary))
+    if not secondary_protector.auto_rotation and any(
+        _had_auto_rotation(ctx, entry) for entry in entries
+    ):
         return Next.LATER, f"after its secondary {name}"
     return None
 
 
-def _body(protector: Protector) -> dict[str, Any]:
-    own = {"serverKeyName": protector.key_name, "serverKeyType": "AzureKeyVault"}
-    return {"properties": {**own, "autoRotationEnabled": True}}
+def _rotation_body(protector: Protector) -> dict[str, Any]:
+    """Return the request body that keeps a protector and turns on its automatic rotation."""
+    same_key = {"serverKeyName": protector.key_name, "serverKeyType": "AzureKeyVault"}
+    return {"properties": {**same_key, "autoRotationEnabled": True}}
 
 
 def set_protector_command(instance: str, kid: str, *, rotates: bool = True) -> str:
     """Return the az command that sets the TDE protector of an instance."""
     text = "az sql mi tde-key set -g {} --mi {} -t AzureKeyVault -k {}"
-    text += " --auto-rotation-enabled true" if rotates else ""
+    if rotates:
+        text += " --auto-rotation-enabled true"
     return command(text, group_of(instance), short_name(instance), kid)
 
 
 async def send_protector(ctx: StepContext, request: Mapping[str, Any]) -> Operation | None:
-    """Send the request, unless it would change the protector.
+    """Turn on the automatic rotation of a protector. Return None if it is already on.
 
     Raises:
         AzureError: the protector has changed since the request was recorded.
     """
-    now = await ctx.cloud.sql.protector(request["id"].removesuffix(PROTECTOR_PATH))
-    if not ctx.target.holds(now.uri) or request["body"] != _body(now):
+    protector = await ctx.cloud.sql.protector(request["id"].removesuffix(PROTECTOR_PATH))
+    if not ctx.target.holds(protector.uri) or request["body"] != _rotation_body(protector):
         raise AzureError(
-            f"its protector has just changed to {now.key_name}; nothing was sent",
+            f"its protector has just changed to {protector.key_name}; nothing was sent",
             hint="Check who changed it, then plan again.",
         )
-    if now.auto_rotation:
+    if protector.auto_rotation:
         return None
     return await ctx.cloud.resources.put_resource(request["id"], request["body"])

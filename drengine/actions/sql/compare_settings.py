@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final, cast
 
 from drengine.actions.action import StepContext
@@ -44,38 +43,37 @@ Tags = Mapping[str, Mapping[str, str]]
 
 TEAM: Final = "database owner"
 INSTANCES: Final = "Microsoft.Sql/managedInstances"
-_SHORT: Final = "backupShortTermRetentionPolicies"
-_LONG: Final = "backupLongTermRetentionPolicies"
+_SHORT_TERM_POLICY: Final = "backupShortTermRetentionPolicies"
+_LONG_TERM_POLICY: Final = "backupLongTermRetentionPolicies"
 _AT_ONCE: Final = 8
-_INSTANCE: Final = re.compile(
+_INSTANCE_ID: Final = re.compile(
     rf"/subscriptions/[\w-]+/resourceGroups/[\w.()-]+/providers/{re.escape(INSTANCES)}/[\w-]+",
     re.IGNORECASE,
 )
-_DATABASE: Final = re.compile(r"[^/\\?\x00-\x1f]*[^/\\?\x00-\x20.]")
+_DATABASE_NAME: Final = re.compile(r"[^/\\?\x00-\x1f]*[^/\\?\x00-\x20.]")
 
 
 def recorded_instances(ctx: StepContext) -> list[InstanceEntry]:
     """Return the managed instances of the inventory that have a valid id."""
-    listed = objects_in(inventory_if_any(ctx).get("instances"))
-    return [one for one in listed if _INSTANCE.fullmatch(str(one.get("id")))]
+    instances = objects_in(inventory_if_any(ctx).get("instances"))
+    return [instance for instance in instances if _INSTANCE_ID.fullmatch(str(instance.get("id")))]
 
 
 async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
-    """Return the instances with a key of a lost or the serving HSM that the inventory lacks."""
-    recorded = [str(one["id"]) for one in recorded_instances(ctx)]
+    """Return the instances that use a lost or the production HSM, but aren't in the inventory."""
+    recorded_ids = [str(instance["id"]) for instance in recorded_instances(ctx)]
     added: dict[str, InstanceEntry] = {}
-    for name in sorted({one.name.lower() for one in (*lost_hsms(ctx), ctx.target)}):
-        found = await find_users(ctx.cloud, ctx.where, name, skipped=recorded)
-        raise_if_passing(found)
-        for unread in found.expected & found.errors.keys():
+    for hsm_name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
+        users = await find_users(ctx.cloud, ctx.where, hsm_name, skipped=recorded_ids)
+        raise_if_passing(users)
+        for unread in users.expected & users.errors.keys():
             added.setdefault(unread, {"id": unread})
-        for one in found.instances:
-            protector = cast("ProtectorEntry", one.protector.to_json())
-            entry: InstanceEntry = {"id": one.instance.id, "protector": protector}
-            added[one.instance.id.lower()] = entry
-        for stopped in found.stopped:
-            entry = {"id": stopped.instance.id, "protector": {"uri": stopped.protector_uri}}
-            added[stopped.instance.id.lower()] = entry
+        for running in users.instances:
+            protector = cast("ProtectorEntry", running.protector.to_json())
+            added[running.instance.id.lower()] = {"id": running.instance.id, "protector": protector}
+        for stopped in users.stopped:
+            protector = {"uri": stopped.protector_uri}
+            added[stopped.instance.id.lower()] = {"id": stopped.instance.id, "protector": protector}
     return [added[key] for key in sorted(added)]
 
 
@@ -89,41 +87,46 @@ def recorded_groups(ctx: StepContext, instance: str) -> list[FailoverGroupEntry]
 
 
 def _recorded_databases(instance: InstanceEntry) -> Iterator[tuple[str, DatabaseEntry]]:
-    for one in objects_in(instance.get("databases")):
-        if isinstance(name := one.get("name"), str) and _DATABASE.fullmatch(name):
-            yield name, one
+    """Yield the name and the entry of each recorded database whose name is valid."""
+    for database in objects_in(instance.get("databases")):
+        name = database.get("name")
+        if isinstance(name, str) and _DATABASE_NAME.fullmatch(name):
+            yield name, database
 
 
 async def of_each_instance(
     ctx: StepContext,
-    what: str,
+    setting: str,
     compare: Callable[[StepContext, InstanceEntry], Awaitable[Sequence[Change]]],
     added: Sequence[InstanceEntry] = (),
 ) -> list[Change]:
-    """Compare each recorded or added instance; one that can't be read doesn't block the others.
+    """Run `compare` on each recorded or added instance, and return all changes.
 
-    Of a stopped instance, only the state of its key is returned, which names it in the result.
+    An instance that can't be read becomes a manual task about `setting`, and doesn't block the
+    others. A stopped instance whose settings differ is left out. A change that is only about its
+    key is kept, so that the result names the instance.
     """
 
-    async def unless_stopped(instance: InstanceEntry) -> Sequence[Change]:
-        changes = await of(instance)
+    async def compare_unless_stopped(instance: InstanceEntry) -> Sequence[Change]:
+        changes = await compare_or_report(instance)
         settings = [change for change in changes if not isinstance(change, ConsumerChange)]
         differs = any(change.next is not Next.NOTHING for change in settings)
         if differs and await is_stopped_now(ctx.cloud, str(instance["id"])):
             return []
         return changes
 
-    async def of(instance: InstanceEntry) -> Sequence[Change]:
+    async def compare_or_report(instance: InstanceEntry) -> Sequence[Change]:
         try:
             return await compare(ctx, instance)
         except AzureError as error:
             if affects_everything(error):
                 raise
-            title = f"the {what} of {short_name(instance['id'])}"
+            title = f"the {setting} of {short_name(instance['id'])}"
             return [Change(instance["id"], title, TEAM, Next.PEOPLE, why=error.message)]
 
-    found = await each(unless_stopped, [*recorded_instances(ctx), *added], at_once=_AT_ONCE)
-    return [one for some in found for one in some]
+    instances = [*recorded_instances(ctx), *added]
+    by_instance = await each(compare_unless_stopped, instances, at_once=_AT_ONCE)
+    return [change for changes in by_instance for change in changes]
 
 
 def _is_expected(ctx: StepContext, instance: str, name: str, present: Mapping[str, Any]) -> bool:
@@ -132,177 +135,212 @@ def _is_expected(ctx: StepContext, instance: str, name: str, present: Mapping[st
 
 
 async def retention_changes(ctx: StepContext) -> list[Change]:
-    """Return the policies that keep backups for longer than those of a new database."""
+    """Compare the recorded policies that keep backups for longer than a new database does."""
     return await of_each_instance(ctx, "backup retention", retention_changes_of)
 
 
 async def retention_changes_of(
     ctx: StepContext, recorded: InstanceEntry, *, online_only: bool = False
 ) -> list[Change]:
-    """Return them for one instance. Other databases had nothing to lose, and aren't read."""
+    """Compare the retention policies of one instance's databases with the inventory.
+
+    A database that was recorded with the default retention had nothing to lose, and isn't read.
+    The changes of a database that isn't online are `LATER`, or left out with `online_only`.
+    """
     instance = str(recorded["id"])
-    kept = {
-        name: before
-        for name, one in _recorded_databases(recorded)
-        if (before := recorded_retention(one.get("retention")))
-        and lengthened(DEFAULT, before) != DEFAULT
-    }
-    if not kept:
+    retention_before: dict[str, RetentionEntry] = {}
+    for name, entry in _recorded_databases(recorded):
+        before = recorded_retention(entry.get("retention"))
+        if before and lengthened(DEFAULT, before) != DEFAULT:
+            retention_before[name] = before
+    if not retention_before:
         return []
-    status = {one.name.lower(): one.status for one in await ctx.cloud.sql.databases(instance)}
+    databases = await ctx.cloud.sql.databases(instance)
+    statuses = {database.name.lower(): database.status for database in databases}
 
-    async def compare(name: str) -> list[Change]:
-        if status.get(name.lower()) != "Online":
-            found = _policies(instance, name, DEFAULT, kept[name])
-            return [] if online_only else [replace(one, next=Next.LATER) for one in found]
-        found = _policies(instance, name, await ctx.cloud.sql.retention(instance, name), kept[name])
-        if [one.next for one in found] == [Next.PUT, Next.PUT]:
+    async def compare_database(name: str) -> list[Change]:
+        if statuses.get(name.lower()) != "Online":
+            changes = _compare_policies(instance, name, DEFAULT, retention_before[name])
+            if online_only:
+                return []
+            return [replace(change, next=Next.LATER) for change in changes]
+        current = await ctx.cloud.sql.retention(instance, name)
+        changes = _compare_policies(instance, name, current, retention_before[name])
+        if [change.next for change in changes] == [Next.PUT, Next.PUT]:
             # One operation at a time for each database.
-            found[1] = replace(found[1], next=Next.LATER)
-        return found
+            changes[1] = replace(changes[1], next=Next.LATER)
+        return changes
 
-    names = [name for name in kept if _is_expected(ctx, instance, name, status)]
-    return [one for some in await each(compare, names, at_once=_AT_ONCE) for one in some]
+    names = [name for name in retention_before if _is_expected(ctx, instance, name, statuses)]
+    by_database = await each(compare_database, names, at_once=_AT_ONCE)
+    return [change for changes in by_database for change in changes]
 
 
-def _policies(
-    instance: str, name: str, now: RetentionEntry, before: RetentionEntry
+def _compare_policies(
+    instance: str, name: str, current: RetentionEntry, before: RetentionEntry
 ) -> list[Change]:
-    """Return the long-term and the short-term policy of a database, if they were recorded."""
-    wanted = lengthened(now, before)
+    """Return a change for each recorded policy of a database: long-term first, then short-term."""
+    wanted = lengthened(current, before)
 
-    def change(policy: str, title: str, verb: str, options: Sequence[object]) -> Change:
-        body = _body(policy, wanted)
+    def build_change(policy: str, title: str, verb: str, options: Sequence[object]) -> Change:
+        body = _policy_body(policy, wanted)
         text = "az sql midb {} set -g {} --mi {} -n {} {}"
         return Change(
             f"{instance}/databases/{name}/{policy}/default",
             title.format(f"{short_name(instance)}/{name}"),
             TEAM,
-            Next.NOTHING if body == _body(policy, now) else Next.PUT,
+            Next.NOTHING if body == _policy_body(policy, current) else Next.PUT,
             body,
             ((instance, f"{INSTANCES}/databases/{policy}/write"),),
             (command(text, verb, group_of(instance), short_name(instance), name, list(options)),),
         )
 
-    found = []
+    changes = []
     if long_term(before):
-        periods = long_term(wanted)
-        options: list[object] = [
-            word for every, span in periods.items() for word in (f"--{every}-retention", span)
-        ]
-        options += ["--week-of-year", wanted["week_of_year"]] if "week_of_year" in wanted else []
-        listed = ", ".join(f"{every} {span}" for every, span in long_term(before).items())
-        one = change(_LONG, f"the long-term retention of {{}} ({listed})", "ltr-policy", options)
-        if unknown := unknown_periods(now):
-            one = replace(one, next=Next.PEOPLE, why=f"its period {unknown[0]} can't be compared")
-        found.append(one)
+        options: list[object] = []
+        for every, span in long_term(wanted).items():
+            options += [f"--{every}-retention", span]
+        if "week_of_year" in wanted:
+            options += ["--week-of-year", wanted["week_of_year"]]
+        periods = ", ".join(f"{every} {span}" for every, span in long_term(before).items())
+        title = f"the long-term retention of {{}} ({periods})"
+        change = build_change(_LONG_TERM_POLICY, title, "ltr-policy", options)
+        if unknown := unknown_periods(current):
+            why = f"its period {unknown[0]} can't be compared"
+            change = replace(change, next=Next.PEOPLE, why=why)
+        changes.append(change)
     if before.get("days", 0) > DEFAULT["days"]:
         title = f"the point-in-time retention of {{}} ({before['days']} days)"
         days = ["--retention-days", wanted["days"]]
-        found.append(change(_SHORT, title, "short-term-retention-policy", days))
-    return found
+        changes.append(build_change(_SHORT_TERM_POLICY, title, "short-term-retention-policy", days))
+    return changes
 
 
-def _body(policy: str, retention: RetentionEntry) -> dict[str, Any]:
-    """Return a whole policy: a PUT resets every field that it leaves out."""
-    if policy == _SHORT:
+def _policy_body(policy: str, retention: RetentionEntry) -> dict[str, Any]:
+    """Return the request body of a whole policy: a PUT resets every field that it leaves out."""
+    if policy == _SHORT_TERM_POLICY:
         return {"properties": {"retentionDays": retention.get("days")}}
-    own: dict[str, object] = {f"{every}Retention": retention.get(every, "PT0S") for every in EVERY}
+    properties: dict[str, object] = {
+        f"{every}Retention": retention.get(every, "PT0S") for every in EVERY
+    }
     if "week_of_year" in retention:
-        own["weekOfYear"] = retention["week_of_year"]
+        properties["weekOfYear"] = retention["week_of_year"]
     if "tier" in retention:
-        own["backupStorageAccessTier"] = retention["tier"]
-    return {"properties": own}
+        properties["backupStorageAccessTier"] = retention["tier"]
+    return {"properties": properties}
 
 
 async def send_retention(ctx: StepContext, request: Mapping[str, Any]) -> Operation | None:
-    """Set a policy. It is read again first, because someone may have lengthened it meanwhile."""
+    """Set a retention policy. Return None if it is already long enough.
+
+    The policy is read again first, because someone may have lengthened it meanwhile.
+    """
     database, policy, _ = request["id"].rsplit("/", 2)
     instance, _, name = database.rsplit("/", 2)
-    own = request["body"]["properties"]
-    asked = {every: own.get(f"{every}Retention") for every in EVERY}
-    asked |= {"days": own.get("retentionDays"), "week_of_year": own.get("weekOfYear")}
-    now = await ctx.cloud.sql.retention(instance, name)
-    body = _body(policy, lengthened(now, recorded_retention(asked) or {}))
-    if body == _body(policy, now):
+    properties = request["body"]["properties"]
+    requested = {every: properties.get(f"{every}Retention") for every in EVERY}
+    requested |= {
+        "days": properties.get("retentionDays"),
+        "week_of_year": properties.get("weekOfYear"),
+    }
+    current = await ctx.cloud.sql.retention(instance, name)
+    body = _policy_body(policy, lengthened(current, recorded_retention(requested) or {}))
+    if body == _policy_body(policy, current):
         return None
     return await ctx.cloud.resources.put_resource(request["id"], body)
 
 
 async def tag_changes(ctx: StepContext) -> list[Change]:
-    """Return the instances and databases that had tags."""
-    return await of_each_instance(ctx, "tags", _tag_changes_of)
+    """Compare the tags of each instance and database that had tags in the inventory."""
+    return await of_each_instance(ctx, "tags", _compare_tags)
 
 
-async def _tag_changes_of(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
-    instance, found = str(recorded["id"]), []
-    tagged = {name: tags for name, one in _recorded_databases(recorded) if (tags := _tags(one))}
-    if not tagged and not _tags(recorded):
+async def _compare_tags(ctx: StepContext, recorded: InstanceEntry) -> list[Change]:
+    """Return a change for an instance and for each of its databases, if they had tags."""
+    instance = str(recorded["id"])
+    instance_tags = _recorded_tags(recorded)
+    database_tags: dict[str, dict[str, str]] = {}
+    for name, entry in _recorded_databases(recorded):
+        if tags := _recorded_tags(entry):
+            database_tags[name] = tags
+    if not database_tags and not instance_tags:
         return []
-    change = partial(_tag_change, instance)
-    if (live := await ctx.cloud.sql.get(instance)) is None:
-        gone = change("", _tags(recorded), {})
-        return [replace(gone, next=Next.PEOPLE, why="the instance doesn't exist", commands=())]
-    if _tags(recorded):
-        found.append(change("", _tags(recorded), live.tags))
-    listed = await ctx.cloud.sql.databases(instance) if tagged else ()
-    present = {one.name.lower(): one for one in listed}
-    for name, tags in tagged.items():
-        if (database := present.get(name.lower())) and database.status == "Online":
-            found.append(change(name, tags, database.tags))
+    live = await ctx.cloud.sql.get(instance)
+    if live is None:
+        change = _tag_change(instance, "", instance_tags, {})
+        return [replace(change, next=Next.PEOPLE, why="the instance doesn't exist", commands=())]
+    changes = []
+    if instance_tags:
+        changes.append(_tag_change(instance, "", instance_tags, live.tags))
+    databases = await ctx.cloud.sql.databases(instance) if database_tags else ()
+    present = {database.name.lower(): database for database in databases}
+    for name, tags in database_tags.items():
+        database = present.get(name.lower())
+        if database and database.status == "Online":
+            changes.append(_tag_change(instance, name, tags, database.tags))
         elif _is_expected(ctx, instance, name, present):
-            found.append(replace(change(name, tags, {}), next=Next.LATER))
-    return found
+            changes.append(replace(_tag_change(instance, name, tags, {}), next=Next.LATER))
+    return changes
 
 
-def _tags(recorded: InstanceEntry | DatabaseEntry) -> dict[str, str]:
+def _recorded_tags(recorded: InstanceEntry | DatabaseEntry) -> dict[str, str]:
     tags = recorded.get("tags")
     pairs: Iterable[tuple[str, object]] = tags.items() if isinstance(tags, dict) else ()
     return {name: value for name, value in pairs if isinstance(value, str)}
 
 
 def tags_of(instance: Instance | None, databases: Iterable[Database]) -> Tags:
-    """Return the tags of an instance and of its databases; nothing of what has none."""
+    """Return the tags of an instance and of its databases, leaving out resources without tags."""
     if instance is None:
         return {}
-    found = {f"{instance.id}/databases/{one.name}": one.tags for one in databases}
-    return {path: tags for path, tags in {instance.id: instance.tags, **found}.items() if tags}
+    by_resource = {instance.id: instance.tags}
+    for database in databases:
+        by_resource[f"{instance.id}/databases/{database.name}"] = database.tags
+    return {resource: tags for resource, tags in by_resource.items() if tags}
 
 
-def missing_tags(before: Mapping[str, str], now: Mapping[str, str]) -> dict[str, str]:
+def missing_tags(before: Mapping[str, str], current: Mapping[str, str]) -> dict[str, str]:
     """Return the tags that are gone. Azure ignores the letter case of their names."""
-    names = {name.lower() for name in now}
+    names = {name.lower() for name in current}
     return {name: value for name, value in before.items() if name.lower() not in names}
 
 
 def tag_command(resource: str, tags: Mapping[str, str]) -> str:
-    """Return the command that adds tags to a resource, and keeps its others."""
+    """Return the command that adds tags to a resource and keeps its existing tags."""
     pairs = [f"{name}={value}" for name, value in tags.items()]
     return command("az tag update --operation Merge --resource-id {} --tags {}", resource, pairs)
 
 
 def _tag_change(
-    instance: str, database: str, before: Mapping[str, str], now: Mapping[str, str]
+    instance: str, database: str, before: Mapping[str, str], current: Mapping[str, str]
 ) -> Change:
-    resource = f"{instance}/databases/{database}" if database else instance
-    missing = missing_tags(before, now)
+    """Return the change that adds the missing tags of a database, or of the instance if empty."""
+    resource, name, resource_type = instance, short_name(instance), INSTANCES
+    if database:
+        resource += f"/databases/{database}"
+        name += f"/{database}"
+        resource_type += "/databases"
+    missing = missing_tags(before, current)
     return Change(
         resource,
-        f"the tags of {short_name(instance)}{f'/{database}' if database else ''}",
+        f"the tags of {name}",
         TEAM,
         Next.PUT if missing else Next.NOTHING,
         {"tags": dict(missing)},
-        ((instance, f"{INSTANCES}{'/databases' if database else ''}/write"),),
+        ((instance, f"{resource_type}/write"),),
         (tag_command(resource, missing),),
     )
 
 
 async def send_tags(ctx: StepContext, request: Mapping[str, Any]) -> Operation | None:
-    """Add tags to those that the resource has now, because a PATCH replaces them all.
+    """Add the missing tags to a resource. Return None if it lacks none.
 
-    The tags API merges by itself, but SQL Managed Instance Contributor may not use it.
+    The request includes the current tags, because a PATCH replaces them all. The tags API merges
+    by itself, but SQL Managed Instance Contributor may not use it.
     """
-    now = (await ctx.cloud.resources.get(request["id"]) or {}).get("tags") or {}
-    if not (missing := missing_tags(request["body"]["tags"], now)):
+    resource = await ctx.cloud.resources.get(request["id"]) or {}
+    current = resource.get("tags") or {}
+    missing = missing_tags(request["body"]["tags"], current)
+    if not missing:
         return None
-    return await ctx.cloud.resources.patch_resource(request["id"], {"tags": {**now, **missing}})
+    return await ctx.cloud.resources.patch_resource(request["id"], {"tags": {**current, **missing}})

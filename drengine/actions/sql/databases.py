@@ -52,58 +52,69 @@ from drengine.shell import command
 
 
 async def copies_in(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
-    """Return the secondaries of some groups, as ids in lower case.
+    """Return the ids of the secondary instances of the plan's groups, in lower case.
 
-    The group may be gone by now: the loss of the key, or a late heal, costs it.
+    A failover group may be gone by now: Azure removes it when the key is lost, or when the key is
+    restored after the auto-heal deadline.
     """
-    found = await each(partial(_copies_of, ctx), groups)
-    return frozenset(one.lower() for some in found for one in some)
+    by_group = await each(partial(_find_secondaries_of, ctx), groups)
+    return frozenset(instance.lower() for secondaries in by_group for instance in secondaries)
 
 
-async def _copies_of(ctx: StepContext, group: Mapping[str, Any]) -> Sequence[str]:
+async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Sequence[str]:
+    """Return the members of one group of the plan whose databases are only copies."""
     members = [str(member["id"]) for member in group["members"]]
     if group.get("failover_group"):
         try:
             return [(await roles_now(ctx, group)).get(SECONDARY, "")]
-        except GuardError:
+        except GuardError:  # the failover group is gone
             _, secondary = await former_roles(ctx, group)
             return [secondary]
     if group.get("written_off"):
-        return ()  # its partner is given up: what is left is no longer a copy
+        return ()  # its partner is written off, so its databases are no longer copies
     if (group.get("elsewhere") or {}).get("role") == SECONDARY:
         # Its primary can't be read. The roles may have changed since the plan was made.
-        seen = await ctx.cloud.sql.failover_groups([as_instance(group["members"][0])])
-        primaries = {one.primary.lower() for one in seen}
+        views = await ctx.cloud.sql.failover_groups([as_instance(group["members"][0])])
+        primaries = {view.primary.lower() for view in views}
         return [member for member in members if member.lower() not in primaries]
-    recorded = {
-        str(one["secondary"]).lower()
-        for one in inventory_if_any(ctx).get("failover_groups") or ()
-        if one["role"] != SECONDARY
+    recorded_secondaries = {
+        str(view["secondary"]).lower()
+        for view in inventory_if_any(ctx).get("failover_groups") or ()
+        if view["role"] != SECONDARY
     }
-    return [member for member in members if member.lower() in recorded]
+    return [member for member in members if member.lower() in recorded_secondaries]
 
 
 def lost_before(ctx: StepContext, group: Mapping[str, Any]) -> frozenset[str]:
-    """Return a standalone instance's databases that were inaccessible before this loss.
+    """Return a standalone instance's databases that were inaccessible before this incident.
 
-    An earlier loss leaves such ones on a former secondary. The names are in lower case.
+    An earlier incident leaves such databases on a former secondary. The names are in lower case.
+    The result is empty for a failover group, and without an inventory from before the incident.
     """
     if group.get("failover_group") or not ctx.inputs.get("inventory"):
         return frozenset()
     inventory = inventory_if_any(ctx)
-    taken, began = instant_ms(inventory.get("taken_at")), instant_ms(ctx.inputs.get("incident_at"))
-    recorded = [
-        (str(instance["id"]).lower(), str(one["name"]).lower(), one.get("status"))
-        for instance in inventory.get("instances") or ()
-        # A status that was kept from an earlier day doesn't show the state before this loss.
-        if last_read_at(inventory, instance["id"], "databases") == inventory.get("taken_at")
-        for one in instance.get("databases") or ()
-    ]
-    # An inventory without any online database was taken during the outage, whatever its time is.
-    if not (taken and began and taken < began) or all(row[2] != "Online" for row in recorded):
+    taken_ms = instant_ms(inventory.get("taken_at"))
+    incident_ms = instant_ms(ctx.inputs.get("incident_at"))
+    recorded = []
+    for instance in inventory.get("instances") or ():
+        if last_read_at(inventory, instance["id"], "databases") != inventory.get("taken_at"):
+            continue  # a status kept from an earlier day doesn't show the state before this loss
+        recorded += [
+            (str(instance["id"]).lower(), str(database["name"]).lower(), database.get("status"))
+            for database in instance.get("databases") or ()
+        ]
+    if not (taken_ms and incident_ms and taken_ms < incident_ms):
         return frozenset()
-    own = str(group["members"][0]["id"]).lower()
-    return frozenset(name for at, name, status in recorded if (at, status) == (own, "Inaccessible"))
+    if all(status != "Online" for _, _, status in recorded):
+        # An inventory without any online database was taken during the outage, whatever its time.
+        return frozenset()
+    member_id = str(group["members"][0]["id"]).lower()
+    return frozenset(
+        name
+        for instance_id, name, status in recorded
+        if instance_id == member_id and status == "Inaccessible"
+    )
 
 
 def still_lost(ctx: StepContext, databases: Sequence[str]) -> Finding:
@@ -117,9 +128,9 @@ def still_lost(ctx: StepContext, databases: Sequence[str]) -> Finding:
 
 
 def to_be_seeded(ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]) -> Finding:
-    """Return what people do about the databases of a secondary that aren't online yet."""
-    known = group.get("failover_group") or {}
-    name = str(known.get("name") or "the failover group")
+    """Return the manual task for the databases of a secondary that aren't online yet."""
+    failover_group = group.get("failover_group") or {}
+    name = str(failover_group.get("name") or "the failover group")
     text = (
         f"{counted(len(databases), 'database')} of the secondary may need reseeding:"
         f" {named(databases)}. Run mhsm-protect-again, which checks that they are only copies."
@@ -135,42 +146,46 @@ def to_be_seeded(ctx: StepContext, group: Mapping[str, Any], databases: Sequence
 
 
 class Reevaluate(Action):
-    """Ask every member with inaccessible databases to look at them again.
+    """Revalidate the key on every member of a group that has inaccessible databases.
 
-    Past the auto-heal window this is the normal way. One instance a send.
-    Source: POST {mi}/reevaluateInaccessibleDatabaseState; rule T02.
+    After the auto-heal window, this is the normal way to bring them online. Each request goes to
+    one instance. Source: POST {mi}/reevaluateInaccessibleDatabaseState; rule T02.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
-            return known
-        sick = await _inaccessible(ctx)
-        holders = counted(len(sick), "instance holds", "instances hold")
-        return Absent(f"{holders} some") if sick else Present({}, "none is")
+        if probed := await known_operation(ctx, self):
+            return probed
+        affected = await _members_with_inaccessible_databases(ctx)
+        if not affected:
+            return Present({}, "none is")
+        holders = counted(len(affected), "instance holds", "instances hold")
+        return Absent(f"{holders} some")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the instance that is asked, another one each time, and whether it holds copies.
+        """Choose the instance to revalidate next, and record whether its request may fail.
 
         Raises:
-            Waiting: the cloud has no request for it; a person does it in the portal.
+            Waiting: this cloud's API has no such request, so a person must use the portal.
         """
-        if not (sick := await _inaccessible(ctx)):
+        affected = await _members_with_inaccessible_databases(ctx)
+        if not affected:
             return {}
-        copies = await _may_stay_lost(ctx)
-        needed = [short_name(one) for one in sick if one.lower() not in copies]
+        may_stay_lost = await _members_that_may_stay_lost(ctx)
+        needed = [short_name(member) for member in affected if member.lower() not in may_stay_lost]
         if needed and not ctx.cloud.sql.tries_keys():
             raise Waiting(
                 f"the databases of {', '.join(needed)} must revalidate their key: {TRIES_NOTHING}",
                 hint=f"{REVALIDATE}, then: " + command("drengine resume {}", ctx.root),
             )
-        left = [one for one in sick if one not in _asked(ctx)]
-        chosen = left[0] if left else sick[ctx.sends % len(sick)]
+        untried = [member for member in affected if member not in _revalidated_earlier(ctx)]
+        instance = untried[0] if untried else affected[ctx.sends % len(affected)]
         # The request may fail for the databases that were lost before; `verify` checks the others.
-        may_fail = chosen.lower() in copies or bool(lost_before(ctx, ctx.values["group"]))
-        return {"instance": chosen, "copies": may_fail}
+        may_fail = instance.lower() in may_stay_lost or bool(lost_before(ctx, ctx.values["group"]))
+        return {"instance": instance, "copies": may_fail}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        if not (instance := str(ctx.before.get("instance") or "")):
+        instance = _chosen_instance(ctx)
+        if not instance:
             return {}
         try:
             return await look_again(ctx, instance, copies=bool(ctx.before.get("copies")))
@@ -181,7 +196,7 @@ class Reevaluate(Action):
             raise
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Ask the operation's own status URL; that copies do not come back is no failure."""
+        """Poll the operation. A failure counts as success if the databases may stay lost."""
         status = await ctx.cloud.operations.poll(operation)
         if status.state is not OperationState.FAILED:
             return status
@@ -191,33 +206,24 @@ class Reevaluate(Action):
         return replace(status, detail=cause + status.detail, hint=hint)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        sick, group = await _inaccessible(ctx), ctx.values["group"]
-        if sick:
-            text = f"{short_name(sick[0])} still holds inaccessible databases"
-            # Every member is asked once; one that does not heal by that is waited for.
-            asked = {*_asked(ctx), str(ctx.before.get("instance") or "")}
-            if not asked.issuperset(sick):
-                return Verified((ok("T02", text),), {"asked": sorted(asked)}, more=True)
-            copies = await _may_stay_lost(ctx)
-            if any(member.lower() not in copies for member in sick):
-                return Verified((block("T02", text),), again_ms=30_000)
-            which = "copies, which mhsm-protect-again reseeds"
-            which = "they were lost before this incident" if lost_before(ctx, group) else which
-            found = ok("T02", f"{text}: {which}")
+        affected = await _members_with_inaccessible_databases(ctx)
+        group = ctx.values["group"]
+        if not affected:
+            finding = ok("T02", "no database is inaccessible because of a missing key")
+            return await _report_with_losses(ctx, finding)
+        text = f"{short_name(affected[0])} still holds inaccessible databases"
+        # Each member gets one request. If its databases don't heal at once, the step waits.
+        revalidated = {*_revalidated_earlier(ctx), _chosen_instance(ctx)}
+        if not revalidated.issuperset(affected):
+            return Verified((ok("T02", text),), {"asked": sorted(revalidated)}, more=True)
+        may_stay_lost = await _members_that_may_stay_lost(ctx)
+        if any(member.lower() not in may_stay_lost for member in affected):
+            return Verified((block("T02", text),), again_ms=30_000)
+        if lost_before(ctx, group):
+            why = "they were lost before this incident"
         else:
-            found = ok("T02", "no database is inaccessible because of a missing key")
-        # where people approved to give the key back, the run compares with before by itself
-        is_left = ctx.sends and not given_object(ctx.inputs, "approved") and await _is_late(ctx)
-        gone = await _lost_listeners(ctx)
-        outputs = listener_outputs(gone)
-        if is_left:
-            outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), _LOST_WHEN_LATE]
-            outputs |= mark_tasks(f"{FAILOVER_GROUPS} {ALL_KNOWN}", [_LOST_WHEN_LATE])
-        lost = [(Loss.HISTORY, name) for name in await _healed_late(ctx)] if is_left else []
-        lost += [(Loss.FAILOVER_GROUP, listener.group) for listener in gone]
-        losses = [{"kind": str(kind), "name": name} for kind, name in lost]
-        findings = (found, *map(_warn_of_lost_group, gone))
-        return Verified(findings, outputs, {LOSSES: losses} if losses else {})
+            why = "copies, which mhsm-protect-again reseeds"
+        return await _report_with_losses(ctx, ok("T02", f"{text}: {why}"))
 
     async def why_run_ends(self, ctx: StepContext) -> str:
         """End the run of a stopped instance: a stopped consumer never stops a recovery.
@@ -239,9 +245,37 @@ class Reevaluate(Action):
         )
 
 
+def _chosen_instance(ctx: StepContext) -> str:
+    """Return the id of the instance that the last request was for; empty if there is none."""
+    return str(ctx.before.get("instance") or "")
+
+
+async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
+    """Return the step's result, with what Azure has removed because the key came back late."""
+    # A run that restores access to the key, with `approved` causes, compares the settings itself.
+    reports_late_heal = (
+        ctx.sends and not given_object(ctx.inputs, "approved") and await _is_past_auto_heal(ctx)
+    )
+    listeners = await _lost_listeners(ctx)
+    outputs = listener_outputs(listeners)
+    lost: list[tuple[Loss, str]] = []
+    if reports_late_heal:
+        outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), _LOST_WHEN_LATE]
+        outputs |= mark_tasks(f"{FAILOVER_GROUPS} {ALL_KNOWN}", [_LOST_WHEN_LATE])
+        lost += [(Loss.HISTORY, name) for name in await _primaries_healed_late(ctx)]
+    lost += [(Loss.FAILOVER_GROUP, listener.group) for listener in listeners]
+    losses = [{"kind": str(kind), "name": name} for kind, name in lost]
+    findings = (finding, *map(_warn_of_lost_group, listeners))
+    return Verified(findings, outputs, {LOSSES: losses} if losses else {})
+
+
 async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
-    """Return what to say before Azure's message about a failed revalidation, and the hint."""
-    if not (instance := str(ctx.before.get("instance") or "")):
+    """Return a prefix for Azure's message about a failed revalidation, and a hint.
+
+    Either is empty if nothing is known.
+    """
+    instance = _chosen_instance(ctx)
+    if not instance:
         return "", ""
     fail_back = await fail_back_hint(ctx, ctx.values["group"], instance, code)
     if missing := await find_missing_access(ctx, instance):
@@ -249,20 +283,24 @@ async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
     return "", fail_back
 
 
-async def _may_stay_lost(ctx: StepContext) -> frozenset[str]:
-    """Return the members whose inaccessible databases don't fail the recovery."""
+async def _members_that_may_stay_lost(ctx: StepContext) -> frozenset[str]:
+    """Return the members whose inaccessible databases don't fail the recovery, in lower case.
+
+    These are the secondaries, and an instance that has only those that were inaccessible before.
+    """
     group = ctx.values["group"]
     if earlier := lost_before(ctx, group):
         instance = str(group["members"][0]["id"])
-        if {one.name.lower() for one in await ctx.cloud.sql.inaccessible(instance)} <= earlier:
+        inaccessible = await ctx.cloud.sql.inaccessible(instance)
+        if {database.name.lower() for database in inaccessible} <= earlier:
             return frozenset({instance.lower()})
     return await copies_in(ctx, [group])
 
 
-def _asked(ctx: StepContext) -> Sequence[str]:
-    """Return the instances that were asked already; a request that never arrived asked none."""
-    asked: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
-    return asked
+def _revalidated_earlier(ctx: StepContext) -> Sequence[str]:
+    """Return the instances that earlier requests have reached. A lost request doesn't count."""
+    instances: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
+    return instances
 
 
 _LOST_WHEN_LATE: Final = (
@@ -272,7 +310,7 @@ _LOST_WHEN_LATE: Final = (
 )
 
 
-async def _is_late(ctx: StepContext) -> bool:
+async def _is_past_auto_heal(ctx: StepContext) -> bool:
     """Whether the auto-heal window is over.
 
     It begins when SQL loses the key, up to ten minutes after the incident. Without an entry in the
@@ -292,23 +330,26 @@ async def _is_late(ctx: StepContext) -> bool:
 
 
 async def _logged_key_losses(ctx: StepContext, since_ms: int) -> list[KeyLoss]:
-    """Return when the group's databases lost their key; nothing if the log can't be read."""
+    """Return when the group's databases lost their key; empty if the log can't be read."""
     losses: list[KeyLoss] = []
     for member in ctx.values["group"]["members"]:
         instance = str(member["id"])
         try:
-            entries = await ctx.cloud.sql.losses(group_of(instance), utc_text(since_ms))
+            logged = await ctx.cloud.sql.losses(group_of(instance), utc_text(since_ms))
         except AzureError:
             return []
-        losses += [entry for entry in entries if entry.instance == short_name(instance).lower()]
+        losses += [loss for loss in logged if loss.instance == short_name(instance).lower()]
     return losses
 
 
-async def _healed_late(ctx: StepContext) -> list[str]:
-    """Name the instances that had to be asked; secondaries have no restore history to lose."""
-    asked = {*_asked(ctx), str(ctx.before.get("instance") or "")} - {""}
-    copies = await copies_in(ctx, [ctx.values["group"]])
-    return sorted(short_name(one) for one in asked if one.lower() not in copies)
+async def _primaries_healed_late(ctx: StepContext) -> list[str]:
+    """Return the names of the revalidated instances that have lost their restore history.
+
+    Secondaries have no restore history to lose.
+    """
+    revalidated = {*_revalidated_earlier(ctx), _chosen_instance(ctx)} - {""}
+    secondaries = await copies_in(ctx, [ctx.values["group"]])
+    return sorted(short_name(member) for member in revalidated if member.lower() not in secondaries)
 
 
 async def _lost_listeners(ctx: StepContext) -> list[LostListener]:
@@ -332,10 +373,10 @@ def _warn_of_lost_group(listener: LostListener) -> Finding:
     return warn("T02", text, "The runbook mhsm-protect-again creates it again.")
 
 
-async def _inaccessible(ctx: StepContext) -> list[str]:
-    members = [str(m["id"]) for m in ctx.values["group"]["members"]]
-    answers = await gather(*(ctx.cloud.sql.inaccessible(m) for m in members))
-    return [member for member, found in zip(members, answers, strict=True) if found]
+async def _members_with_inaccessible_databases(ctx: StepContext) -> list[str]:
+    members = [str(member["id"]) for member in ctx.values["group"]["members"]]
+    by_member = await gather(*(ctx.cloud.sql.inaccessible(member) for member in members))
+    return [member for member, databases in zip(members, by_member, strict=True) if databases]
 
 
 REEVALUATE = Reevaluate(

@@ -1,7 +1,7 @@
 """Fail a failover group of SQL Managed Instances over to a named region.
 
-What counts is the role that the group has in that region. It is read there: the other region may be
-lost, and may tell an old role.
+The group's role in that region decides. It is read there, because the other region may be lost,
+or may report an outdated role.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.shell import command
 
-_IS_PRIMARY: Final = frozenset(
+_ALREADY_PRIMARY_CODES: Final = frozenset(
     {"InstanceFailoverGroupFailoverRequestOnPrimary", "InstanceFailoverGroupNotSecondary"}
 )
-"""Refusals that say that the region is the primary already."""
+"""Error codes with which Azure says that the region already has the primary."""
 
 
 async def group_in(ctx: StepContext, group: Mapping[str, Any], region: str) -> FailoverGroup:
@@ -45,62 +45,68 @@ async def group_in(ctx: StepContext, group: Mapping[str, Any], region: str) -> F
     Raises:
         GuardError: there is no such group, or it has no instance in that region.
     """
-    known, wanted = group.get("failover_group"), region_key(region)
-    if not known:
+    failover_group = group.get("failover_group")
+    wanted = region_key(region)
+    if not failover_group:
         raise GuardError(
             f"{group['name']} is in no failover group: it cannot fail over; nothing was sent",
             hint="Restore its databases to an instance in another region.",
         )
-    members = [one for one in group["members"] if region_key(str(one["location"])) == wanted]
+    members = [
+        member for member in group["members"] if region_key(str(member["location"])) == wanted
+    ]
     if not members:
-        places = ", ".join(sorted(str(one["location"]) for one in group["members"]))
+        regions = ", ".join(sorted(str(member["location"]) for member in group["members"]))
         raise GuardError(
-            f"the failover group {known['name']} has no instance in {region}; nothing was sent",
-            hint=f"It has them in: {places}",
+            f"the failover group {failover_group['name']} has no instance in {region};"
+            " nothing was sent",
+            hint=f"It has them in: {regions}",
         )
-    for found in await ctx.cloud.sql.failover_groups([as_instance(members[0])]):
-        if found.name.lower() == str(known["name"]).lower():
-            return found
+    for view in await ctx.cloud.sql.failover_groups([as_instance(members[0])]):
+        if view.name.lower() == str(failover_group["name"]).lower():
+            return view
     raise GuardError(
-        f"failover group {known['name']} was there when the plan was made and is gone now",
+        f"failover group {failover_group['name']} was there when the plan was made and is gone now",
         hint=command("Create it again as the inventory has it, then: drengine resume {}", ctx.root),
     )
 
 
 def is_primary(group: FailoverGroup) -> bool:
-    """Whether the region that was asked has the primary."""
+    """Whether the region that reported this view of the group has the primary."""
     return group.role.lower() == PRIMARY.lower()
 
 
 def is_in_sync(group: FailoverGroup) -> bool:
-    """Whether both sides live: the secondary follows the primary."""
+    """Whether both instances are available, and the secondary replicates the primary."""
     return group.state.upper() == "CATCH_UP"
 
 
-async def _here(ctx: StepContext) -> FailoverGroup:
+async def _read_group_at_destination(ctx: StepContext) -> FailoverGroup:
     return await group_in(ctx, ctx.values["group"], str(ctx.values["to"]))
 
 
 async def observe_failover(ctx: StepContext) -> dict[str, Any]:
-    """Which role has the group in the region that it is to fail over to?
+    """Read the group's role in the region that it is to fail over to.
 
-    Inaccessible databases are named, too: with them Azure refuses a failover. Where data may be
-    lost, only those in that region count: the other one may be out of reach.
+    The fact also names inaccessible databases, because Azure refuses a failover with them. For a
+    forced failover only that region is checked, because the other one may be unreachable.
     """
-    here, region = await _here(ctx), region_key(str(ctx.values["to"]))
-    group, data_loss = ctx.values["group"], bool(ctx.values.get("data_loss"))
-    near = [_member_in(group, region)] if data_loss else group["members"]
-    members = [str(member["id"]) for member in near]
-    found = await each(ctx.cloud.sql.inaccessible, members)
+    view = await _read_group_at_destination(ctx)
+    region = region_key(str(ctx.values["to"]))
+    group = ctx.values["group"]
+    data_loss = bool(ctx.values.get("data_loss"))
+    checked = [_member_in(group, region)] if data_loss else group["members"]
+    members = [str(member["id"]) for member in checked]
+    inaccessible = await each(ctx.cloud.sql.inaccessible, members)
     return {
-        "group": here.name,
+        "group": view.name,
         "to": region,
-        "role": here.role,
+        "role": view.role,
         "data_loss": data_loss,
-        "in_sync": is_in_sync(here),
+        "in_sync": is_in_sync(view),
         "inaccessible": {
             short_name(member): sorted(database.name for database in databases)
-            for member, databases in zip(members, found, strict=True)
+            for member, databases in zip(members, inaccessible, strict=True)
             if databases
         },
     }
@@ -115,52 +121,52 @@ class FailOver(Action):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Read the group's role in that region, and how this step's own operation is going."""
-        here = await _here(ctx)
-        if is_primary(here):
-            return Present(_outputs(ctx), f"{ctx.values['to']} has the primary")
+        """Read the group's role in that region, and the state of this step's own operation."""
+        view = await _read_group_at_destination(ctx)
+        if is_primary(view):
+            return Present(_failover_outputs(ctx), f"{ctx.values['to']} has the primary")
         if ctx.operation is not None:
             state = (await self.poll(ctx, ctx.operation)).state
             if state is OperationState.RUNNING:
                 return InProgress(ctx.operation, "the recorded operation still runs")
             if state is OperationState.SUCCEEDED:  # it is not sent again
                 return Undecidable(
-                    f"this step's failover of {here.name} to {ctx.values['to']} has succeeded, and"
+                    f"this step's failover of {view.name} to {ctx.values['to']} has succeeded, and"
                     " the primary is in another region now: someone failed it over again",
                     "Find out why, before anything else is failed over.",
                 )
-        return Absent(f"{ctx.values['to']} has the {here.role.lower()}")
+        return Absent(f"{ctx.values['to']} has the {view.role.lower()}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Note how far the secondary followed: that tells later what may be lost."""
-        here = await _here(ctx)
-        return {"replication": here.state, "primary": here.primary}
+        """Record the replication state, which shows later whether data may have been lost."""
+        view = await _read_group_at_destination(ctx)
+        return {"replication": view.state, "primary": view.primary}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the failover; a region that has become the primary meanwhile needs none."""
-        here = await _here(ctx)
-        if is_primary(here):
-            return _outputs(ctx)
+        """Request the failover, unless the region has become the primary meanwhile."""
+        view = await _read_group_at_destination(ctx)
+        if is_primary(view):
+            return _failover_outputs(ctx)
         data_loss = bool(ctx.values.get("data_loss"))
         try:
-            begun = await ctx.cloud.sql.start_failover(here, data_loss=data_loss)
+            operation = await ctx.cloud.sql.start_failover(view, data_loss=data_loss)
         except AzureError as error:
-            if error.service_code in _IS_PRIMARY:
-                return _outputs(ctx)
+            if error.service_code in _ALREADY_PRIMARY_CODES:
+                return _failover_outputs(ctx)
             raise
-        return begun or _outputs(ctx)
+        return operation or _failover_outputs(ctx)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        here, region = await _here(ctx), ctx.values["to"]
-        if not is_primary(here):
-            text = f"{here.name}: {region} has the {here.role.lower()} still"
+        view, region = await _read_group_at_destination(ctx), ctx.values["to"]
+        if not is_primary(view):
+            text = f"{view.name}: {region} has the {view.role.lower()} still"
             return Verified((block("failed-over", text),))
-        found = ok("failed-over", f"{here.name}: the primary is in {region}")
-        evidence = {"before": dict(ctx.before), "after": here.to_json()}
-        return Verified((found,), _outputs(ctx), evidence)
+        finding = ok("failed-over", f"{view.name}: the primary is in {region}")
+        evidence = {"before": dict(ctx.before), "after": view.to_json()}
+        return Verified((finding,), _failover_outputs(ctx), evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep it: what was written since is in that region."""
+        """Keep the new roles: data that was written since the failover is in that region."""
         name = ctx.values["group"]["name"]
         return Kept(f"{name} stays in {ctx.values['to']}, where data was written since")
 
@@ -177,11 +183,14 @@ class FailOver(Action):
 
 
 def _member_in(group: Mapping[str, Any], region: str) -> Mapping[str, Any]:
-    members = (one for one in group["members"] if region_key(str(one["location"])) == region)
+    """Return the member of a group that is in a region; empty if there is none."""
+    members = (
+        member for member in group["members"] if region_key(str(member["location"])) == region
+    )
     return next(members, {})
 
 
-def _outputs(ctx: StepContext) -> dict[str, str]:
+def _failover_outputs(ctx: StepContext) -> dict[str, str]:
     region = region_key(str(ctx.values["to"]))
     return {"primary": str(_member_in(ctx.values["group"], region)["id"]), "region": region}
 

@@ -92,7 +92,7 @@ class Failovers:
         return FailedOver.NO
 
     def describe(self) -> str:
-        """Return the answer as a clause about the group."""
+        """Return a clause that says whether and when the group failed over."""
         if self.forced_at:
             return f"it failed over at {self.forced_at}, forced and with possible data loss"
         if self.planned_at:
@@ -105,9 +105,9 @@ class Failovers:
 
 
 def primary_views(inventory: Inventory) -> list[FailoverGroupEntry]:
-    """Return one entry for each group of an inventory, without those whose ids aren't valid.
+    """Return one entry for each failover group of an inventory, leaving out invalid ids.
 
-    An inventory has each group as both regions saw it. The primary's view counts.
+    An inventory has each group as both regions saw it. The primary's view is preferred.
     """
     views = objects_in(inventory.get("failover_groups"))
     chosen: dict[tuple[str, frozenset[str]], FailoverGroupEntry] = {}
@@ -139,10 +139,13 @@ def recorded_groups(inventory: Inventory) -> list[RecordedGroup]:
 
 
 async def find_failovers(ctx: StepContext, group: RecordedGroup) -> Failovers:
-    """Return whether a group has failed over since it was recorded. No failed read is raised."""
+    """Return whether a group has failed over since it was recorded.
+
+    A failed read raises nothing: it is reported in `unread`.
+    """
     errors: list[AzureError] = []
     by_operation, roles_differ = await gather(
-        _find_logged(ctx, group, errors), _do_roles_differ(ctx, group, errors)
+        _read_logged_failovers(ctx, group, errors), _do_roles_differ(ctx, group, errors)
     )
     forced, planned = by_operation[FORCED], by_operation[PLANNED]
     since_ms = instant_ms(group.since)
@@ -153,9 +156,9 @@ async def find_failovers(ctx: StepContext, group: RecordedGroup) -> Failovers:
     else:
         unread = min((error.message for error in errors), default="")
     is_transient = bool(errors) and all(error.transient for error in errors)
-    forced_at = max((entry.at for entry in forced), default="")
-    planned_at = max((entry.at for entry in planned), default="")
-    logged = sorted([*forced, *planned], key=lambda entry: instant_ms(entry.at) or 0)
+    forced_at = max((failover.at for failover in forced), default="")
+    planned_at = max((failover.at for failover in planned), default="")
+    logged = sorted([*forced, *planned], key=lambda failover: instant_ms(failover.at) or 0)
     return Failovers(forced_at, planned_at, roles_differ, unread, is_transient, tuple(logged))
 
 
@@ -170,7 +173,7 @@ async def read_views(ctx: StepContext, instance: str, location: str) -> Sequence
     return await ctx.cloud.sql.failover_groups([as_instance(member)])
 
 
-async def _find_logged(
+async def _read_logged_failovers(
     ctx: StepContext, group: RecordedGroup, errors: list[AzureError]
 ) -> dict[str, list[LoggedFailover]]:
     """Return the group's forced and planned failovers; add failed reads to `errors`."""
@@ -184,11 +187,11 @@ async def _find_logged(
     resource_groups = {group_of(member).lower(): group_of(member) for member in members}
     for resource_group in resource_groups.values():
         try:
-            entries = await ctx.cloud.resources.logged(resource_group, (FORCED, PLANNED), since)
+            operations = await ctx.cloud.resources.logged(resource_group, (FORCED, PLANNED), since)
         except AzureError as error:
             errors.append(error)
             continue
-        for operation, resource, at in entries:
+        for operation, resource, at in operations:
             if is_same_id(short_name(resource), group.name):
                 logged[operation].append(LoggedFailover(at, _new_primary(group, resource)))
     return logged

@@ -15,11 +15,13 @@ from drengine.model.ids import is_same_id
 
 
 async def former_roles(ctx: StepContext, group: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the ids of the primary and the secondary of a group of the plan.
+    """Return the ids of the primary and the secondary of a planned failover group that is gone.
 
     These are the roles that the run or its plan read, unless the group was failed back since.
     """
-    primary, secondary = sorted(group["members"], key=lambda row: row.get("role") == SECONDARY)
+    primary, secondary = sorted(
+        group["members"], key=lambda member: member.get("role") == SECONDARY
+    )
     if ctx.first_outputs(READ_ROLES).get("secondary") == primary["id"]:
         primary, secondary = secondary, primary
     if await _was_failed_back(ctx, primary, secondary):
@@ -38,7 +40,9 @@ async def _was_failed_back(
     recorded = recorded_groups(inventory_if_any(ctx))
     if not any(is_same_id(group.primary, secondary["id"]) for group in recorded):
         return False
-    if not any(row["status"] == "Inaccessible" for row in secondary.get("databases") or ()):
+    if not any(
+        database["status"] == "Inaccessible" for database in secondary.get("databases") or ()
+    ):
         return False
     members = (str(primary["id"]), str(secondary["id"]))
     down_on_primary, down_on_secondary = await each(ctx.cloud.sql.inaccessible, members)

@@ -26,14 +26,14 @@ from drengine.model.times import MINUTE_MS, instant_ms
 
 _AT_ONCE: Final = 16
 _LOG_DELAY_MS: Final = 30 * MINUTE_MS
-"""Entries about a database's access to its key arrive up to this late."""
+"""Log entries about a database's access to its key arrive up to this late."""
 
 _READ_SECONDS: Final = 30
-"""A slow or throttled activity log must not delay a recovery: the answer is then unknown."""
+"""How long to wait for the activity log. A slow or throttled log must not delay a recovery."""
 
 
 async def observe_group_history(ctx: StepContext) -> list[dict[str, Any]]:
-    """Which failover groups of the plan have failed over since the inventory?
+    """Read which failover groups of the plan have failed over since the inventory.
 
     Only a rule reads this. As a fact of a gate it would void the approval whenever the activity log
     catches up, or someone fails back.
@@ -41,26 +41,30 @@ async def observe_group_history(ctx: StepContext) -> list[dict[str, Any]]:
     planned: Any = ctx.plan.get("groups") or ()
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
     read = partial(_read_history, ctx, planned, deadline)
-    histories = await each(read, _as_recorded(ctx, planned), at_once=_AT_ONCE)
+    histories = await each(read, _planned_groups_as_recorded(ctx, planned), at_once=_AT_ONCE)
     return [asdict(history) for history in histories]
 
 
-async def fail_back_hint(ctx: StepContext, group: Mapping[str, Any], asked: str, code: str) -> str:
-    """Return the command that fails back, if that may be why a revalidation failed; else nothing.
+async def fail_back_hint(
+    ctx: StepContext, group: Mapping[str, Any], primary: str, code: str
+) -> str:
+    """Return the command that fails a group back, if a failover may have broken a revalidation.
+
+    The result is empty if failing back wouldn't help.
 
     Parameters:
-        asked: the id of the primary whose revalidation failed.
-        code: Azure's error code. A primary that was a secondary can fail with another one than
+        primary: the id of the instance whose revalidation failed.
+        code: Azure's error code. A primary that was a secondary can fail with another code than
             `ROLE_MISMATCH`, because its replication link is broken, too.
     """
     if not group.get("failover_group"):
         return ""
-    (partner,) = (member for member in group["members"] if not is_same_id(member["id"], asked))
+    (partner,) = (member for member in group["members"] if not is_same_id(member["id"], primary))
     target = group["failover_group"]["name"], partner["id"], partner["location"]
     if code == ROLE_MISMATCH:
         return fail_back_command(*target, is_certain=True)
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
-    for recorded in _as_recorded(ctx, [group]):
+    for recorded in _planned_groups_as_recorded(ctx, [group]):
         history = await _read_history(ctx, [group], deadline, recorded)
         decision = decide_fail_back(history)
         may_help = decision in (FailBack.NOW, FailBack.ORDER_UNKNOWN)
@@ -69,8 +73,14 @@ async def fail_back_hint(ctx: StepContext, group: Mapping[str, Any], asked: str,
     return ""
 
 
-def _as_recorded(ctx: StepContext, planned: Sequence[Mapping[str, Any]]) -> list[RecordedGroup]:
-    """Return the groups with a planned member. Nothing is known of one that no inventory has."""
+def _planned_groups_as_recorded(
+    ctx: StepContext, planned: Sequence[Mapping[str, Any]]
+) -> list[RecordedGroup]:
+    """Return the failover groups that have a planned member, with their roles in the inventory.
+
+    A planned group that the inventory lacks is included with an empty `since`: its history is
+    unknown.
+    """
     # Regions come from the plan. An instance that it lacks may be in a region that doesn't respond.
     regions = {
         str(member["id"]).lower(): str(member["location"])
@@ -86,10 +96,12 @@ def _as_recorded(ctx: StepContext, planned: Sequence[Mapping[str, Any]]) -> list
         for group in recorded_groups(inventory_if_any(ctx))
         if group.primary.lower() in regions or group.secondary.lower() in regions
     ]
-    known = {frozenset({group.primary.lower(), group.secondary.lower()}) for group in groups}
+    recorded_pairs = {
+        frozenset({group.primary.lower(), group.secondary.lower()}) for group in groups
+    }
     for group in planned:
         ids = [str(member["id"]) for member in group["members"]]
-        if group.get("failover_group") and frozenset(map(str.lower, ids)) not in known:
+        if group.get("failover_group") and frozenset(map(str.lower, ids)) not in recorded_pairs:
             # The plan's roles are no record: they may be the result of the failover in question.
             name = group["failover_group"]["name"]
             groups.append(RecordedGroup(name, ids[0], ids[1], "", "", since=""))
@@ -99,8 +111,12 @@ def _as_recorded(ctx: StepContext, planned: Sequence[Mapping[str, Any]]) -> list
 async def _read_history(
     ctx: StepContext, planned: Sequence[Mapping[str, Any]], deadline: float, group: RecordedGroup
 ) -> GroupHistory:
-    """Return a group's history, as far as it can be read until a time of the event loop."""
-    written_off = [item["written_off"]["partner"] for item in planned if item.get("written_off")]
+    """Return a group's history, as far as it can be read by `deadline` (event loop time)."""
+    written_off = [
+        planned_group["written_off"]["partner"]
+        for planned_group in planned
+        if planned_group.get("written_off")
+    ]
     history = GroupHistory(
         name=group.name,
         primary=group.primary,
@@ -147,10 +163,15 @@ def _may_have_wrong_roles(history: GroupHistory, planned: Sequence[Mapping[str, 
 
 
 async def _read_loss_times(ctx: StepContext, instance: str, since: str) -> tuple[str, ...]:
-    """Return when each database of an instance lost its key, if any has."""
+    """Return when each database of an instance lost its key; empty if none is inaccessible.
+
+    A time is empty if it is unknown, or if that database is accessible.
+    """
     try:
         databases = await ctx.cloud.sql.databases(instance)
-        inaccessible = {row.name.lower() for row in databases if row.status == "Inaccessible"}
+        inaccessible = {
+            database.name.lower() for database in databases if database.status == "Inaccessible"
+        }
         if not inaccessible:
             return ()
         losses = await ctx.cloud.sql.losses(group_of(instance), since)

@@ -52,7 +52,7 @@ async def unmet_requirements(ctx: StepContext, pair: Pair) -> list[Obstacle]:
 
 
 async def _read_settings(ctx: StepContext, instance: str) -> _Settings:
-    """Return an instance's properties and its tier; nothing if they can't be read."""
+    """Return an instance's properties and its tier; empty if they can't be read."""
     try:
         document = await ctx.cloud.resources.get(instance) or {}
     except AzureError as error:
@@ -64,6 +64,7 @@ async def _read_settings(ctx: StepContext, instance: str) -> _Settings:
 
 
 async def _find_unlinked_key(ctx: StepContext, pair: Pair) -> list[Obstacle]:
+    """Return an obstacle if the secondary hasn't linked the primary's protector."""
     protector, keys = await gather(
         ctx.cloud.sql.protector(pair.primary), ctx.cloud.sql.keys(pair.secondary)
     )
@@ -116,7 +117,7 @@ def _find_stopped(instance: str, settings: _Settings) -> Iterator[Obstacle]:
 
 
 async def _find_links(ctx: StepContext, instance: str) -> list[Obstacle]:
-    """Return an instance's Managed Instance links, which exclude a failover group."""
+    """Return an obstacle if an instance has a Managed Instance link, which excludes a group."""
     try:
         links = await ctx.cloud.resources.children(f"{instance}/distributedAvailabilityGroups")
     except AzureError as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -30,30 +30,30 @@ from drengine.model.stopped import start_command
 
 
 async def discover_groups(ctx: StepContext) -> list[dict[str, Any]]:
-    """Find every instance that uses keys of an HSM, by failover group or alone.
+    """Find every running instance that uses keys of an HSM, by failover group or alone.
 
-    Ordered by name; each item carries its members with roles, databases and keys as they
-    are now. A partner belongs to its group whatever HSM it uses. Of what is written off nothing
-    is asked: its region may not answer. An item has `unread` where Azure did not tell all of it: it
-    is not switched by the plan, and the others are. Stopped instances are left out.
+    The groups are ordered by name. Each has its members with their current roles, databases and
+    keys. A partner belongs to its group whichever HSM it uses. Written-off instances aren't read,
+    because their region may not respond. A group that can't be read completely has `unread`: the
+    plan doesn't switch it, but does switch the others.
 
     Raises:
         InputError: instances are written off without a reason, or are not known.
     """
-    given_up = [str(name).strip() for name in ctx.values.get("written_off") or ()]
-    if given_up and not str(ctx.values.get("write_off_reason") or "").strip():
+    written_off = [str(name).strip() for name in ctx.values.get("written_off") or ()]
+    if written_off and not str(ctx.values.get("write_off_reason") or "").strip():
         raise InputError(
-            f"writing off {', '.join(sorted(given_up))}: no reason is given; nothing was sent",
+            f"writing off {', '.join(sorted(written_off))}: no reason is given; nothing was sent",
             hint="Say why they are permanently lost: --input write_off_reason='…'",
         )
-    found = await _search(ctx, given_up)
-    _refuse_unknown(ctx, given_up, [one.id for one in found.listed])
-    return await describe_groups(ctx, found, given_up)
+    users = await _search_users(ctx, written_off)
+    _refuse_unknown_names(ctx, written_off, [instance.id for instance in users.listed])
+    return await describe_groups(ctx, users, written_off)
 
 
 async def discover_stopped(ctx: StepContext) -> list[dict[str, str]]:
     """Find the stopped instances that use the HSM. The plan names them, and doesn't touch them."""
-    search = await _search(ctx, as_names(ctx.values.get("written_off")))
+    search = await _search_users(ctx, as_names(ctx.values.get("written_off")))
     only = ctx.values.get("only")
     instances = sorted((stopped.instance for stopped in search.stopped), key=attrgetter("id"))
     return [
@@ -70,70 +70,99 @@ async def discover_stopped(ctx: StepContext) -> list[dict[str, str]]:
 
 
 async def describe_groups(
-    ctx: StepContext, search: KeyUsers, given_up: Sequence[str]
+    ctx: StepContext, search: KeyUsers, written_off: Sequence[str]
 ) -> list[dict[str, Any]]:
-    """Return the instances that a search found, by failover group or alone, with their partners."""
-    listed = {one.id.lower(): one for one in search.listed}
-    # An unreadable instance of another subscription that nothing points to is only a gap.
-    own = f"/subscriptions/{ctx.where.subscription}/".lower()
-    using = {
-        key: _unreadable(listed[key], error)
-        for key, error in search.errors.items()
-        if key in listed and (key in search.expected or key.startswith(own))
-    }
-    members = await each(lambda seen: _member(ctx, seen), search.instances)
-    using |= {str(member["id"]).lower(): member for member in members}
+    """Return the instances that a search found, by failover group or alone, with their partners.
+
+    Each entry of the result is a "group" of the plan, which becomes one child run.
+
+    Raises:
+        InputError: an instance that `only` names is stopped, unreadable or no user of the HSM.
+    """
+    listed = {instance.id.lower(): instance for instance in search.listed}
+    members = await _read_users(ctx, search, listed)
     if only := ctx.values.get("only"):
-        _refuse_stopped([one for one in search.listed if is_among(one.id, only)])
-        using = _limited(using, only)
-    groups, unread = await _failover_groups(
-        ctx, [listed[key] for key in using if listed[key].location]
+        _refuse_stopped([instance for instance in search.listed if is_among(instance.id, only)])
+        members = _limit_to_named(members, only)
+    located = [listed[key] for key in members if listed[key].location]
+    failover_groups, unread = await _read_failover_groups(ctx, located)
+
+    partner_ids = _find_missing_partners(failover_groups, members, written_off)
+    partners = await each(
+        lambda key: _read_partner(ctx, partner_ids[key], listed.get(key)), partner_ids
     )
-    pairs = [(one.primary, one.secondary) for one in groups if using.keys() & set(_pair_of(one))]
-    partners = {
-        one.lower(): one
-        for pair in pairs
-        for one in pair
-        if one and one.lower() not in using and not is_among(one, given_up)
+    members |= {str(partner["id"]).lower(): partner for partner in partners if partner is not None}
+
+    groups, paired = _pair_members(failover_groups, members)
+    for key, member in members.items():
+        if key not in paired:
+            missing_partner = _describe_missing_partner(key, failover_groups, written_off)
+            groups.append(
+                {**_describe_standalone(member), **unread.get(key, {}), **missing_partner}
+            )
+    return sorted(_make_names_unique(groups), key=lambda group: str(group["name"]))
+
+
+async def _read_users(
+    ctx: StepContext, search: KeyUsers, listed: Mapping[str, Instance]
+) -> dict[str, dict[str, Any]]:
+    """Return the instances that use the HSM, or can't be read and may, by id in lower case."""
+    # An unreadable instance of another subscription that nothing points to is only an unchecked
+    # scope.
+    own_subscription = f"/subscriptions/{ctx.where.subscription}/".lower()
+    unreadable = {
+        key: _describe_unreadable(listed[key], error)
+        for key, error in search.errors.items()
+        if key in listed and (key in search.expected or key.startswith(own_subscription))
     }
-    others = await each(lambda key: _partner(ctx, partners[key], listed.get(key)), partners)
-    using |= {str(member["id"]).lower(): member for member in others if member is not None}
-    items, grouped = _group_items(groups, using)
-    items += [
-        {**_alone(member), **unread.get(key, {}), **_without_partner(key, groups, given_up)}
-        for key, member in using.items()
-        if key not in grouped
-    ]
-    return sorted(_told_apart(items), key=lambda item: str(item["name"]))
+    members = await each(lambda user: _read_member(ctx, user), search.instances)
+    return unreadable | {str(member["id"]).lower(): member for member in members}
 
 
-async def _search(ctx: StepContext, given_up: Sequence[str]) -> KeyUsers:
+def _find_missing_partners(
+    groups: Sequence[FailoverGroup], members: Mapping[str, Any], written_off: Sequence[str]
+) -> dict[str, str]:
+    """Return the partners of `members` that are neither among them nor written off.
+
+    The result maps an id in lower case to the id as Azure spells it.
+    """
+    partners = {}
+    for group in groups:
+        if members.keys().isdisjoint(_member_keys(group)):
+            continue
+        for instance in (group.primary, group.secondary):
+            if instance and instance.lower() not in members and not is_among(instance, written_off):
+                partners[instance.lower()] = instance
+    return partners
+
+
+async def _search_users(ctx: StepContext, written_off: Sequence[str]) -> KeyUsers:
     """Return the users of the HSM. With an inventory, the run searches the rest of the tenant.
 
     Raises:
         AzureError: there is no inventory, and the session's own subscription can't be listed. The
             plan would be empty for a reason that the operator can remove.
     """
-    given = ctx.values.get("inventory")
-    inventory = read_inventory(ctx.objects, given) if given else {}
+    inventory_file = ctx.values.get("inventory")
+    inventory = read_inventory(ctx.objects, inventory_file) if inventory_file else {}
     if only := ctx.values.get("only"):
-        named = [_described(one) for one in only if str(one).startswith("/")]
-        inventory = {**inventory, "instances": [*(inventory.get("instances") or ()), *named]}
+        by_id = [_entry_from_id(name) for name in only if str(name).startswith("/")]
+        inventory = {**inventory, "instances": [*(inventory.get("instances") or ()), *by_id]}
     hsm = str(ctx.values["hsm"])
-    found = await find_users(
-        ctx.cloud, ctx.where, hsm, inventory=inventory, quick=True, skipped=given_up
+    users = await find_users(
+        ctx.cloud, ctx.where, hsm, inventory=inventory, quick=True, skipped=written_off
     )
-    own = ctx.where.subscription.lower()
-    if given or own not in found.unlisted:
-        return found  # a gap blocks no recovery
-    error = found.errors[instances_path(own)]
-    if isinstance(error, NotAuthorized) and found.instances:
-        return found
+    subscription = ctx.where.subscription.lower()
+    if inventory_file or subscription not in users.unlisted:
+        return users  # an unchecked scope blocks no recovery
+    error = users.errors[instances_path(subscription)]
+    if isinstance(error, NotAuthorized) and users.instances:
+        return users
     raise error
 
 
-def _described(instance: str) -> InstanceEntry:
-    """Return what its id says of an instance."""
+def _entry_from_id(instance: str) -> InstanceEntry:
+    """Return an inventory entry that has only what an instance's id shows."""
     group = group_of(instance)
     return {"id": instance, "name": short_name(instance), "resource_group": group, "location": ""}
 
@@ -149,19 +178,21 @@ def _refuse_stopped(instances: Sequence[Instance]) -> None:
             )
 
 
-def _limited(using: Mapping[str, dict[str, Any]], only: Sequence[str]) -> dict[str, dict[str, Any]]:
-    """Return the instances that are named.
+def _limit_to_named(
+    members: Mapping[str, dict[str, Any]], only: Sequence[str]
+) -> dict[str, dict[str, Any]]:
+    """Return the members that `only` names.
 
     Raises:
-        InputError: one of the names is not that of a readable user of the HSM.
+        InputError: a name is not that of a readable instance that uses the HSM.
     """
-    if wrong := [name for name in only if not any(is_among(key, [name]) for key in using)]:
+    if unknown_names := _unmatched_names(only, members):
         raise InputError(
-            f"only_instances names {', '.join(wrong)}, but no instance of that name was found that"
-            " uses the HSM; nothing was sent",
+            f"only_instances names {', '.join(unknown_names)}, but no instance of that name was"
+            " found that uses the HSM; nothing was sent",
             hint="Give the full resource id of each instance.",
         )
-    chosen = {key: member for key, member in using.items() if is_among(key, only)}
+    chosen = {key: member for key, member in members.items() if is_among(key, only)}
     if unread := [str(member["unread"]) for member in chosen.values() if "unread" in member]:
         raise InputError(
             f"an instance in only_instances can't be read: {unread[0]}; nothing was sent",
@@ -170,115 +201,143 @@ def _limited(using: Mapping[str, dict[str, Any]], only: Sequence[str]) -> dict[s
     return chosen
 
 
-async def _failover_groups(
+async def _read_failover_groups(
     ctx: StepContext, instances: Sequence[Instance]
 ) -> tuple[list[FailoverGroup], dict[str, dict[str, str]]]:
-    """Return the failover groups, and by instance why it may have one that cannot be read.
+    """Return the failover groups of the instances, and the errors of the reads that failed.
 
-    Both regions show a group: what one does not tell, the other may.
+    The errors are `{"unread": message}` by instance id in lower case. Both regions show a group,
+    so if one can't be read, the other may still report it.
     """
-    places: dict[tuple[str, str], list[Instance]] = {}
-    for one in instances:
-        places.setdefault((group_of(one.id).lower(), region_key(one.location)), []).append(one)
+    by_place: dict[tuple[str, str], list[Instance]] = {}
+    for instance in instances:
+        place = group_of(instance.id).lower(), region_key(instance.location)
+        by_place.setdefault(place, []).append(instance)
 
-    async def listed(near: Sequence[Instance]) -> tuple[Sequence[FailoverGroup], dict[str, Any]]:
+    async def read_place(
+        neighbors: Sequence[Instance],
+    ) -> tuple[Sequence[FailoverGroup], dict[str, Any]]:
         try:
-            return await ctx.cloud.sql.failover_groups(near), {}
+            return await ctx.cloud.sql.failover_groups(neighbors), {}
         except AzureError as error:
-            return (), {one.id.lower(): {"unread": error.message} for one in near}
+            return (), {instance.id.lower(): {"unread": error.message} for instance in neighbors}
 
-    found = await each(listed, places.values())
-    groups = {group.id.lower(): group for known, _ in found for group in known}
-    return [groups[key] for key in sorted(groups)], {
-        key: why for _, unread in found for key, why in unread.items()
-    }
+    groups: dict[str, FailoverGroup] = {}
+    unread: dict[str, dict[str, str]] = {}
+    for views, errors in await each(read_place, by_place.values()):
+        groups |= {view.id.lower(): view for view in views}
+        unread |= errors
+    return [groups[key] for key in sorted(groups)], unread
 
 
-def _told_apart(items: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Name a failover group after its primary, too, where its own name is not the only one.
+def _make_names_unique(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Append the primary's name to the name of each failover group that shares its name.
 
-    Each item becomes a child run that is called like it. Names of instances are unique in Azure.
+    Each group becomes a child run with the group's name. Names of instances are unique in Azure.
     """
-    often = Counter(str(item["name"]).lower() for item in items)
-    return [
-        {**item, "name": f"{item['name']}-{item['members'][0]['name']}"}
-        if item["failover_group"] and often[str(item["name"]).lower()] > 1
-        else item
-        for item in items
-    ]
+    name_counts = Counter(str(group["name"]).lower() for group in groups)
+    renamed = []
+    for group in groups:
+        if group["failover_group"] and name_counts[str(group["name"]).lower()] > 1:
+            renamed.append({**group, "name": f"{group['name']}-{group['members'][0]['name']}"})
+        else:
+            renamed.append(group)
+    return renamed
 
 
-def _refuse_unknown(ctx: StepContext, named: Sequence[str], listed: Sequence[str]) -> None:
-    """Refuse names of no instance: a mistyped one would leave a lost instance to be waited for.
+def _refuse_unknown_names(
+    ctx: StepContext, written_off: Sequence[str], listed_ids: Sequence[str]
+) -> None:
+    """Refuse to write off unknown names: after a typo, the run would wait for a lost instance.
 
-    Azure may no longer list what a lost region held, so the inventory counts as well. Runbooks from
-    before it was asked for give none, and then nothing is refused.
+    Azure may no longer list the instances of a lost region, so the inventory counts as well. Older
+    runbooks pass no inventory, and then nothing is refused.
     """
-    if not named or not (inventory := ctx.values.get("inventory")):
+    if not written_off:
         return
-    recorded = read_inventory(ctx.objects, inventory).get("instances") or ()
-    known = [*listed, *(str(one["id"]) for one in recorded)]
-    if wrong := [name for name in named if not any(is_among(one, [name]) for one in known)]:
-        names = sorted({short_name(one) for one in known})
+    inventory_file = ctx.values.get("inventory")
+    if not inventory_file:
+        return
+    recorded = read_inventory(ctx.objects, inventory_file).get("instances") or ()
+    known_ids = [*listed_ids, *(str(instance["id"]) for instance in recorded)]
+    if unknown_names := _unmatched_names(written_off, known_ids):
+        names = sorted({short_name(instance) for instance in known_ids})
         raise InputError(
-            f"written_off_instances names {', '.join(wrong)}: neither Azure nor the"
+            f"written_off_instances names {', '.join(unknown_names)}: neither Azure nor the"
             " inventory has such an instance; nothing was sent",
             hint=f"Instances that are known: {', '.join(names) or 'none'}",
         )
 
 
-def _pair_of(group: FailoverGroup) -> tuple[str, str]:
+def _unmatched_names(names: Sequence[str], instance_ids: Collection[str]) -> list[str]:
+    """Return the names that are neither the name nor the id of one of the instances."""
+    return [
+        name for name in names if not any(is_among(instance, [name]) for instance in instance_ids)
+    ]
+
+
+def _member_keys(group: FailoverGroup) -> tuple[str, str]:
+    """Return the ids of a group's primary and secondary, in lower case."""
     return group.primary.lower(), group.secondary.lower()
 
 
-def _without_partner(
-    instance: str, groups: Sequence[FailoverGroup], given_up: Sequence[str]
+def _describe_missing_partner(
+    instance: str, groups: Sequence[FailoverGroup], written_off: Sequence[str]
 ) -> dict[str, Any]:
-    """Return whose partner an instance is that is switched alone: written off or out of reach."""
+    """Describe the partner of an instance that is switched alone; empty if it has no partner.
+
+    The key is `written_off` for a partner that is written off, and `elsewhere` for one that is
+    unreachable. `role` is the role of `instance` itself.
+    """
     for group in groups:
-        if instance in (pair := _pair_of(group)):
-            role = PRIMARY if instance == pair[0] else SECONDARY
-            partner = group.secondary if role == PRIMARY else group.primary
-            found = {"failover_group": group.name, "role": role, "partner": partner}
-            return {"written_off" if is_among(partner, given_up) else "elsewhere": found}
+        primary, secondary = _member_keys(group)
+        if instance == primary:
+            role, partner = PRIMARY, group.secondary
+        elif instance == secondary:
+            role, partner = SECONDARY, group.primary
+        else:
+            continue
+        reason = "written_off" if is_among(partner, written_off) else "elsewhere"
+        return {reason: {"failover_group": group.name, "role": role, "partner": partner}}
     return {}
 
 
-async def _partner(
-    ctx: StepContext, partner: str, listed: Instance | None
+async def _read_partner(
+    ctx: StepContext, partner: str, instance: Instance | None
 ) -> dict[str, Any] | None:
-    """Return the other member of a group, whatever HSM it uses; None if it is out of reach."""
+    """Read a group's other member, whichever HSM it uses; None if it is gone or unreachable."""
     try:
-        listed = listed or await ctx.cloud.sql.get(partner)
-        rows = await keys_if_there(ctx.cloud, listed.id) if listed else None
-        if listed is None or rows is None:
+        instance = instance or await ctx.cloud.sql.get(partner)
+        keys = await keys_if_there(ctx.cloud, instance.id) if instance else None
+        if instance is None or keys is None:
             return None
-        return await _member(
-            ctx, InstanceWithKeys(listed, rows, await ctx.cloud.sql.protector(listed.id))
+        return await _read_member(
+            ctx, InstanceWithKeys(instance, keys, await ctx.cloud.sql.protector(instance.id))
         )
     except AzureError as error:
-        return _unreadable(listed, error) if listed else None
+        return _describe_unreadable(instance, error) if instance else None
 
 
-def _unreadable(instance: Instance, error: AzureError) -> dict[str, Any]:
-    """Return an instance that can't be read, and so may use a key of the HSM."""
+def _describe_unreadable(instance: Instance, error: AzureError) -> dict[str, Any]:
+    """Return the member for an instance that can't be read, and so may use a key of the HSM."""
     protector = {"uri": "", "auto_rotation": False, "moves": False}
     unknown = {"databases": [], "keys": [], "protector": protector, "unread": error.message}
-    return {**_listed(instance), **unknown}
+    return {**_describe_instance(instance), **unknown}
 
 
-async def _member(ctx: StepContext, seen: InstanceWithKeys) -> dict[str, Any]:
+async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> dict[str, Any]:
+    """Return an instance as a member of the plan, with its databases and its keys of the HSM."""
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
-    instance, protector = seen.instance, seen.protector
+    instance, protector = user.instance, user.protector
     try:
         databases = await ctx.cloud.sql.databases(instance.id)
     except AzureError as error:
-        return _unreadable(instance, error)
-    keys = [row.name for row in seen.rows if hsm.holds(row.uri)]
+        return _describe_unreadable(instance, error)
+    keys = [key.name for key in user.rows if hsm.holds(key.uri)]
     moves = hsm.holds(protector.uri)
     return {
-        **_listed(instance),
-        "databases": [{"name": d.name, "status": d.status} for d in databases],
+        **_describe_instance(instance),
+        "databases": [{"name": database.name, "status": database.status} for database in databases],
         "keys": keys,
         "protector": {
             "uri": protector.uri,
@@ -288,7 +347,7 @@ async def _member(ctx: StepContext, seen: InstanceWithKeys) -> dict[str, Any]:
     }
 
 
-def _listed(instance: Instance) -> dict[str, Any]:
+def _describe_instance(instance: Instance) -> dict[str, Any]:
     return {
         "id": instance.id,
         "name": instance.name,
@@ -301,22 +360,23 @@ def _listed(instance: Instance) -> dict[str, Any]:
     }
 
 
-def _group_items(
-    groups: Sequence[FailoverGroup], using: Mapping[str, dict[str, Any]]
+def _pair_members(
+    groups: Sequence[FailoverGroup], members: Mapping[str, dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], set[str]]:
-    items: list[dict[str, Any]] = []
-    grouped: set[str] = set()
+    """Return the failover groups whose two instances are both members, and those instances' ids."""
+    pairs: list[dict[str, Any]] = []
+    paired: set[str] = set()
     for group in groups:
-        pair = _pair_of(group)
-        # each region shows the group, and another zone may have one of the same name
-        if not grouped.isdisjoint(pair) or not all(key in using for key in pair):
+        pair = _member_keys(group)
+        # Both regions show the group, and another DNS zone may have a group of the same name.
+        if not paired.isdisjoint(pair) or not all(key in members for key in pair):
             continue
-        grouped.update(pair)
-        items.append(_pair(group, using[pair[0]], using[pair[1]]))
-    return items, grouped
+        paired.update(pair)
+        pairs.append(_describe_pair(group, members[pair[0]], members[pair[1]]))
+    return pairs, paired
 
 
-def _pair(
+def _describe_pair(
     group: FailoverGroup, primary: dict[str, Any], secondary: dict[str, Any]
 ) -> dict[str, Any]:
     return {
@@ -324,23 +384,26 @@ def _pair(
         "id": f"fog:{group.name}",
         "failover_group": {"name": group.name, "resource_group": group.resource_group},
         "members": [{**primary, "role": PRIMARY}, {**secondary, "role": SECONDARY}],
-        **_unread(primary, secondary),
+        **_first_read_error(primary, secondary),
     }
 
 
-def _alone(member: dict[str, Any]) -> dict[str, Any]:
+def _describe_standalone(member: dict[str, Any]) -> dict[str, Any]:
     return {
         "name": member["name"],
         "id": member["id"],
         "failover_group": None,
         "members": [member],
-        **_unread(member),
+        **_first_read_error(member),
     }
 
 
-def _unread(*members: Mapping[str, Any]) -> dict[str, str]:
-    """Return why an item cannot be switched by the plan, where a member of it cannot be read."""
-    return next(({"unread": one["unread"]} for one in members if "unread" in one), {})
+def _first_read_error(*members: Mapping[str, Any]) -> dict[str, str]:
+    """Return `unread` of the first member that can't be read; empty if all were read."""
+    for member in members:
+        if "unread" in member:
+            return {"unread": member["unread"]}
+    return {}
 
 
 _PARAMETERS: Final = (

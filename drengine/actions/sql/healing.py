@@ -25,10 +25,10 @@ REVALIDATED: Final = "revalidated_ms"
 """A step's output: when its last finished revalidation began."""
 
 ACCEPTED: Final = "revalidation_accepted_ms"
-"""A step's output: when its last revalidation ended that Azure reported as successful."""
+"""A step's output: when the last revalidation that Azure reported as successful ended."""
 
 _FRESH_MS: Final = 10 * 60_000
-"""SQL itself checks its key this often."""
+"""How long a passed test of a key counts as recent. SQL itself checks its key this often."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class KeyProof:
 
 
 async def read_key_proof(ctx: StepContext, pair: Pair) -> KeyProof:
-    """Return what the run has proved. Only a step's own tests count as recent."""
+    """Return which keys the run has tested. Only the current step's own tests count as recent."""
     keys = await _needed_keys(ctx, pair)
     own_tests = _key_tests(ctx.outputs.get(ctx.step, {}))
     untested = [key for key in keys if not _is_fresh(own_tests.get(key), ctx.now_ms)]
@@ -60,9 +60,10 @@ async def read_key_proof(ctx: StepContext, pair: Pair) -> KeyProof:
 
 
 def with_passed_test(ctx: StepContext, key: str) -> dict[str, Any]:
-    """Return the step's `KEY_TESTS` after its last request has proved a key.
+    """Return the step's `KEY_TESTS` output after its last request has proved a key.
 
-    The test took place between the request and now. Each use gets the safer of these two times.
+    The test took place between the request and now, so the safer time is stored in each case: now
+    as `first_ms`, and the time of the request as `last_ms`.
     """
     tests = _key_tests(ctx.outputs.get(ctx.step, {}))
     earlier = tests.get(key) or {"first_ms": ctx.now_ms, "count": 0}
@@ -74,12 +75,13 @@ def _key_tests(outputs: Mapping[str, Any]) -> Mapping[str, Mapping[str, int]]:
 
 
 def latest_time_ms(ctx: StepContext, output: str) -> int | None:
-    """Return the run's latest `REVALIDATED` or `ACCEPTED`."""
+    """Return the run's latest `REVALIDATED` or `ACCEPTED` output; None if no step has it."""
     recorded = (outputs.get(output) for outputs in ctx.outputs.values())
-    return max((at for at in recorded if isinstance(at, int)), default=None)
+    return max((time_ms for time_ms in recorded if isinstance(time_ms, int)), default=None)
 
 
 def _is_fresh(tests: Mapping[str, int] | None, now_ms: int) -> bool:
+    """Whether a key's last passed test is recent enough; False if it has passed none."""
     if tests is None:
         return False
     # Each repetition is allowed more time, so that a slow host doesn't repeat the test forever.
@@ -114,10 +116,11 @@ async def read_lost_copies(
         losses = ()
     instance = short_name(pair.secondary).lower()
     own_losses = [loss for loss in losses if loss.instance == instance]
-    return [_with_times(pair, copy, own_losses) for copy in copies]
+    return [_describe_lost_copy(pair, copy, own_losses) for copy in copies]
 
 
-def _with_times(pair: Pair, copy: Database, losses: Sequence[KeyLoss]) -> LostCopy:
+def _describe_lost_copy(pair: Pair, copy: Database, losses: Sequence[KeyLoss]) -> LostCopy:
+    """Return a copy with the times of its latest loss, from the plan and the activity log."""
     lost = LostCopy(
         copy.name,
         seen_lost_ms=instant_ms(pair.seen_lost.get(copy.name.lower())),

@@ -1,7 +1,7 @@
-"""Read what is between SQL Managed Instances and the keys of their databases.
+"""Read what keeps SQL Managed Instances from the keys of their databases.
 
-What is read first, before anything is changed, is kept with the run: people approve it, and the run
-changes nothing else.
+The first reading, before anything is changed, is stored with the run. People approve that reading,
+and the run changes nothing else.
 """
 
 from __future__ import annotations
@@ -30,75 +30,98 @@ from drengine.model.gather import each, gather
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16
-_DENIED: Final = (
+_DENIED_CODES: Final = (
     *("AzureKeyVaultMissingPermissions", "UmiMissingAkvPermissions"),
     *("AkvKeyAccessDenied", "AkvKeyOperationNotAllowedByRBAC"),
 )
 
 
 async def read_access(ctx: StepContext) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-    """Return what causes are found by, and everything that was read of each instance."""
-    members = [one for group in switched_groups(ctx) for one in group["members"]]
+    """Read the HSM, the needed keys and the instances whose protector is on the HSM.
+
+    Returns:
+        The facts from which `causes_of` derives the causes, and all that was read of each instance.
+    """
+    members = [member for group in switched_groups(ctx) for member in group["members"]]
     trace, rows = await gather(
-        find_hsm(ctx, ctx.target.name), each(partial(_instance, ctx), members, at_once=_AT_ONCE)
+        find_hsm(ctx, ctx.target.name),
+        each(partial(_read_instance, ctx), members, at_once=_AT_ONCE),
     )
     live, deleted = trace.live, trace.deleted
-    state = live.activation_status if live else DELETED if deleted else GONE
+    if live:
+        state, purged_at = live.activation_status, ""
+    elif deleted:
+        state, purged_at = DELETED, deleted.scheduled_purge_date
+    else:
+        state, purged_at = GONE, ""
     hsm = {
         "name": ctx.target.name,
         "host": ctx.target.host,
         "state": state,
-        "purged_at": deleted.scheduled_purge_date if deleted and not live else "",
+        "purged_at": purged_at,
         "lets_in": live is None or await lets_instances_in(ctx, live),
-        **({"unknown": trace.why_unknown} if trace.why_unknown else {}),
     }
+    if trace.why_unknown:
+        hsm["unknown"] = trace.why_unknown
     rows = [row for row in rows if ctx.target.holds(row["protector"]["uri"])]
-    keys, lacks, unread = await _inside(ctx, live, rows)
-    instances = [
-        {
-            **{part: row[part] for part in ("id", "name", "resource_group", "principal")},
-            "reasons": dict(Counter(one["reason_code"] for one in row["inaccessible"])),
-            "lacks": lacks.get(row["name"], []),
-        }
-        for row in rows
-    ]
+    keys, missing_roles, unread = await _read_keys_and_roles(ctx, live, rows)
+    instances = [_summarize_instance(row, missing_roles) for row in rows]
     return {"hsm": hsm, "instances": instances, "keys": keys, "unread": unread}, rows
 
 
-async def _instance(ctx: StepContext, member: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an instance as it is now, with what SQL says of its inaccessible databases."""
+def _summarize_instance(
+    row: Mapping[str, Any], missing_roles: Mapping[str, list[str]]
+) -> dict[str, Any]:
+    """Return an instance's facts: its inaccessible databases by reason, and its missing roles."""
+    return {
+        **{field: row[field] for field in ("id", "name", "resource_group", "principal")},
+        "reasons": dict(Counter(database["reason_code"] for database in row["inaccessible"])),
+        "lacks": missing_roles.get(row["name"], []),
+    }
+
+
+async def _read_instance(ctx: StepContext, member: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an instance's current state, with SQL's reasons for its inaccessible databases."""
     sql, instance = ctx.cloud.sql, str(member["id"])
-    live, sick = await gather(sql.get(instance), sql.inaccessible(instance))
+    live, inaccessible = await gather(sql.get(instance), sql.inaccessible(instance))
     protector, keys = await gather(sql.protector(instance), sql.keys(instance))
+    state, principal = "gone", ""
+    if live:
+        state, principal = live.state, next(iter(live.principals), "")
     return {
         "id": instance,
         "name": short_name(instance),
         "resource_group": member["resource_group"],
-        "state": live.state if live else "gone",
-        "principal": next(iter(live.principals), "") if live else "",
+        "state": state,
+        "principal": principal,
         "protector": protector.with_row(keys).to_json(),
         "keys": [key.to_json() for key in keys],
-        "inaccessible": [database.to_json() for database in sick],
-        "tags": tags_of(live, sick),
+        "inaccessible": [database.to_json() for database in inaccessible],
+        "tags": tags_of(live, inaccessible),
     }
 
 
-async def _inside(
+async def _read_keys_and_roles(
     ctx: StepContext, live: HsmResource | None, rows: Sequence[Mapping[str, Any]]
 ) -> tuple[list[dict[str, Any]], dict[str, list[str]], str]:
-    """Return the needed keys, the roles that instances lack, and why neither could be read."""
+    """Return the needed keys, the missing roles by instance name, and the error of a failed read.
+
+    The keys and roles are empty if the HSM isn't active, or can't be read.
+    """
     if live is None or live.activation_status != "Active":
         return [], {}, ""
     try:
-        keys = await _keys(ctx, _needed(ctx, rows))
-        names = sorted({str(key["name"]).partition("/")[0] for key in keys})
-        assignments = await ctx.cloud.hsm(ctx.target.uri).role_assignments(*names)
+        keys = await _describe_keys(ctx, _needed_key_ids(ctx, rows))
+        key_names = sorted({str(key["name"]).partition("/")[0] for key in keys})
+        assignments = await ctx.cloud.hsm(ctx.target.uri).role_assignments(*key_names)
     except AzureError as error:
         if ctx.step and error.transient:
-            raise  # a run tries again; a plan says what it knows
+            raise  # a run tries again; a plan reports the error
         return [], {}, error.message
-    groups = {str(one["id"]): group for group in switched_groups(ctx) for one in group["members"]}
-    lacks = {
+    groups = {
+        str(member["id"]): group for group in switched_groups(ctx) for member in group["members"]
+    }
+    missing_roles = {
         row["name"]: lacking_roles(
             ctx,
             row["principal"],
@@ -109,97 +132,119 @@ async def _inside(
         for row in rows
         if row["principal"] and not _has_group_role(ctx, row, assignments)
     }
-    return keys, lacks, ""
+    return keys, missing_roles, ""
 
 
 def _has_group_role(
     ctx: StepContext, row: Mapping[str, Any], assignments: Sequence[RoleAssignment]
 ) -> bool:
-    """Whether an instance still has its role through a group: SQL reports if it was removed."""
+    """Whether an instance still has its role through an Entra group.
+
+    SQL reports denied access if the instance was removed from the group.
+    """
     scope = f"/keys/{key_parts(row['protector']['uri'])[0]}"
-    is_denied = any(one["reason_code"] in _DENIED for one in row["inaccessible"])
+    is_denied = any(database["reason_code"] in _DENIED_CODES for database in row["inaccessible"])
     return not is_denied and had_group_role(ctx, row["principal"], scope, assignments)
 
 
-def _needed(ctx: StepContext, rows: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the keys that protect databases: a log may still need one from before a rotation."""
-    named = {row["protector"]["uri"] for row in rows}
-    named |= {one["reason_key"] for row in rows for one in row["inaccessible"]}
-    return sorted({uri.rstrip("/") for uri in named if ctx.target.holds(uri)})
+def _needed_key_ids(ctx: StepContext, rows: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the ids of the HSM's keys that the databases need.
+
+    Besides the protector, a database's log may still need a version from before a rotation.
+    """
+    uris = {row["protector"]["uri"] for row in rows}
+    uris |= {database["reason_key"] for row in rows for database in row["inaccessible"]}
+    return sorted({uri.rstrip("/") for uri in uris if ctx.target.holds(uri)})
 
 
-async def _keys(ctx: StepContext, kids: Sequence[str]) -> list[dict[str, Any]]:
-    known = await read_target_keys(ctx, kids)
-    if known.versions is None:
+async def _describe_keys(ctx: StepContext, kids: Sequence[str]) -> list[dict[str, Any]]:
+    """Return the state of each key version.
+
+    Raises:
+        NotAuthorized: this principal may not list the keys.
+    """
+    target_keys = await read_target_keys(ctx, kids)
+    if target_keys.versions is None:
         raise NotAuthorized(
             "this account may not list them", hint="Have the role Managed HSM Crypto User."
         )
-    return await each(partial(_key, ctx, known), kids)
+    return await each(partial(_describe_key, ctx, target_keys), kids)
 
 
-async def _key(ctx: StepContext, known: TargetKeys, kid: str) -> dict[str, Any]:
+async def _describe_key(ctx: StepContext, target_keys: TargetKeys, kid: str) -> dict[str, Any]:
+    """Return why a key version can't be used, if so, and whether the key has a newer version."""
     name, version = key_parts(kid)
-    versions = (known.versions or {}).get(name.lower(), ())
-    problem, purged_at = known.problem(kid), ""
+    versions = (target_keys.versions or {}).get(name.lower(), ())
+    problem = target_keys.problem(kid)
+    purged_at = ""
     if problem == NOT_THERE or not versions:
         problem, purged_at = await _why_missing(ctx, name)
     newest_key = max(versions, key=lambda key: key.created or 0, default=None)
-    newest = newest_key.version if newest_key else ""
+    newest, validity_seconds = "", 0
+    if newest_key:
+        newest, validity_seconds = newest_key.version, newest_key.validity_seconds or 0
     return {
         "kid": kid,
         "name": "/".join(filter(None, (name, version))),
         "problem": problem,
         "purged_at": purged_at,
         "reader": ctx.where.principal,
-        "validity_seconds": (newest_key.validity_seconds or 0) if newest_key else 0,
+        "validity_seconds": validity_seconds,
         "newer": newest if version and newest.lower() != version.lower() else "",
     }
 
 
 async def _why_missing(ctx: StepContext, key: str) -> tuple[str, str]:
-    """Return what became of a key, and when a deleted one is purged."""
+    """Return whether a key is `DELETED` or `GONE`, and when a deleted key will be purged.
+
+    The state is `MISSING` if this principal may not read deleted keys.
+    """
     try:
-        found = await ctx.cloud.hsm(ctx.target.uri).purge_date(key)
+        purge_date = await ctx.cloud.hsm(ctx.target.uri).purge_date(key)
     except NotAuthorized:
         return MISSING, ""
-    return (GONE, "") if found is None else (DELETED, found)
+    if purge_date is None:
+        return GONE, ""
+    return DELETED, purge_date
 
 
 async def observe_key_access(ctx: StepContext) -> JsonObject:
-    """What kept databases from their key when the run began; before that, what does now.
+    """Return what kept databases from their key when the run began, or now if it hasn't begun.
 
-    People approve it, and removing the causes must not make their approval void.
+    People approve this fact, so removing the causes must not change it and void their approval.
     """
-    read = ctx.by_action.get(READ_ACCESS)
-    known = read.outputs.get("access") if read else None
-    if known:  # in a tabletop it is empty
-        return dict(known)
+    first_read = ctx.by_action.get(READ_ACCESS)
+    stored = first_read.outputs.get("access") if first_read else None
+    if stored:  # in a tabletop it is empty
+        return dict(stored)
     facts, _ = await read_access(ctx)
     return facts
 
 
 async def observe_lost_access(ctx: StepContext) -> JsonObject:
-    """Which databases are inaccessible, as SQL says why, and what the run would send for it?"""
+    """Return SQL's reasons for the inaccessible databases, and the requests that would fix them."""
     facts = await observe_key_access(ctx)
     return {
         "hsm": f"{facts['hsm']['name']} {facts['hsm']['state']}",
-        "inaccessible": {one["name"]: one["reasons"] for one in facts["instances"]},
+        "inaccessible": {instance["name"]: instance["reasons"] for instance in facts["instances"]},
         "to_send": [cause.request for cause in causes_of(facts) if cause.request],
     }
 
 
 class ReadAccess(ReadAction):
-    """Keep what is known of inaccessible databases, before anything is changed."""
+    """Store what is known about inaccessible databases, before anything is changed."""
 
     async def verify(self, ctx: StepContext) -> Verified:
         facts, rows = await read_access(ctx)
-        sick = sum(len(row["inaccessible"]) for row in rows)
+        count = sum(len(row["inaccessible"]) for row in rows)
         causes = [cause.text for cause in causes_of(facts)] if rows else []
-        some, verb = counted(sick, "database"), "is" if sick == 1 else "are"
-        text = f"{some} of {counted(len(rows), 'instance')} {verb} inaccessible"
-        text = f"{text}: {'; '.join(causes[:3])}" if causes else text
+        databases = counted(count, "database")
+        verb = "is" if count == 1 else "are"
+        text = f"{databases} of {counted(len(rows), 'instance')} {verb} inaccessible"
+        if causes:
+            text = f"{text}: {'; '.join(causes[:3])}"
         evidence = {"access": facts, "instances": rows}
-        tags = [[path, own] for row in rows for path, own in row["tags"].items()]
+        tags = [[path, path_tags] for row in rows for path, path_tags in row["tags"].items()]
         outputs = {"access": facts, "tags": excerpted(tags, ctx.objects.put_object)}
         # Without an inventory, only this tells the follow-up run where the HSM is.
         live = (await find_hsm(ctx, ctx.target.name)).live

@@ -40,7 +40,7 @@ class FindLateGroups(ReadAction):
             skipped=written_off,
         )
         planned = {member for group in ctx.values["groups"] for member in _member_ids(group)}
-        unplanned = [seen for seen in users.instances if seen.instance.id.lower() not in planned]
+        unplanned = [user for user in users.instances if user.instance.id.lower() not in planned]
         late = replace(users, instances=tuple(unplanned), errors={})
         candidates = await describe_groups(ctx, late, written_off)
         groups = _fit_record([group for group in candidates if _can_switch(group, planned)])
@@ -63,12 +63,14 @@ def _member_ids(group: Mapping[str, Any]) -> set[str]:
 
 
 def _can_switch(group: Mapping[str, Any], excluded: Collection[str]) -> bool:
+    """Whether a group was read, has no member in `excluded`, and has a protector on the HSM."""
     if "unread" in group or not _member_ids(group).isdisjoint(excluded):
         return False
     return any(member["protector"]["moves"] for member in group["members"])
 
 
 def _fit_record(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the first groups, as many as fit into one journal record."""
     kept, size = [], 0
     for group in groups:
         size += len(canonical(group))

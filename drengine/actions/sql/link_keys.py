@@ -36,11 +36,11 @@ from drengine.shell import subscription_option
 
 @dataclass(frozen=True, slots=True)
 class _Link:
-    """A key of the target that an instance is to have.
+    """A key version of the target HSM that an instance must have linked.
 
     Attributes:
-        thumbprint: of the same version on the lost HSM, empty where that was not linked.
-        row: the key as the instance lists it, None where it does not.
+        thumbprint: that of the same version on the lost HSM; empty if that wasn't linked.
+        row: the key as the instance lists it; None if it isn't linked yet.
         needed: whether databases are encrypted under this version now.
     """
 
@@ -50,71 +50,75 @@ class _Link:
     needed: bool = False
 
 
-async def _links(ctx: StepContext, instance: str) -> tuple[list[_Link], TargetKeys]:
-    """Return what an instance is to have linked, and what was read of the target's keys.
+async def _plan_links(ctx: StepContext, instance: str) -> tuple[list[_Link], TargetKeys]:
+    """Return the keys that an instance must have linked, needed ones first, and the target's keys.
 
-    Both members of a group get the same: a primary can only use what its secondary has. An old
-    version that cannot be used is left out, unless databases need it.
+    Both members of a group get the same keys, because a primary can only use a key that its
+    secondary has. An old version that can't be used is left out, unless databases need it.
     """
-    members = {str(m["id"]).lower(): str(m["id"]) for m in ctx.values["group"]["members"]}
-    places = {**members, instance.lower(): instance}
-    listed = await gather(*(keys_if_there(ctx.cloud, place) for place in places.values()))
-    there = [place for place, rows in zip(places.values(), listed, strict=True) if rows is not None]
-    protectors = await gather(*(ctx.cloud.sql.protector(place) for place in there))
-    own = dict(zip(places, listed, strict=True))[instance.lower()] or ()
-    by_uri = {row.uri.lower().rstrip("/"): row for row in own if row.uri}
-    by_name = {row.name.lower(): row for row in own}
-    old = {
+    members = {
+        str(member["id"]).lower(): str(member["id"]) for member in ctx.values["group"]["members"]
+    }
+    members[instance.lower()] = instance
+    key_lists = await gather(*(keys_if_there(ctx.cloud, member) for member in members.values()))
+    rows_by_member = dict(zip(members, key_lists, strict=True))
+    existing = [members[key] for key, rows in rows_by_member.items() if rows is not None]
+    protectors = await gather(*(ctx.cloud.sql.protector(member) for member in existing))
+
+    # The versions that any member has linked from the lost HSM, by their ids on the target.
+    old_thumbprints = {
         kid_on(row.uri, ctx.target.host): row.thumbprint
-        for rows in listed
+        for rows in key_lists
         for row in rows or ()
         if row.uri and ctx.source.holds(row.uri)
     }
-    moving = [one.uri for one in protectors if not is_elsewhere(ctx, one.uri)]
+    moving = [protector.uri for protector in protectors if not is_elsewhere(ctx, protector.uri)]
     needed = {kid_on(uri, ctx.target.host) for uri in moving if ctx.source.holds(uri)}
-    keys = await read_target_keys(ctx, (*old, *moving))
-    wanted = {**old, **{kid: old.get(kid, "") for kid in (*needed, *map(keys.newest, moving))}}
-    found = [
-        # a row without a version may show one in its URI
-        _Link(
-            kid,
-            thumbprint,
-            by_uri.get(kid.lower()) or by_name.get(instance_key_name(kid).lower()),
-            kid in needed,
-        )
-        for kid, thumbprint in wanted.items()
-        if kid in needed or not keys.problem(kid)
-    ]
-    return sorted(found, key=lambda link: not link.needed), keys
+    keys = await read_target_keys(ctx, (*old_thumbprints, *moving))
+    thumbprints = dict(old_thumbprints)
+    for kid in (*needed, *map(keys.newest, moving)):
+        thumbprints.setdefault(kid, "")
+
+    own_rows = rows_by_member[instance.lower()] or ()
+    by_uri = {row.uri.lower().rstrip("/"): row for row in own_rows if row.uri}
+    by_name = {row.name.lower(): row for row in own_rows}
+    links = []
+    for kid, thumbprint in thumbprints.items():
+        if kid in needed or not keys.problem(kid):
+            # A row that was linked without a version may show one in its URI.
+            row = by_uri.get(kid.lower()) or by_name.get(instance_key_name(kid).lower())
+            links.append(_Link(kid, thumbprint, row, kid in needed))
+    return sorted(links, key=lambda link: not link.needed), keys
 
 
 class LinkKeys(Action):
-    """Add every key that the group knows from the lost HSM, from its new place, and the newest.
+    """Link the target's copy of each key version that the group has linked, and the newest one.
 
-    One key row a send; touches no protector. Source: PUT {mi}/keys/{name}; rules K06, K07.
+    Each request links one key. No protector is changed.
+    Source: PUT {mi}/keys/{name}; rules K06, K07.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
-        if known := await known_operation(ctx, self):
-            return known
-        links, _ = await _links(ctx, instance)
+        if probed := await known_operation(ctx, self):
+            return probed
+        links, _ = await _plan_links(ctx, instance)
         if missing := [link for link in links if link.row is None]:
             return Absent(f"{len(missing)} of {len(links)} keys are not linked")
         return Present({}, f"all {len(links)} keys are linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the key that is to be linked: it is what must be listed afterwards.
+        """Choose the key to link next, which the instance must list afterwards.
 
         Raises:
-            GuardError: databases need a version that the target does not have, or not usable.
+            GuardError: databases need a version that the target lacks, or that can't be used.
         """
         instance = await instance_of(ctx)
         if instance is None:
             return {}
-        links, keys = await _links(ctx, instance)
+        links, keys = await _plan_links(ctx, instance)
         missing = [link for link in links if link.row is None]
         if not missing:
             return {}
@@ -129,32 +133,32 @@ class LinkKeys(Action):
         return await ctx.cloud.sql.put_key(instance, instance_key_name(kid), kid)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the rows back and compare thumbprints.
+        """Read the linked keys back, and compare their thumbprints with those of the old keys.
 
-        A part is done when its own row is listed: a rollback that does not see it yet would
-        delete the HSM under it.
+        A request counts as done only when its key is listed. A rollback that doesn't see the link
+        yet would delete the HSM that it points to.
         """
         instance = await instance_of(ctx)
         if instance is None:
             return Verified((ok("K07", "nothing to link"),))
-        links, _ = await _links(ctx, instance)
+        links, _ = await _plan_links(ctx, instance)
         linked = [link.row for link in links if link.row is not None]
-        wrong = [
+        mismatches = [
             f"{link.row.name} has thumbprint {link.row.thumbprint}, the old row {link.thumbprint}"
             for link in links
             if link.row is not None
             and link.thumbprint
             and link.row.thumbprint.upper() != link.thumbprint.upper()
         ]
-        if wrong:
+        if mismatches:
             advice = "The key on the target is another one: plan again with the right backup."
-            return Verified((block("K06", "; ".join(wrong), advice),))
-        sent = ctx.before.get("kid")
-        if any(link.kid == sent and link.row is None for link in links):
-            return Verified((block("K07", f"{short_name(instance)} does not list {sent} yet"),))
-        counted = f"{len(linked)} of {len(links)} keys linked, thumbprints equal"
-        found = ok("K07", f"{short_name(instance)}: {counted}")
-        return Verified((found,), more=len(linked) < len(links))
+            return Verified((block("K06", "; ".join(mismatches), advice),))
+        sent_kid = ctx.before.get("kid")
+        if any(link.kid == sent_kid and link.row is None for link in links):
+            return Verified((block("K07", f"{short_name(instance)} does not list {sent_kid} yet"),))
+        progress = f"{len(linked)} of {len(links)} keys linked, thumbprints equal"
+        finding = ok("K07", f"{short_name(instance)}: {progress}")
+        return Verified((finding,), more=len(linked) < len(links))
 
     def manual(self, ctx: StepContext) -> str:
         kid = ctx.before.get("kid") or key_on_target(ctx)
@@ -179,39 +183,44 @@ LINK_KEYS = LinkKeys(
 
 
 class NameUnlinked(ReadAction):
-    """Name the instances that lack a key of the target: some are stopped, or refused it."""
+    """Report the instances that lack a key of the target because they are stopped or refused it."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        async def lacking(place: tuple[JsonObject, JsonObject]) -> str:
-            group, member = place
-            name, here = short_name(str(member["id"])), replace(ctx, values={"group": group})
+        async def describe_problem(membership: tuple[JsonObject, JsonObject]) -> str:
+            group, member = membership
+            name = short_name(str(member["id"]))
+            group_ctx = replace(ctx, values={"group": group})
             try:
-                links, _ = await _links(here, str(member["id"]))
+                links, _ = await _plan_links(group_ctx, str(member["id"]))
                 instance = await ctx.cloud.sql.get(str(member["id"]))
             except AzureError as error:
                 return f"{name} could not be read: {error.message}"
             missing = sum(link.row is None for link in links)
+            if not missing:
+                return ""
             state = f", and is {instance.state}" if instance else ""
-            return f"{name} lacks {missing} of {len(links)} keys{state}" if missing else ""
+            return f"{name} lacks {missing} of {len(links)} keys{state}"
 
-        # The plan has no stopped instance, and one of its own may have been stopped since.
+        # The plan leaves out stopped instances, and a planned instance may have been stopped since.
         users = await find_users(ctx.cloud, ctx.where, ctx.source.name)
-        stopped = {entry.instance.id: entry.instance.name for entry in users.stopped}
+        stopped = {user.instance.id: user.instance.name for user in users.stopped}
         members = [
             (group, member)
             for group in ctx.values["groups"]
             for member in group["members"]
             if member["id"] not in stopped
         ]
-        found = [one for one in await each(lacking, members) if one]
-        found += [f"{name} is stopped, so no key was linked" for name in sorted(stopped.values())]
-        if not found:
+        problems = [problem for problem in await each(describe_problem, members) if problem]
+        problems += [
+            f"{name} is stopped, so no key was linked" for name in sorted(stopped.values())
+        ]
+        if not problems:
             text = f"the keys are linked to every instance ({len(members)})"
             return Verified((ok("linked", text),))
-        text = f"{len(found)} of {len(members) + len(stopped)} instances may lack keys"
+        text = f"{len(problems)} of {len(members) + len(stopped)} instances may lack keys"
         text += f" of {ctx.target.name}"
-        work = [f"{one}. The next refresh of the standby links them" for one in found]
-        return Verified((warn("linked", f"{text}: {'; '.join(found)}"),), {WORK_LEFT: work})
+        tasks = [f"{problem}. The next refresh of the standby links them" for problem in problems]
+        return Verified((warn("linked", f"{text}: {'; '.join(problems)}"),), {WORK_LEFT: tasks})
 
     def manual(self, ctx: StepContext) -> str:
         del ctx

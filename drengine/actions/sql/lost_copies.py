@@ -44,19 +44,23 @@ MANUAL_PROCEDURE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A failover group as it was recorded; a plan holds it as JSON. Databases are in lower case.
+    """A failover group as it was recorded. A plan stores it as JSON.
+
+    Database names are in lower case, except in `copies`.
 
     Attributes:
-        name: of its child run; `group`: its name in Azure.
-        primary, secondary: ids of the instances; `location`, `partner_location`: their regions.
+        name: the name of its child run.
+        group: its name in Azure.
+        primary, secondary: the ids of the instances.
+        location, partner_location: their regions.
         policy: as `group_policy` returns it; empty if it is not known.
-        since: UTC text: when the incident began, as the recovery was told.
-        recorded_at: UTC text: when the inventory was taken. From the earlier of these two times on,
-            a failover forbids a drop. Earlier versions didn't plan this, nor the next five.
+        since: UTC text: when the incident began, according to the recovery's inputs.
+        recorded_at: UTC text: when the inventory was taken. A failover after the earlier of these
+            two times forbids a drop. Plans of earlier versions lack this field and the next five.
         seen_lost: database -> UTC text: by when the recovery had read that copy as inaccessible.
         key_absent_until: UTC text: the recovery proves that the secondary had no key until then.
         hsm, endpoints, endpoint_count: the production HSM, the ids of its private endpoints that
-            the secondary may use, and how many it is to have in all.
+            the secondary may use, and how many endpoints it should have in all.
         read_as_copies: the databases that the recovery read on the secondary while the group
             existed.
         originals, replicas: the inventory's creation date of each database of the primary, and of
@@ -68,7 +72,7 @@ class Pair:
         discards_writes: whether the plan found `DISCARD_TAG`, so that its gate warns of it.
         copies: the databases to drop, as Azure spells them.
         replaces: whether the group still exists. It seeds nothing until it is created again.
-        why: why drengine does not reseed it; empty if it does, or nothing is lost.
+        why: why drengine doesn't reseed the group; empty if it does, or if nothing is lost.
     """
 
     name: str
@@ -99,10 +103,11 @@ class Pair:
     @classmethod
     def from_json(cls, doc: Any) -> Pair:
         """Return the pair that `to_json` has written."""
-        return cls(**{one.name: doc[one.name] for one in fields(cls) if one.name in doc})
+        names = [attribute.name for attribute in fields(cls)]
+        return cls(**{name: doc[name] for name in names if name in doc})
 
     def to_json(self) -> dict[str, Any]:
-        """Return it for a plan."""
+        """Return the pair as a plan stores it."""
         doc = asdict(self).items()
         return {name: list(value) if isinstance(value, tuple) else value for name, value in doc}
 
@@ -127,10 +132,10 @@ class Pair:
         """Return the id of a database of the secondary."""
         return f"{self.secondary}/databases/{database}"
 
-    def is_group(self, seen: FailoverGroup) -> bool:
+    def is_group(self, view: FailoverGroup) -> bool:
         """Whether a group has this name and these members, in whichever roles."""
         members = {self.primary.lower(), self.secondary.lower()}
-        return seen.name.lower() == self.group.lower() and members_of(seen) == members
+        return view.name.lower() == self.group.lower() and members_of(view) == members
 
 
 def members_of(group: FailoverGroup) -> set[str]:
@@ -143,7 +148,9 @@ class Seen:
     """What Azure shows of a pair now. Databases are listed by their names in lower case.
 
     Attributes:
-        here, there: the groups with one of its instances, in the primary's and the other region.
+        originals, replicas: the databases of the primary, and of the secondary.
+        here, there: the failover groups that have one of the pair's instances, as the primary's
+            region and the secondary's region report them.
     """
 
     originals: Mapping[str, Database]
@@ -158,7 +165,7 @@ class Seen:
 
     @property
     def has_turned(self) -> bool:
-        """Whether a region has another role than was recorded."""
+        """Whether either region reports another role than the recorded one."""
         return not all(map(is_primary, self.here)) or any(map(is_primary, self.there))
 
 
@@ -171,65 +178,77 @@ async def read_pair(ctx: StepContext, pair: Pair) -> Seen:
     """Read the databases of both instances, and the groups in both regions."""
     members = {pair.primary.lower(), pair.secondary.lower()}
 
-    async def groups(instance: str, location: str) -> list[FailoverGroup]:
+    async def read_groups(instance: str, location: str) -> list[FailoverGroup]:
         views = await read_views(ctx, instance, location)
         return [view for view in views if members & members_of(view)]
 
-    async def databases(instance: str) -> dict[str, Database]:
-        return {one.name.lower(): one for one in await ctx.cloud.sql.databases(instance)}
+    async def read_databases(instance: str) -> dict[str, Database]:
+        databases = await ctx.cloud.sql.databases(instance)
+        return {database.name.lower(): database for database in databases}
 
-    listed, views = await gather(
-        each(databases, (pair.primary, pair.secondary)),
-        gather(groups(pair.primary, pair.location), groups(pair.secondary, pair.partner_location)),
+    (originals, replicas), (at_primary, at_secondary) = await gather(
+        each(read_databases, (pair.primary, pair.secondary)),
+        gather(
+            read_groups(pair.primary, pair.location),
+            read_groups(pair.secondary, pair.partner_location),
+        ),
     )
-    return Seen(listed[0], listed[1], views[0], views[1])
+    return Seen(originals, replicas, at_primary, at_secondary)
 
 
-async def obstacles(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstacle]:
+async def obstacles(ctx: StepContext, pair: Pair, state: Seen) -> list[Obstacle]:
     """Return why the pair must not be reseeded now, the most serious reason first.
 
     Raises:
         AzureError: transient; the activity log can't be read just now.
     """
-    found = [*_of_group(pair, seen), *_of_databases(pair, seen)]
-    if seen.replicas and not seen.has_turned:
-        found += await _of_failovers(ctx, pair, seen)
-    return sorted(found, key=lambda one: not one.endangers)
+    unmet = [*_group_obstacles(pair, state), *_database_obstacles(pair, state)]
+    if state.replicas and not state.has_turned:
+        unmet += await _failover_obstacles(ctx, pair, state)
+    return sorted(unmet, key=lambda obstacle: not obstacle.endangers)
 
 
-def _of_group(pair: Pair, seen: Seen) -> Iterator[Obstacle]:
-    if others := sorted({one.name for one in seen.groups if not pair.is_group(one)}):
-        yield Obstacle(f"one of its instances is now in the group {named(others)}", endangers=True)
-    elif seen.has_turned:
+def _group_obstacles(pair: Pair, state: Seen) -> Iterator[Obstacle]:
+    """Yield why the group itself forbids reseeding: another group, a failover or no policy."""
+    if other_groups := sorted({view.name for view in state.groups if not pair.is_group(view)}):
+        yield Obstacle(
+            f"one of its instances is now in the group {named(other_groups)}", endangers=True
+        )
+    elif state.has_turned:
         text = f"it has failed over: {short_name(pair.secondary)} is no longer the secondary"
         yield Obstacle(f"{text}, and either instance may hold the last writes", endangers=True)
     if not pair.policy:
         yield Obstacle("no inventory has recorded its failover policy")
 
 
-def _of_databases(pair: Pair, seen: Seen) -> Iterator[Obstacle]:
-    for original in seen.originals.values():
+def _database_obstacles(pair: Pair, state: Seen) -> Iterator[Obstacle]:
+    """Yield an obstacle for each inaccessible original, and for each copy that must be kept."""
+    for original in state.originals.values():
         if original.status == INACCESSIBLE:
             text = f"the primary {short_name(pair.primary)}/{original.name} is Inaccessible"
             yield Obstacle(text, endangers=True)
-    for key, copy in seen.replicas.items():
-        yield from _of_copy(pair, copy, seen.originals.get(key))
+    for key, copy in state.replicas.items():
+        yield from _copy_obstacles(pair, copy, state.originals.get(key))
 
 
-def _of_copy(pair: Pair, copy: Database, source: Database | None) -> Iterator[Obstacle]:
-    key, first = copy.name.lower(), short_name(pair.primary)
+def _copy_obstacles(pair: Pair, copy: Database, original: Database | None) -> Iterator[Obstacle]:
+    """Yield the first reason why a database of the secondary must not be dropped, if any.
+
+    `original` is the primary's database of the same name.
+    """
+    key, primary = copy.name.lower(), short_name(pair.primary)
     name = f"{short_name(pair.secondary)}/{copy.name}"
     if copy.status != INACCESSIBLE:
         is_approved = key in map(str.lower, pair.copies)
         yield Obstacle(f"{name} is {copy.status}, not a lost copy", is_healing=is_approved)
-    elif source is None or source.status != ONLINE:
-        text = f"{name} may be the only copy: {first} has no online database of that name"
+    elif original is None or original.status != ONLINE:
+        text = f"{name} may be the only copy: {primary} has no online database of that name"
         yield Obstacle(text, endangers=True)
     elif not (pair.originals.get(key) and pair.replicas.get(key)):
         yield Obstacle(f"no inventory has recorded when {name} and its primary were created")
-    elif not is_same_time(source.created, pair.originals[key]):
-        text = f"{first}/{source.name} is not the recorded database: it was created at"
-        text += f" {source.created or 'an unknown time'}, not at {pair.originals[key]}"
+    elif not is_same_time(original.created, pair.originals[key]):
+        text = f"{primary}/{original.name} is not the recorded database: it was created at"
+        text += f" {original.created or 'an unknown time'}, not at {pair.originals[key]}"
         yield Obstacle(text, endangers=True)
     elif not is_same_time(copy.created, pair.replicas[key]):
         text = f"{name} is not the recorded copy: it has another creation date"
@@ -240,12 +259,22 @@ def _of_copy(pair: Pair, copy: Database, source: Database | None) -> Iterator[Ob
         yield Obstacle(f"{name} is not among the databases that were approved")
 
 
-def is_same_time(one: str, other: str) -> bool:
+def is_same_time(first: str, second: str) -> bool:
     """Whether two creation dates are known and equal."""
-    return bool(one) and (one == other or (instant_ms(one) or -1) == instant_ms(other))
+    if not first:
+        return False
+    if first == second:
+        return True
+    first_ms = instant_ms(first) or -1  # two unreadable dates are not equal
+    return first_ms == instant_ms(second)
 
 
-async def _of_failovers(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstacle]:
+async def _failover_obstacles(ctx: StepContext, pair: Pair, state: Seen) -> list[Obstacle]:
+    """Return an obstacle if a failover may have left writes that only the secondary has.
+
+    Raises:
+        AzureError: transient; the activity log can't be read just now.
+    """
     failovers = await failovers_since_inventory(ctx, pair) if pair.since else Failovers()
     text = f"{failovers.describe()}, {_LAST_WRITES}"
     if failovers.answer is FailedOver.UNKNOWN and failovers.is_transient:
@@ -266,25 +295,26 @@ async def _of_failovers(ctx: StepContext, pair: Pair, seen: Seen) -> list[Obstac
     # The tag is read again: the owner may withdraw it while the run waits for the copies to heal.
     if pair.discards_writes and await has_discard_tag(ctx, pair):
         return []
-    if await _were_copies_lost_first(ctx, pair, seen, failovers):
+    if await _were_copies_lost_first(ctx, pair, state, failovers):
         return []
     return [Obstacle(text, endangers=True, remedy=_discard_command(pair))]
 
 
 def _were_before_recovery_ended(pair: Pair, failovers: Failovers) -> bool:
+    """Whether every logged failover is known to be from before the recovery's last step."""
     recovered_ms = instant_ms(pair.recovered_at)
     if recovered_ms is None:
         return False
-    times = [instant_ms(entry.at) for entry in failovers.logged]
+    times = [instant_ms(failover.at) for failover in failovers.logged]
     return all(time_ms is not None and time_ms <= recovered_ms for time_ms in times)
 
 
 async def _were_copies_lost_first(
-    ctx: StepContext, pair: Pair, seen: Seen, failovers: Failovers
+    ctx: StepContext, pair: Pair, state: Seen, failovers: Failovers
 ) -> bool:
     """Whether the log proves that each copy has been inaccessible since before the first failover.
 
-    Such a copy can't have accepted a write while it was the primary.
+    Such a copy can't have accepted a write while its instance was the primary.
     """
     if not is_same_id(pair.recorded_primary, pair.primary):
         return False  # they were the originals, even if the log lacks the failover away from them
@@ -305,16 +335,19 @@ async def _were_copies_lost_first(
         if loss.instance == short_name(pair.secondary).lower() and not loss.ended
     }
     failover_ms = instant_ms(failovers.logged[0].at) or 0
-    lost_first = {
-        name
-        for name, loss in last_losses.items()
-        if not loss.healed_at and (instant_ms(loss.at) or failover_ms) < failover_ms
-    }
-    return lost_first.issuperset(seen.replicas)
+    lost_first = set()
+    for name, loss in last_losses.items():
+        lost_ms = instant_ms(loss.at)
+        if not loss.healed_at and lost_ms and lost_ms < failover_ms:
+            lost_first.add(name)
+    return lost_first.issuperset(state.replicas)
 
 
 async def has_discard_tag(ctx: StepContext, pair: Pair) -> bool:
-    """Whether the database owner has given up the secondary's unreplicated writes."""
+    """Whether the database owner has agreed to lose the secondary's unreplicated writes.
+
+    The result is False if the tag can't be read, unless the error is transient: that is raised.
+    """
     try:
         instance: Any = await ctx.cloud.resources.get(pair.secondary) or {}
     except AzureError as error:
@@ -383,24 +416,24 @@ def create_command(pair: Pair) -> str:
     return command("az rest --method put --url {} --body {}", url, body)
 
 
-def reseed_commands(pair: Pair, seen: Seen, found: Sequence[Obstacle]) -> tuple[str, ...]:
-    """Return the commands for a pair that is left to people. None of them deletes anything.
+def reseed_commands(pair: Pair, state: Seen, unmet: Sequence[Obstacle]) -> tuple[str, ...]:
+    """Return the commands for a pair that people must handle. None of them deletes anything.
 
     Only a run tests the key, revalidates and waits, so only a run knows that the copies are lost.
     """
-    if remedy := remedies(found):
-        return (f"{remedy}   # then plan mhsm-protect-again again.{relocking(found)}",)
-    if needs_owners_decision(found):
+    if remedy := remedies(unmet):
+        return (f"{remedy}   # then plan mhsm-protect-again again.{relocking(unmet)}",)
+    if needs_owners_decision(unmet):
         return (f"{_discard_command(pair)}   # {_describe_decision(pair)}",)
-    if lacks_only_group(seen, found):
+    if lacks_only_group(state, unmet):
         return (create_command(pair),)
-    advice = f"{caution(found)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
+    advice = f"{caution(unmet)} Then plan mhsm-protect-again again. {MANUAL_PROCEDURE}"
     return list_command(pair.primary), f"{list_command(pair.secondary)}   # {advice}"
 
 
-def needs_owners_decision(found: Sequence[Obstacle]) -> bool:
-    """Whether the only data at risk are writes that `DISCARD_TAG` can give up."""
-    risks = [obstacle for obstacle in found if obstacle.endangers]
+def needs_owners_decision(unmet: Sequence[Obstacle]) -> bool:
+    """Whether the only data at risk are writes that the owner can discard with `DISCARD_TAG`."""
+    risks = [obstacle for obstacle in unmet if obstacle.endangers]
     return bool(risks) and all(obstacle.remedy for obstacle in risks)
 
 
@@ -414,36 +447,38 @@ def _describe_decision(pair: Pair) -> str:
     )
 
 
-def lacks_only_group(seen: Seen, found: Sequence[Obstacle]) -> bool:
+def lacks_only_group(state: Seen, unmet: Sequence[Obstacle]) -> bool:
     """Whether people can create the group without deleting anything first."""
-    return not seen.groups and not seen.replicas and not _is_data_at_risk(found)
+    return not state.groups and not state.replicas and not _is_data_at_risk(unmet)
 
 
-def _is_data_at_risk(found: Sequence[Obstacle]) -> bool:
-    return any(obstacle.endangers for obstacle in found)
+def _is_data_at_risk(unmet: Sequence[Obstacle]) -> bool:
+    return any(obstacle.endangers for obstacle in unmet)
 
 
-def caution(found: Sequence[Obstacle]) -> str:
-    """Return why people must not delete anything yet, and how they can let a run do it."""
-    if _is_data_at_risk(found):
+def caution(unmet: Sequence[Obstacle]) -> str:
+    """Return the warning not to delete anything yet, followed by the obstacles' advice."""
+    if _is_data_at_risk(unmet):
         warning = "Delete nothing until you know which instance has the current data."
     else:
         warning = "Delete nothing yet: a run first checks that the secondary can't heal."
-    advice = dict.fromkeys(obstacle.advice for obstacle in found if obstacle.advice)
+    advice = dict.fromkeys(obstacle.advice for obstacle in unmet if obstacle.advice)
     return " ".join((warning, *advice))
 
 
-def remedies(found: Sequence[Obstacle]) -> str:
+def remedies(unmet: Sequence[Obstacle]) -> str:
     """Return the command line that removes the obstacles that have a remedy.
 
     It is empty while data is at risk, because that must be settled first.
     """
-    if _is_data_at_risk(found):
+    if _is_data_at_risk(unmet):
         return ""
-    return " && ".join(one.remedy for one in found if one.remedy)
+    return " && ".join(obstacle.remedy for obstacle in unmet if obstacle.remedy)
 
 
-def relocking(found: Sequence[Obstacle]) -> str:
-    """Return the sentence that follows `remedies` if they remove a lock."""
-    commands = " && ".join(one.relock for one in found if one.relock)
-    return commands and f"   After the reseeding, create the lock again: {commands}"
+def relocking(unmet: Sequence[Obstacle]) -> str:
+    """Return the sentence on creating a lock again that `remedies` removes; empty if none is."""
+    commands = " && ".join(obstacle.relock for obstacle in unmet if obstacle.relock)
+    if not commands:
+        return ""
+    return f"   After the reseeding, create the lock again: {commands}"

@@ -1,7 +1,7 @@
-"""Name what databases have lost although they are Online again, and how people give it back.
+"""Report what databases have lost although they are online again, and how to restore it.
 
-Azure takes settings and restore history from databases that lacked their key for longer than they
-heal by themselves. Source: "Azure SQL Transparent Data Encryption with customer-managed key".
+Azure removes settings and restore history from databases that lacked their key for longer than the
+auto-heal window. Source: "Azure SQL Transparent Data Encryption with customer-managed key".
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import DEFAULT_VALIDITY_SECONDS, Database, expiry_text, group_policy
 from drengine.model.excerpts import whole
-from drengine.model.findings import BRIEF, named, ok, warn
+from drengine.model.findings import BRIEF, Finding, named, ok, warn
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import is_same_id, part_of_id
@@ -58,14 +58,14 @@ _LOSS_NAMES: Final = {
     Loss.TAGS: "database tags",
 }
 _RESTORED_AS: Final = {Loss.FAILOVER_GROUP: FAILOVER_GROUPS, Loss.RETENTION: "retention"}
-"""A loss -> the kind of resource whose comparison by a follow-up closes its task."""
+"""Maps a loss to the kind of resource that a follow-up run compares to close its task."""
 
-_LISTED: Final = 200
-"""So many things are listed as work: no one reads thousands, nor do they fit into a record."""
+_MAX_LISTED_TASKS: Final = 200
+"""No one reads thousands of tasks, and they don't fit into a journal record."""
 
 
-class _Lost(NamedTuple):
-    """What is lost of one kind, and the manual task; empty if another step reports the task."""
+class _LostSetting(NamedTuple):
+    """Losses of one kind, with their manual task. The task is empty if another step reports it."""
 
     kind: Loss
     names: Sequence[str]
@@ -74,54 +74,41 @@ class _Lost(NamedTuple):
 
 
 class LostSettings(ReadAction):
-    """Compare failover groups, restore history, retention policies and tags with before."""
+    """Compare failover groups, restore history, retention and tags with those before the outage."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read what there is now, and list what is missing as work for people."""
+        """Read the current settings, and list the missing ones as manual tasks."""
         groups = ctx.values["groups"]
-        with_roles = await each(partial(_members_now, ctx), groups)
-        members = [member for of_group in with_roles for member in of_group]
-        recorded = {one["id"].lower(): one for one in recorded_instances(ctx)}
-        lost_of = partial(_lost_unless_stopped, ctx, recorded, _tags_before(ctx))
-        lost_groups, lost_earlier, lost_of_members = await gather(
-            each(partial(_lost_group, ctx), groups),
-            _lost_before_plan(ctx, groups),
-            each(lost_of, members, at_once=_AT_ONCE),
+        members_by_group = await each(partial(_members_with_current_roles, ctx), groups)
+        members = [member for of_group in members_by_group for member in of_group]
+        recorded = {instance["id"].lower(): instance for instance in recorded_instances(ctx)}
+        find_losses = partial(_find_losses_unless_stopped, ctx, recorded, _tags_before(ctx))
+        lost_groups, lost_earlier, lost_by_member = await gather(
+            each(partial(_find_lost_group, ctx), groups),
+            _find_groups_lost_before_plan(ctx, groups),
+            each(find_losses, members, at_once=_AT_ONCE),
         )
-        lost = [
-            one for some in (*lost_groups, lost_earlier, *lost_of_members) for one in some or ()
-        ]
-        stopped = [
-            short_name(member["id"])
-            for member, some in zip(members, lost_of_members, strict=True)
-            if some is None
-        ]
+        losses = [loss for of_group in lost_groups for loss in of_group] + lost_earlier
+        stopped = []
+        for member, member_losses in zip(members, lost_by_member, strict=True):
+            if member_losses is None:
+                stopped.append(short_name(member["id"]))
+            else:
+                losses += member_losses
         unchecked = f"the settings of stopped instances are not checked: {named(stopped)}"
         notes = (warn("settings", unchecked),) if stopped else ()
-        losses = [{"kind": str(one.kind), "name": name} for one in lost for name in one.names]
-        work = [*(one.task for one in lost if one.task), *_of_keys(ctx)]
-        if not work and not lost:
+
+        tasks = [loss.task for loss in losses if loss.task]
+        tasks += _key_tasks(ctx)
+        if not tasks and not losses:
             nothing = ok("settings", "no setting or restore history is known to be lost")
             return Verified((nothing, *notes))
-        kinds = dict.fromkeys(_LOSS_NAMES[one.kind] for one in lost)
-        text = f"lost during the outage: {', '.join(kinds)}" if lost else "keys need manual changes"
-        listed = work[:_LISTED]
-        if more := len(work) - len(listed):
-            listed.append(
-                f"database owner: {more} more of the same kind; the evidence has them all"
-            )
-        advice = "The run's end lists the losses and the manual tasks."
-        if recorded and any(one.kind is not Loss.HISTORY for one in lost):
-            again = protect_command(ctx.root, ctx.run_class)
-            advice += f" To restore what the inventory records: {again}"
-        found = warn("settings", text, advice, **{BRIEF: ""})
-        outputs = listener_outputs(loss.listener for loss in lost if loss.listener)
-        outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), *listed]
-        closable: dict[str, Any] = {}
-        for loss in lost:
-            if loss.kind in _RESTORED_AS and loss.task in listed:
-                closable = mark_tasks(_RESTORED_AS[loss.kind], [loss.task], closable)
-        return Verified((found, *notes), outputs | closable, {"lost": work, LOSSES: losses})
+        finding = _warn_of_losses(ctx, losses, has_inventory=bool(recorded))
+        lost_items = [
+            {"kind": str(loss.kind), "name": name} for loss in losses for name in loss.names
+        ]
+        evidence = {"lost": tasks, LOSSES: lost_items}
+        return Verified((finding, *notes), _task_outputs(losses, tasks), evidence)
 
     def manual(self, ctx: StepContext) -> str:
         del ctx
@@ -131,7 +118,36 @@ class LostSettings(ReadAction):
         )
 
 
-async def _members_now(ctx: StepContext, group: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def _warn_of_losses(
+    ctx: StepContext, losses: Sequence[_LostSetting], *, has_inventory: bool
+) -> Finding:
+    """Return the warning that names the kinds of loss. Without losses, it is about the keys."""
+    kinds = dict.fromkeys(_LOSS_NAMES[loss.kind] for loss in losses)
+    text = f"lost during the outage: {', '.join(kinds)}" if losses else "keys need manual changes"
+    advice = "The run's end lists the losses and the manual tasks."
+    if has_inventory and any(loss.kind is not Loss.HISTORY for loss in losses):
+        follow_up = protect_command(ctx.root, ctx.run_class)
+        advice += f" To restore what the inventory records: {follow_up}"
+    return warn("settings", text, advice, **{BRIEF: ""})
+
+
+def _task_outputs(losses: Sequence[_LostSetting], tasks: list[str]) -> dict[str, Any]:
+    """Return the outputs that list the manual tasks, and mark those that a follow-up can close."""
+    listed = tasks[:_MAX_LISTED_TASKS]
+    if more := len(tasks) - len(listed):
+        listed.append(f"database owner: {more} more of the same kind; the evidence has them all")
+    outputs = listener_outputs(loss.listener for loss in losses if loss.listener)
+    outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), *listed]
+    closable: dict[str, Any] = {}
+    for loss in losses:
+        if loss.kind in _RESTORED_AS and loss.task in listed:
+            closable = mark_tasks(_RESTORED_AS[loss.kind], [loss.task], closable)
+    return outputs | closable
+
+
+async def _members_with_current_roles(
+    ctx: StepContext, group: Mapping[str, Any]
+) -> list[Mapping[str, Any]]:
     """Return a group's members with their last roles: people may have failed it back."""
     if not group.get("failover_group"):
         return list(group["members"])
@@ -146,10 +162,10 @@ async def _members_now(ctx: StepContext, group: Mapping[str, Any]) -> list[Mappi
 
 
 async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListener:
-    """Return the dead listener of a failover group that is gone, with the task for people.
+    """Return the dead listener of a failover group that is gone, with its manual task.
 
-    The task is its `task`. A step reports it with the outputs of `listener_outputs`. A failed read
-    raises nothing: the listener is dead all the same, but no host is then said to work.
+    A step reports the task with `listener_outputs`. A failed read raises nothing: the listener is
+    dead all the same, but the result then names no host that works.
 
     Parameters:
         group: the group's name in Azure.
@@ -167,8 +183,8 @@ async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListe
     return LostListener.of_group(group, name, instance.fqdn, is_serving=not inaccessible)
 
 
-async def _lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_Lost]:
-    """Return a failover group of the plan that is gone."""
+async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_LostSetting]:
+    """Return the loss of a planned failover group; empty if the group still exists."""
     try:
         await roles_now(ctx, group)
     except GuardError:
@@ -179,7 +195,9 @@ async def _lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_Lost]
     return []
 
 
-async def _lost_before_plan(ctx: StepContext, groups: Sequence[Mapping[str, Any]]) -> list[_Lost]:
+async def _find_groups_lost_before_plan(
+    ctx: StepContext, groups: Sequence[Mapping[str, Any]]
+) -> list[_LostSetting]:
     """Return the inventory's failover groups whose members the plan found without a group."""
     signs_of_group = ("failover_group", "written_off", "elsewhere", "unread")
     alone = {
@@ -197,7 +215,7 @@ async def _lost_before_plan(ctx: StepContext, groups: Sequence[Mapping[str, Any]
         if failovers.forced_at or failovers.planned_at:
             # Either member may have the last writes, so neither is named as the one to use.
             listener = LostListener.without_primary(recorded.name, str(primary.get("fqdn") or ""))
-            lost.append(_Lost(Loss.FAILOVER_GROUP, [recorded.name], "", listener))
+            lost.append(_LostSetting(Loss.FAILOVER_GROUP, [recorded.name], "", listener))
         else:
             lost.append(await _describe_lost_group(ctx, recorded.name, primary, secondary))
     return lost
@@ -205,99 +223,126 @@ async def _lost_before_plan(ctx: StepContext, groups: Sequence[Mapping[str, Any]
 
 async def _describe_lost_group(
     ctx: StepContext, name: str, primary: Mapping[str, Any], secondary: Mapping[str, Any]
-) -> _Lost:
-    """Return the loss of a group. If copies are lost, too, their proof has the task to reseed."""
+) -> _LostSetting:
+    """Return the loss of a failover group, with the task to create it again.
+
+    If the secondary has inaccessible copies, there is no task here: the proof of the databases
+    reports the task to reseed them.
+    """
     listener = await lost_listener(ctx, name, str(primary["id"]))
     if await ctx.cloud.sql.inaccessible(str(secondary["id"])):
-        return _Lost(Loss.FAILOVER_GROUP, [name], "", listener)
+        return _LostSetting(Loss.FAILOVER_GROUP, [name], "", listener)
     task = f"database owner: create the failover group {name} again; its secondary must be"
     policies = (group_policy(view.get("policy")) for view in recorded_groups(ctx, primary["id"]))
-    task += f" empty{_how_to_create(name, primary, secondary, next(policies, {}))}"
-    return _Lost(Loss.FAILOVER_GROUP, [name], task, listener)
+    task += f" empty{_format_group_creation(name, primary, secondary, next(policies, {}))}"
+    return _LostSetting(Loss.FAILOVER_GROUP, [name], task, listener)
 
 
-def _how_to_create(
+def _format_group_creation(
     name: str, primary: Mapping[str, Any], secondary: Mapping[str, Any], policy: Mapping[str, Any]
 ) -> str:
-    """Return the end of that task; az has no option for a partner in another subscription."""
-    own, other = (part_of_id(one["id"], "subscriptions") for one in (primary, secondary))
+    """Return the end of the task to create a group: the command, with its leading punctuation.
+
+    The command is for PowerShell if the partner is in another subscription, which az can't name.
+    """
+    subscription = part_of_id(primary["id"], "subscriptions")
+    partner_subscription = part_of_id(secondary["id"], "subscriptions")
     names = primary["name"], secondary["name"], short_name(secondary["resource_group"])
-    if own.lower() == other.lower():
-        return command(
+    if subscription.lower() == partner_subscription.lower():
+        create = command(
             ": az sql instance-failover-group create -g {} -n {} --mi {} --partner-mi {}"
             " --partner-resource-group {}",
             *(primary["resource_group"], name, *names),
-        ) + _options(policy, "--failover-policy", "--grace-period", "--secondary-type")
-    return command(
+        )
+        return create + _format_policy_options(
+            policy, "--failover-policy", "--grace-period", "--secondary-type"
+        )
+    create = command(
         ". In Azure PowerShell: Set-AzContext -Subscription {};"
         " New-AzSqlDatabaseInstanceFailoverGroup -ResourceGroupName {} -Name {}"
         " -PrimaryManagedInstanceName {} -PartnerManagedInstanceName {}"
         " -PartnerResourceGroupName {} -PartnerSubscriptionId {} -Location {} -PartnerRegion {}",
-        *(own, short_name(primary["resource_group"]), name, *names, other),
+        *(subscription, short_name(primary["resource_group"]), name, *names, partner_subscription),
         *(primary["location"], secondary["location"]),
-    ) + _options(policy, "-FailoverPolicy", "-GracePeriodWithDataLossHours", "-SecondaryType")
+    )
+    options = _format_policy_options(
+        policy, "-FailoverPolicy", "-GracePeriodWithDataLossHours", "-SecondaryType"
+    )
+    return create + options
 
 
-def _options(policy: Mapping[str, Any], *names: str) -> str:
-    """Return a recorded policy as options. Both tools take the grace period in hours."""
-    write = policy.get("readWriteEndpoint") or {}
-    hours = -(-write.get("failoverWithDataLossGracePeriodMinutes", 0) // 60)
-    values = write.get("failoverPolicy"), hours, policy.get("secondaryType")
+def _format_policy_options(policy: Mapping[str, Any], *names: str) -> str:
+    """Return a recorded failover policy as command-line options.
+
+    `names` are the options for the policy, the grace period and the secondary type. Both az and
+    PowerShell take the grace period in hours.
+    """
+    endpoint = policy.get("readWriteEndpoint") or {}
+    minutes = endpoint.get("failoverWithDataLossGracePeriodMinutes", 0)
+    hours = -(-minutes // 60)  # rounded up
+    values = endpoint.get("failoverPolicy"), hours, policy.get("secondaryType")
     return "".join(f" {name} {value}" for name, value in zip(names, values, strict=True) if value)
 
 
-async def _lost_unless_stopped(
+async def _find_losses_unless_stopped(
     ctx: StepContext,
-    instances: Mapping[str, InstanceEntry],
-    before: Tags,
+    recorded_by_id: Mapping[str, InstanceEntry],
+    tags_before: Tags,
     member: Mapping[str, Any],
-) -> list[_Lost] | None:
+) -> list[_LostSetting] | None:
     """Return what an instance has lost; None if that can't be read because it is stopped."""
     try:
-        return await _lost_of(ctx, instances, before, member)
+        return await _find_instance_losses(ctx, recorded_by_id, tags_before, member)
     except AzureError:
         if await is_stopped_now(ctx.cloud, str(member["id"])):
             return None
         raise
 
 
-async def _lost_of(
+async def _find_instance_losses(
     ctx: StepContext,
-    instances: Mapping[str, InstanceEntry],
-    before: Tags,
+    recorded_by_id: Mapping[str, InstanceEntry],
+    tags_before: Tags,
     member: Mapping[str, Any],
-) -> list[_Lost]:
+) -> list[_LostSetting]:
     """Return what one instance and its databases have lost."""
     sql, instance = ctx.cloud.sql, str(member["id"])
     live, databases = await gather(sql.get(instance), sql.databases(instance))
-    known = {str(database["name"]).lower() for database in member["databases"]}
+    planned = {str(database["name"]).lower() for database in member["databases"]}
+
     incident_ms = instant_ms(ctx.inputs.get("incident_at")) or ctx.now_ms
-    late = [
+    without_history = [
         database
         for database in databases
-        if database.name.lower() in known and _ms(database.restorable_since) > incident_ms
+        if database.name.lower() in planned
+        and _instant_ms_or_zero(database.restorable_since) > incident_ms
     ]
     if member.get("role") == SECONDARY:
-        late = []  # Azure takes no full backups of a secondary
-    recorded = instances.get(instance.lower(), {})
-    rows = objects_in(recorded.get("databases"))
-    compared = {str(one.get("name")).lower() for one in rows if one.get("retention") is not None}
-    kept = await _find_with_long_term_backups(ctx, member, known - compared)
-    policies = await each(partial(sql.retention, instance), kept, at_once=_AT_ONCE)
-    now = tags_of(live, databases)
-    return [
-        *_history(member, late),
-        *(await _shortened(ctx, recorded) if compared else ()),
-        *_retention(
-            member, [one for one, has in zip(kept, policies, strict=True) if not long_term(has)]
-        ),
-        *(
-            _tags(member, path, missing)
-            for path, tags in before.items()
-            if f"{path}/".lower().startswith(f"{instance}/".lower())
-            and (missing := missing_tags(tags, now.get(path, {})))
-        ),
+        without_history = []  # Azure takes no full backups of a secondary
+    losses = list(_describe_lost_history(member, without_history))
+
+    recorded = recorded_by_id.get(instance.lower(), {})
+    with_recorded_retention = {
+        str(entry.get("name")).lower()
+        for entry in objects_in(recorded.get("databases"))
+        if entry.get("retention") is not None
+    }
+    backed_up = await _find_with_long_term_backups(ctx, member, planned - with_recorded_retention)
+    policies = await each(partial(sql.retention, instance), backed_up, at_once=_AT_ONCE)
+    if with_recorded_retention:
+        losses += await _find_shortened_retention(ctx, recorded)
+    without_policy = [
+        name for name, policy in zip(backed_up, policies, strict=True) if not long_term(policy)
     ]
+    losses += _describe_lost_retention(member, without_policy)
+
+    current_tags = tags_of(live, databases)
+    for path, tags in tags_before.items():
+        if not f"{path}/".lower().startswith(f"{instance}/".lower()):
+            continue
+        if missing := missing_tags(tags, current_tags.get(path, {})):
+            losses.append(_describe_lost_tags(member, path, missing))
+    return losses
 
 
 async def _find_with_long_term_backups(
@@ -314,10 +359,10 @@ async def _find_with_long_term_backups(
     return sorted(name for name in names if name.lower() in unrecorded)
 
 
-def _of_keys(ctx: StepContext) -> Iterator[str]:
-    """Yield what is to be done about keys that would be lost again."""
-    read = ctx.by_action.get(READ_ACCESS)
-    access = read.outputs.get("access") if read else None
+def _key_tasks(ctx: StepContext) -> Iterator[str]:
+    """Yield the manual tasks for keys that the databases would otherwise lose again."""
+    first_read = ctx.by_action.get(READ_ACCESS)
+    access = first_read.outputs.get("access") if first_read else None
     for key in access["keys"] if access else ():
         name = str(key["name"]).partition("/")[0]
         if key["problem"] == EXPIRED:
@@ -332,47 +377,56 @@ def _of_keys(ctx: StepContext) -> Iterator[str]:
             )
 
 
-def _ms(text: str) -> int:
+def _instant_ms_or_zero(text: str) -> int:
     return instant_ms(text) or 0
 
 
-def _history(member: Mapping[str, Any], late: Sequence[Database]) -> Iterator[_Lost]:
-    if late:
-        databases = [database.name for database in late]
-        since = max(database.restorable_since for database in late)
+def _describe_lost_history(
+    member: Mapping[str, Any], without_history: Sequence[Database]
+) -> Iterator[_LostSetting]:
+    """Yield the loss of some databases' point-in-time restore history, if there are any."""
+    if without_history:
+        databases = [database.name for database in without_history]
+        since = max(database.restorable_since for database in without_history)
         task = (
             f"database owner: note that {named(databases)} of {member['name']} can be restored only"
-            f" to a time after {utc_seconds(_ms(since))}; nothing brings the earlier history back"
+            f" to a time after {utc_seconds(_instant_ms_or_zero(since))}; nothing brings the"
+            " earlier history back"
         )
-        yield _Lost(Loss.HISTORY, [f"{member['name']}/{name}" for name in databases], task)
+        yield _LostSetting(Loss.HISTORY, [f"{member['name']}/{name}" for name in databases], task)
 
 
-async def _shortened(ctx: StepContext, recorded: InstanceEntry) -> list[_Lost]:
-    """Return the databases that keep backups for less time than recorded.
+async def _find_shortened_retention(
+    ctx: StepContext, recorded: InstanceEntry
+) -> list[_LostSetting]:
+    """Return a loss for each database that keeps backups for less time than recorded.
 
     A copy that waits for reseeding is left out: nothing can be set on it yet.
     """
     try:
-        compared = await retention_changes_of(ctx, recorded, online_only=True)
+        all_changes = await retention_changes_of(ctx, recorded, online_only=True)
     except NotAuthorized as error:
         task = f"database owner: compare the backup retention with the inventory: {error.message}"
-        return [_Lost(Loss.RETENTION, (), task)]
-    lost: dict[str, list[Change]] = {}
-    for one in compared:
-        if one.next is not Next.NOTHING:
-            lost.setdefault(one.id.split("/")[-3], []).append(one)
+        return [_LostSetting(Loss.RETENTION, (), task)]
+    by_database: dict[str, list[Change]] = {}
+    for change in all_changes:
+        if change.next is not Next.NOTHING:
+            by_database.setdefault(change.id.split("/")[-3], []).append(change)
     return [
-        _Lost(
+        _LostSetting(
             Loss.RETENTION,
             [f"{short_name(recorded['id'])}/{name}"],
-            f"database owner: restore {' and '.join(one.title for one in changes)}, with the"
+            f"database owner: restore {' and '.join(change.title for change in changes)}, with the"
             f" runbook mhsm-protect-again or: {one_line(changes)}",
         )
-        for name, changes in lost.items()
+        for name, changes in by_database.items()
     ]
 
 
-def _retention(member: Mapping[str, Any], databases: Sequence[str]) -> Iterator[_Lost]:
+def _describe_lost_retention(
+    member: Mapping[str, Any], databases: Sequence[str]
+) -> Iterator[_LostSetting]:
+    """Yield the loss of some databases' long-term retention policy, if there are any."""
     if databases:
         task = (
             f"database owner: set the long-term retention of {named(databases)} again, which have"
@@ -383,25 +437,29 @@ def _retention(member: Mapping[str, Any], databases: Sequence[str]) -> Iterator[
             )
             + " --weekly-retention SPAN"
         )
-        yield _Lost(Loss.RETENTION, [f"{member['name']}/{name}" for name in databases], task)
+        yield _LostSetting(Loss.RETENTION, [f"{member['name']}/{name}" for name in databases], task)
 
 
-def _tags(member: Mapping[str, Any], path: str, missing: Mapping[str, str]) -> _Lost:
+def _describe_lost_tags(
+    member: Mapping[str, Any], path: str, missing: Mapping[str, str]
+) -> _LostSetting:
     task = f"database owner: tag {path} again: {tag_command(path, missing)}"
-    below = path[len(str(member["id"])) :].removeprefix("/databases")
-    return _Lost(Loss.TAGS, [f"{member['name']}{below}"], task)
+    database_suffix = path[len(str(member["id"])) :].removeprefix("/databases")
+    return _LostSetting(Loss.TAGS, [f"{member['name']}{database_suffix}"], task)
 
 
 def _tags_before(ctx: StepContext) -> Tags:
-    """Return the tags by the inventory, and as the run found them."""
+    """Return the earlier tags: as the run first read them, or else as in the inventory."""
     recorded: dict[str, Mapping[str, str]] = {}
-    for one in inventory_if_any(ctx).get("instances") or ():
-        recorded[one["id"]] = one.get("tags") or {}
-        for database in one["databases"]:
-            recorded[f"{one['id']}/databases/{database['name']}"] = database.get("tags") or {}
-    read = ctx.by_action.get(READ_ACCESS)
-    found = whole(read.outputs.get("tags") or [], ctx.objects.get_object) if read else []
-    return recorded | dict(found)
+    for instance in inventory_if_any(ctx).get("instances") or ():
+        recorded[instance["id"]] = instance.get("tags") or {}
+        for database in instance["databases"]:
+            recorded[f"{instance['id']}/databases/{database['name']}"] = database.get("tags") or {}
+    first_read = ctx.by_action.get(READ_ACCESS)
+    read_by_run = (
+        whole(first_read.outputs.get("tags") or [], ctx.objects.get_object) if first_read else []
+    )
+    return recorded | dict(read_by_run)
 
 
 LOST_SETTINGS: Final = LostSettings(

@@ -1,7 +1,7 @@
 """Find out what the HSM lacks for an instance whose revalidation has failed.
 
-A restore brings back keys and role assignments as they were at the backup. An instance that was
-added since then has no role, and one whose key was rotated since then has no key.
+A restore returns keys and role assignments to their state at the backup. An instance that was
+added since then has no role, and an instance whose key was rotated since then has no key.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ class MissingAccess:
 
 
 async def find_missing_access(ctx: StepContext, instance: str) -> MissingAccess | None:
-    """Return the key version or role that an instance lacks; None if none is known to be."""
+    """Return the key version or role that an instance lacks; None if no such lack is found.
+
+    A restore returns keys and role assignments to their state at the backup. An instance that was
+    added since then has no role, and an instance whose key was rotated since then has no key.
+    """
     hsm = NamedHsm(str(ctx.inputs.get("target_hsm")), ctx.where.hsm_suffix)
     try:
         key_uri = (await ctx.cloud.sql.protector(instance)).uri

@@ -54,11 +54,11 @@ _KEY_STATE_CODES: Final = (
     "AzureKeyVaultInvalidExpirationDate",
     "AzureKeyVaultKeyDisabled",
 )
-_LOOKED_ONCE: Final = 2
-"""Sends of a switch that was refused, and of the look at the databases after it."""
+_SENDS_UNTIL_REVALIDATED: Final = 2
+"""The number of requests after one refused switch and one revalidation of the databases."""
 
-_MOST_SENDS: Final = 9
-"""Sends after which a switch that is refused each time is not asked for again by itself."""
+_MAX_REFUSED_SENDS: Final = 9
+"""After this many requests, a switch that is refused each time isn't sent again."""
 
 
 TRIES_NOTHING: Final = "this cloud offers an older API version of SQL, which cannot ask for it"
@@ -71,10 +71,12 @@ REVALIDATE: Final = (
 async def look_again(
     ctx: StepContext, instance: str, *, copies: bool
 ) -> Operation | dict[str, Any]:
-    """Ask an instance to look at its inaccessible databases again.
+    """Ask an instance to revalidate the key of its inaccessible databases.
+
+    The result is empty if there is no operation to poll, as in a cloud with an older API.
 
     Parameters:
-        copies: whether it holds those of a secondary; that they do not come back is no failure.
+        copies: whether the databases are a secondary's copies. A refusal is then no failure.
     """
     if not ctx.cloud.sql.tries_keys():
         return {}
@@ -87,7 +89,7 @@ async def look_again(
 
 
 class ReadRoles(Action):
-    """Read the group's roles and state."""
+    """Read which instance of the group is the primary, and which is the secondary."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         roles = await roles_now(ctx, ctx.values["group"])
@@ -115,8 +117,12 @@ class ReadRoles(Action):
         )
 
 
-async def _moving(ctx: StepContext) -> tuple[str, Protector, str] | None:
-    """Return instance, protector and next protector, None where there is none to be moved."""
+async def _read_pending_switch(ctx: StepContext) -> tuple[str, Protector, str] | None:
+    """Return the step's instance, its protector, and the id of the key that is to replace it.
+
+    The result is None if the group has no such role, or if the protector is on neither the lost
+    nor the target HSM.
+    """
     instance = await instance_of(ctx)
     if instance is None:
         return None
@@ -134,9 +140,10 @@ class Validate(Action):
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        if (moving := await _moving(ctx)) is None:
+        switch = await _read_pending_switch(ctx)
+        if switch is None:
             return {}
-        instance, _, kid = moving
+        instance, _, kid = switch
         if not ctx.cloud.sql.tries_keys():
             return {}
         return await ctx.cloud.sql.start_validate(instance, kid) or {}
@@ -154,13 +161,20 @@ class Validate(Action):
         return replace(status, detail=detail, patience_ms=REPLICATED_MS + MINUTE_MS)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """The operation's success is the answer, where there was a key to ask for."""
+        """Report the result. If a request was sent, its success has shown that the key works."""
         instance = await instance_of(ctx)
         if instance is None:
             return Verified((ok("I05", "the group has no such role"),))
         protector = await ctx.cloud.sql.protector(instance)
         if is_elsewhere(ctx, protector.uri):
-            return Verified((ok("I05", f"{_left(instance, protector)}; nothing was asked"),))
+            return Verified(
+                (
+                    ok(
+                        "I05",
+                        f"{_describe_unchanged_protector(instance, protector)}; nothing was asked",
+                    ),
+                )
+            )
         if not ctx.cloud.sql.tries_keys():
             text = f"whether {short_name(instance)} can use the key on the target is not known"
             return Verified((warn("I05", f"{text}: {TRIES_NOTHING}", "The switch will tell."),))
@@ -177,86 +191,94 @@ class Validate(Action):
 class SetProtector(Action):
     """Make the key on the target the instance's protector.
 
-    Source: PUT {mi}/encryptionProtector/current. Where the service refuses while databases
-    are inaccessible, the instance is asked to look again first. No recorded response shows that
-    refusal.
+    Source: PUT {mi}/encryptionProtector/current. If SQL refuses because databases are
+    inaccessible, their key is revalidated first. No recorded response shows that refusal.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         instance = await instance_of(ctx)
         if instance is None:
             return Present({}, "the group has no such role")
-        if known := await known_operation(ctx, self):
-            return known
+        if probed := await known_operation(ctx, self):
+            return probed
         protector = await ctx.cloud.sql.protector(instance)
         if ctx.target.holds(protector.uri):
             return Present({"key_name": protector.key_name}, "it is the protector already")
         if is_elsewhere(ctx, protector.uri):
-            return Present({"key_name": protector.key_name}, _left(instance, protector))
+            return Present(
+                {"key_name": protector.key_name}, _describe_unchanged_protector(instance, protector)
+            )
         if busy := await ctx.cloud.sql.busy(instance):
             return Busy(f"{short_name(instance)} is busy: {', '.join(busy)}", 15_000)
-        if _is_held_by_copies(ctx):
+        if _is_blocked_by_lost_copies(ctx):
             return Present({"key_name": protector.key_name}, "its lost copies refuse the switch")
         return Absent(f"the protector is {protector.key_name}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Refuse a switch while the old version is not linked: where its link was left out, say so.
+        """Check that the switch can be sent, and record what `start` and `verify` need.
 
-        What the switch takes away beside the key is kept: whether the key rotated by itself.
-        The newest version is linked here where that is missing: it may have been made since.
+        The result has `auto_rotation` if the protector rotates automatically, which the switch
+        turns off. It has `link` if the key's newest version isn't linked yet: that version may have
+        been created after the keys were linked.
 
         Raises:
-            GuardError: the service would refuse it, at each resume.
+            GuardError: SQL keeps refusing the switch, or the target's copy of the current key
+                version isn't linked.
         """
-        if (moving := await _moving(ctx)) is None:
+        switch = await _read_pending_switch(ctx)
+        if switch is None:
             return {}
-        instance, protector, newest = moving
-        if ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and ctx.sends >= _MOST_SENDS:
+        instance, protector, newest = switch
+        name = short_name(instance)
+        if ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and ctx.sends >= _MAX_REFUSED_SENDS:
+            in_portal = "" if ctx.cloud.sql.tries_keys() else f"{REVALIDATE}.   "
+            advice = command(
+                "See why: az sql midb list -g RG --mi {}   Restore or drop them, then:"
+                " drengine resume {}",
+                name,
+                ctx.root,
+            )
             raise GuardError(
-                f"{short_name(instance)} accepts no new protector while databases are"
+                f"{name} accepts no new protector while databases are"
                 f" inaccessible, and these stayed inaccessible: {ctx.sends} requests were sent,"
                 " and no more will be",
-                hint=("" if ctx.cloud.sql.tries_keys() else f"{REVALIDATE}.   ")
-                + command(
-                    "See why: az sql midb list -g RG --mi {}   Restore or drop them, then:"
-                    " drengine resume {}",
-                    short_name(instance),
-                    ctx.root,
-                ),
+                hint=in_portal + advice,
             )
         kid = kid_on(protector.uri, ctx.target.host)
         linked = {row.name.lower() for row in await ctx.cloud.sql.keys(instance)}
-        if (name := instance_key_name(kid)).lower() not in linked:
-            where = short_name(instance)
+        key_name = instance_key_name(kid)
+        if key_name.lower() not in linked:
             raise GuardError(
-                f"{where} has no key {name}: its link was left out or undone, and the switch would"
-                " be refused; nothing was sent",
-                hint=f"Link it manually: az sql mi key create -g RG --mi {where} -k {kid}   then: "
+                f"{name} has no key {key_name}: its link was left out or undone, and the switch"
+                " would be refused; nothing was sent",
+                hint=f"Link it manually: az sql mi key create -g RG --mi {name} -k {kid}   then: "
                 + command("drengine resume {}", ctx.root),
             )
-        missing = instance_key_name(newest).lower() not in linked
-        return {
-            **({"auto_rotation": True} if protector.auto_rotation else {}),
-            **({"link": newest} if missing else {}),
-        }
+        recorded: dict[str, Any] = {}
+        if protector.auto_rotation:
+            recorded["auto_rotation"] = True
+        if instance_key_name(newest).lower() not in linked:
+            recorded["link"] = newest
+        return recorded
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the protector; first link its key, or ask to look again, if that is missing."""
-        if (moving := await _moving(ctx)) is None:
+        """Send the next request: link the newest version, revalidate, or set the protector."""
+        switch = await _read_pending_switch(ctx)
+        if switch is None:
             return {}
-        instance, _, newest = moving
+        instance, _, newest = switch
         if link := str(ctx.before.get("link") or ""):
             return await ctx.cloud.sql.put_key(instance, instance_key_name(link), link)
-        is_refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
-        if not is_refused or not ctx.cloud.sql.tries_keys():
-            return await ctx.cloud.sql.put_protector(instance, instance_key_name(newest))
-        return await look_again(ctx, instance, copies=_holds_copies(ctx))
+        was_refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
+        if was_refused and ctx.cloud.sql.tries_keys():
+            return await look_again(ctx, instance, copies=_is_for_secondary(ctx))
+        return await ctx.cloud.sql.put_protector(instance, instance_key_name(newest))
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Ask the operation's own status URL; that copies do not come back is no failure."""
+        """Poll the operation. A failed revalidation of a secondary's copies counts as success."""
         status = await ctx.cloud.operations.poll(operation)
-        looked = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and _holds_copies(ctx)
-        if status.state is OperationState.FAILED and looked:
+        may_fail = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and _is_for_secondary(ctx)
+        if status.state is OperationState.FAILED and may_fail:
             return replace(status, state=OperationState.SUCCEEDED)
         return status
 
@@ -265,58 +287,64 @@ class SetProtector(Action):
         if instance is None:
             return Verified((ok("protector-on-target", "nothing to switch"),))
         protector = await ctx.cloud.sql.protector(instance)
-        found = f"{short_name(instance)}: protector is {protector.key_name}"
+        current = f"{short_name(instance)}: protector is {protector.key_name}"
         if is_elsewhere(ctx, protector.uri):
-            return Verified((ok("protector-on-target", _left(instance, protector)),))
+            return Verified(
+                (ok("protector-on-target", _describe_unchanged_protector(instance, protector)),)
+            )
         if ctx.target.holds(protector.uri):
             rows = await ctx.cloud.sql.keys(instance)
-            rotated = bool(ctx.before.get("auto_rotation")) and not protector.auto_rotation
+            findings = [ok("protector-on-target", current)]
+            if ctx.before.get("auto_rotation") and not protector.auto_rotation:
+                findings.append(no_longer_rotating(instance))
             return Verified(
-                (ok("protector-on-target", found), *(no_longer_rotating(instance),) * rotated),
+                tuple(findings),
                 {"key_name": protector.key_name},
                 {"protector": protector.with_row(rows).to_json()},
             )
-        if _is_held_by_copies(ctx):
+        if _is_blocked_by_lost_copies(ctx):
             advice = f"Reseed it with mhsm-protect-again, then switch it: {self.manual(ctx)}"
-            text = f"{found}: SQL refuses another one while its lost copies are there"
+            text = f"{current}: SQL refuses another one while its lost copies are there"
             return Verified((warn("protector-on-target", text, advice),))
         if link := ctx.before.get("link"):
             linked = {row.name.lower() for row in await ctx.cloud.sql.keys(instance)}
             if instance_key_name(str(link)).lower() in linked:
-                return Verified((ok("protector-on-target", f"{found}; {link} linked"),), more=True)
+                return Verified(
+                    (ok("protector-on-target", f"{current}; {link} linked"),), more=True
+                )
         elif ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE:
-            return Verified((ok("protector-on-target", f"{found}; revalidated"),), more=True)
-        return Verified((block("protector-on-target", found),))
+            return Verified((ok("protector-on-target", f"{current}; revalidated"),), more=True)
+        return Verified((block("protector-on-target", current),))
 
     def manual(self, ctx: StepContext) -> str:
         text = f"az sql mi tde-key set {az_instance(ctx)} -t AzureKeyVault -k {key_on_target(ctx)}"
         return text + subscription_option(member_of(ctx).get("id"))
 
 
-def _holds_copies(ctx: StepContext) -> bool:
+def _is_for_secondary(ctx: StepContext) -> bool:
     return str(ctx.values["role"]) == SECONDARY
 
 
-def _is_held_by_copies(ctx: StepContext) -> bool:
-    """Whether a secondary refused again after its databases were looked at.
+def _is_blocked_by_lost_copies(ctx: StepContext) -> bool:
+    """Whether a secondary has refused the switch again after its databases were revalidated.
 
-    Those are copies that people drop and seed again; the primary does not wait for that. It needs
-    the key linked there, and no more (G02).
+    Those databases are copies that are dropped and seeded again later. The primary doesn't wait
+    for that: it only needs the key to be linked on the secondary (rule G02).
     """
     refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
-    return refused and _holds_copies(ctx) and ctx.sends > _LOOKED_ONCE
+    return refused and _is_for_secondary(ctx) and ctx.sends > _SENDS_UNTIL_REVALIDATED
 
 
-def _left(instance: str, protector: Protector) -> str:
-    what = f"its protector is {protector.uri or protector.type}"
-    return f"{short_name(instance)}: {what}, no key of the lost HSM, and is left as it is"
+def _describe_unchanged_protector(instance: str, protector: Protector) -> str:
+    current = f"its protector is {protector.uri or protector.type}"
+    return f"{short_name(instance)}: {current}, no key of the lost HSM, and is left as it is"
 
 
 def no_longer_rotating(instance: str, kind: str = "mi") -> Finding:
-    """Return that a switch has stopped a protector from rotating by itself.
+    """Return the warning that a switch has turned off the automatic rotation of a protector.
 
     Parameters:
-        kind: az's word for what has the protector: `mi` or `server`.
+        kind: az's word for the resource that has the protector: `mi` or `server`.
     """
     return warn(
         "G03",
@@ -340,9 +368,9 @@ link_spec: Final = partial(
     expected_ms=60_000,
     expected_source="recorded: about one second a key",
 )
-"""`ActionSpec` of an action that changes the key rows of an instance.
+"""`ActionSpec` of an action that changes the linked keys of an instance.
 
-A row that was accepted is waited for that long: sent again, it would not be listed sooner.
+`settle_ms` is the wait for an accepted key to be listed. Sending it again would not speed that up.
 """
 
 protector_spec: Final = partial(

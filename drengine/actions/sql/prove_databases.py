@@ -1,7 +1,7 @@
 """Prove that databases are online, use the target HSM, and return a known row.
 
-The expected databases come from the plan and the inventory, since one that is lost is no longer
-listed.
+The expected databases come from the plan and the inventory, because Azure no longer lists a
+database that is lost.
 """
 
 from __future__ import annotations
@@ -42,13 +42,14 @@ _AT_ONCE: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class _Member:
-    """An instance, and what plan and inventory say of it; databases by lower-cased name.
+    """An instance as the plan and the inventory describe it. Databases are keyed in lower case.
 
     Attributes:
-        inventory: its entry in the inventory, empty where there is none.
+        inventory: its entry in the inventory; empty if there is none.
         planned: the status of each database when the plan was made.
         recorded: each database of the inventory.
-        protector: the URI of its protector when the plan was made, empty where it is not known.
+        names: the name of each planned or recorded database, as Azure spells it.
+        protector: the URI of its protector when the plan was made; empty if it is not known.
     """
 
     id: str
@@ -65,172 +66,214 @@ class _Member:
 
     @property
     def thumbprint(self) -> str:
-        """The protector's thumbprint before the disaster, empty where it is not known."""
+        """The protector's thumbprint before the disaster; empty if it is not known."""
         return str((self.inventory.get("protector") or {}).get("thumbprint", ""))
 
 
-def _groups(ctx: StepContext) -> list[Mapping[str, Any]]:
+def _all_groups(ctx: StepContext) -> list[Mapping[str, Any]]:
     """Return the groups of the plan, and those that the run has found and switched since."""
     return [*ctx.values["groups"], *(ctx.values.get("late_groups") or ())]
 
 
-def _members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> tuple[_Member, ...]:
-    known = {str(each["id"]).lower(): each for each in inventory.get("instances") or ()}
+def _load_members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> tuple[_Member, ...]:
+    recorded = {
+        str(instance["id"]).lower(): instance for instance in inventory.get("instances") or ()
+    }
     return tuple(
-        _member(member, known.get(str(member["id"]).lower(), {}))
+        _load_member(member, recorded.get(str(member["id"]).lower(), {}))
         for group in groups
         for member in group["members"]
     )
 
 
-def _member(planned: Mapping[str, Any], known: InstanceEntry) -> _Member:
-    there, before = planned.get("databases") or (), known.get("databases") or ()
+def _load_member(planned: Mapping[str, Any], recorded: InstanceEntry) -> _Member:
+    in_plan = planned.get("databases") or ()
+    in_inventory = recorded.get("databases") or ()
+    statuses = {str(database["name"]).lower(): str(database["status"]) for database in in_plan}
+    entries = {str(database["name"]).lower(): database for database in in_inventory}
+    names = [str(database["name"]) for database in (*in_inventory, *in_plan)]
     return _Member(
         id=str(planned["id"]),
-        inventory=known,
-        planned={str(d["name"]).lower(): str(d["status"]) for d in there},
-        recorded={str(d["name"]).lower(): d for d in before},
+        inventory=recorded,
+        planned=statuses,
+        recorded=entries,
         protector=str((planned.get("protector") or {}).get("uri") or ""),
-        names={str(d["name"]).lower(): str(d["name"]) for d in (*before, *there)},
+        names={name.lower(): name for name in names},
     )
 
 
 def dropped_databases(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> list[str]:
-    """Name the databases of the inventory that no instance of their group had in the plan."""
-    read = [one for one in groups if not any(member.get("unread") for member in one["members"])]
-    members = {member.id: member for member in _members(read, inventory)}
-    found = []
-    for group in read:
-        own = [members[str(member["id"])] for member in group["members"]]
-        planned = {name for member in own for name in member.planned}
-        found += [f"{m.name}/{m.names[name]}" for m in own for name in m.recorded.keys() - planned]
-    return sorted(found)
+    """Return the recorded databases that no member of their group had when the plan was made.
+
+    Each is named `instance/database`. A group with an unreadable member is left out.
+    """
+    readable = [
+        group for group in groups if not any(member.get("unread") for member in group["members"])
+    ]
+    by_id = {member.id: member for member in _load_members(readable, inventory)}
+    dropped = []
+    for group in readable:
+        members = [by_id[str(member["id"])] for member in group["members"]]
+        planned = {name for member in members for name in member.planned}
+        for member in members:
+            missing = member.recorded.keys() - planned
+            dropped += [f"{member.name}/{member.names[name]}" for name in missing]
+    return sorted(dropped)
 
 
 def _is_dropped(row: Mapping[str, Any], dropped: Sequence[str]) -> bool:
-    return row["status"] == "not listed" and f"{row['instance']}/{row['name']}" in dropped
+    return row["status"] == "not listed" and _full_name(row) in dropped
 
 
 class ProveDatabases(Action):
-    """Wait until every database is Online, points to the target, and returns its known row.
+    """Wait until every database is Online, uses the target's key, and returns its known row.
 
-    Every database that the plan or the inventory names is asked for, and every one that its
-    instance lists: one that is no longer listed is not recovered. Where there is none at
-    all, nothing is proved, and the evidence says whether that was to be expected.
+    The step checks every database that the plan, the inventory or the instance lists. A database
+    that its instance no longer lists is not recovered. If there is no database at all, nothing is
+    proved, and the evidence says whether that was expected.
 
-    With `watch_ms` it keeps looking for that long and every look must hold (rule T01: the
-    service checks its keys about every ten minutes).
+    With `watch_ms`, the step keeps checking for that long, and every check must pass (rule T01:
+    SQL checks its keys about every ten minutes).
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        work = _work_for_left_out(ctx)  # now, for it is left even if the proof never holds
-        return {"since": ctx.now_ms, **({WORK_LEFT: work} if work else {})}
+        outputs: dict[str, Any] = {"since": ctx.now_ms}
+        # These tasks are recorded now, because they remain even if the proof never passes.
+        if tasks := _tasks_for_left_out(ctx):
+            outputs[WORK_LEFT] = tasks
+        return outputs
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read protectors, database states and canary rows of every member."""
         inventory = inventory_if_any(ctx)
-        planned = _members(_groups(ctx), inventory)
-        left_out = _left_out(ctx)
-        asked = [member for member in planned if member.id.lower() not in left_out]
-        read = await each(partial(self._unless_stopped, ctx), asked, at_once=_AT_ONCE)
-        members = [member for member, rows in zip(asked, read, strict=True) if rows is not None]
-        answers = [rows for rows in read if rows is not None]
-        stopped = [member for member in asked if member not in members]
-        rows, lost, notes = await _without_copies(ctx, members, answers)
-        seeding = [note.message for note in notes]
-        closable = mark_tasks(FAILOVER_GROUPS, seeding) if seeding else {}
-        work_left = seeding + _work_for_stopped(ctx, stopped)
-        dropped = dropped_databases(_groups(ctx), inventory)
-        gone = [row for row in rows if _is_dropped(row, dropped)]
-        if gone and ctx.run != ctx.root and "groups" not in ctx.plan:
-            # One group of several. It holds up no other: the proof of all asks people about these.
-            rows, gone = [row for row in rows if row not in gone], []
-            notes += (warn("databases", f"gone before the plan was made: {named(dropped)}"),)
-        bare = [member.name for member, found in zip(members, answers, strict=True) if not found]
-        notes += _without_databases(bare if rows else [])
-        notes += (*_not_in_plan(ctx, inventory, planned), *_without_partner(_groups(ctx)))
-        unproved = await _not_running(ctx, stopped)
-        notes += unproved
+        planned = _load_members(_all_groups(ctx), inventory)
+        left_out = _left_out_instances(ctx)
+        included = [member for member in planned if member.id.lower() not in left_out]
+        readings = await each(partial(self._read_unless_stopped, ctx), included, at_once=_AT_ONCE)
+        running = [
+            member for member, rows in zip(included, readings, strict=True) if rows is not None
+        ]
+        rows_by_member = [rows for rows in readings if rows is not None]
+        stopped = [member for member in included if member not in running]
+
+        # Set aside the databases that this step can't wait for.
+        rows, lost_copies, notes = await _set_aside_lost_copies(ctx, running, rows_by_member)
+        seeding_tasks = [note.message for note in notes]
+        closable = mark_tasks(FAILOVER_GROUPS, seeding_tasks) if seeding_tasks else {}
+        tasks = seeding_tasks + _tasks_for_stopped(ctx, stopped)
+        dropped_names = dropped_databases(_all_groups(ctx), inventory)
+        dropped = [row for row in rows if _is_dropped(row, dropped_names)]
+        if dropped and ctx.run != ctx.root and "groups" not in ctx.plan:
+            # This child run proves one group of several, and must not block the others. The proof
+            # of all groups asks people about the dropped databases.
+            rows = [row for row in rows if row not in dropped]
+            dropped = []
+            notes += (warn("databases", f"gone before the plan was made: {named(dropped_names)}"),)
+
+        # Warn of everything that the proof doesn't cover.
+        if rows:
+            pairs = zip(running, rows_by_member, strict=True)
+            notes += _warn_of_empty_instances(
+                [member.name for member, listed in pairs if not listed]
+            )
+        notes += (
+            *_warn_of_unplanned(ctx, inventory, planned),
+            *_warn_of_written_off_partners(_all_groups(ctx)),
+        )
+        stopped_notes = await _warn_of_stopped(ctx, stopped)
+        notes += stopped_notes
         if left_out:
-            names = _names(sorted(left_out))
+            names = _format_names(sorted(left_out))
             text = f"people left out {names}; their databases are not proved"
             notes += (warn("databases", text, "Recover them manually, or in a run of their own."),)
-            work_left[:0] = _work_for_left_out(ctx)
-        bad = [row for row in rows if row["problem"]]
-        shown = sorted(rows, key=lambda row: not row["problem"])  # what differs comes first
-        evidence: dict[str, Any] = {
-            "databases": [{k: v for k, v in row.items() if k != "problem"} for row in shown],
-            **({"lost_copies": lost} if lost else {}),
-            **_unaccounted(ctx, inventory, planned),
-        }
-        left, total = _watch_left_ms(ctx), len(rows) + len(lost)
-        if len(bad) > len(gone):
-            found = (_not_recovered(ctx, bad, total, len(lost)), *notes)
-            found += _if_started_again(ctx, bad)
-            return Verified(found, evidence=evidence, again_ms=30_000)
-        if gone and (left <= 0 or gone == rows):  # all others are proved, and were watched
-            evidence["dropped"] = [{"name": f"{row['instance']}/{row['name']}"} for row in gone]
-            found = (_not_recovered(ctx, gone, total, len(lost)), *notes)
-            return Verified(found, evidence=evidence, settle_ms=0)
-        outputs = {WORK_LEFT: work_left, **closable} if work_left else {}
-        if not rows:
-            if not (lost or left_out or _missing(ctx, inventory, planned)[1]):
-                evidence[NONE_EXPECTED] = True
-            nothing = _nothing_to_prove(members, is_expected=NONE_EXPECTED in evidence)
-            found = notes if unproved and not members else (nothing, *notes)
-            return Verified(found, outputs=outputs, evidence=evidence)
-        if left > 0:
-            online = len(rows) - len(gone)
-            count = counted(total if lost else online, "database is", "databases are")
-            text = f"{f'{online} of ' if lost else ''}{count} Online{to_reseed(len(lost))}"
-            text += f"; confirming for {ceil(left / 60_000)} more min"
-            again = max(min(left, 300_000), 1_000)
-            found = (block("soak", text), *notes)
-            most = self.spec.settle_ms + int(ctx.values["watch_ms"])
-            return Verified(found, evidence=evidence, again_ms=again, watches=True, settle_ms=most)
-        return Verified((_recovered(rows, len(lost)), *notes), outputs=outputs, evidence=evidence)
+            tasks = _tasks_for_left_out(ctx) + tasks
+        _, unaccounted = _find_unplanned(ctx, inventory, planned)
+        evidence = _build_evidence(ctx, rows, lost_copies, unaccounted)
 
-    async def _unless_stopped(
+        # Decide.
+        failed = [row for row in rows if row["problem"]]
+        total = len(rows) + len(lost_copies)
+        watch_left_ms = _watch_left_ms(ctx)
+        if len(failed) > len(dropped):
+            findings = (_report_not_recovered(ctx, failed, total, len(lost_copies)), *notes)
+            findings += _advise_if_started_again(ctx, failed)
+            return Verified(findings, evidence=evidence, again_ms=30_000)
+        if dropped and (watch_left_ms <= 0 or dropped == rows):
+            # All other databases are proved and were watched, so there is nothing to wait for.
+            evidence["dropped"] = [{"name": _full_name(row)} for row in dropped]
+            findings = (_report_not_recovered(ctx, dropped, total, len(lost_copies)), *notes)
+            return Verified(findings, evidence=evidence, settle_ms=0)
+        outputs = {WORK_LEFT: tasks, **closable} if tasks else {}
+        if not rows:
+            is_expected = not (lost_copies or left_out or unaccounted)
+            if is_expected:
+                evidence[NONE_EXPECTED] = True
+            if stopped_notes and not running:
+                return Verified(notes, outputs=outputs, evidence=evidence)
+            nothing = _report_nothing_to_prove(running, is_expected=is_expected)
+            return Verified((nothing, *notes), outputs=outputs, evidence=evidence)
+        if watch_left_ms > 0:
+            online = len(rows) - len(dropped)
+            watching = _report_watching(online, total, len(lost_copies), watch_left_ms)
+            return Verified(
+                (watching, *notes),
+                evidence=evidence,
+                again_ms=max(min(watch_left_ms, 300_000), 1_000),
+                watches=True,
+                settle_ms=self.spec.settle_ms + int(ctx.values["watch_ms"]),
+            )
+        recovered = _report_recovered(rows, len(lost_copies))
+        return Verified((recovered, *notes), outputs=outputs, evidence=evidence)
+
+    async def _read_unless_stopped(
         self, ctx: StepContext, member: _Member
     ) -> list[dict[str, Any]] | None:
-        """Return the rows of an instance; None if it has been stopped since the plan was made."""
+        """Return a row for each database; None if the instance was stopped since the plan."""
         try:
-            rows = await self._instance(ctx, member)
+            rows = await self._read_databases(ctx, member)
         except AzureError:
             if await is_stopped_now(ctx.cloud, member.id):
                 return None
             raise
         return None if any(is_stopped(row["status"]) for row in rows) else rows
 
-    async def _instance(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
+    async def _read_databases(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
+        """Return a row for each listed or expected database. `problem` is empty if it passes."""
         protector, databases = await gather(
             ctx.cloud.sql.protector(member.id), ctx.cloud.sql.databases(member.id)
         )
         rows = []
-        same = await _same_material(ctx, member, protector)
+        same_material = await _has_same_key_material(ctx, member, protector)
         for database in databases:
-            row = _row(member, protector, database.name, database.status, same=same)
-            row["problem"] = _problem(ctx, member, protector, database, same=same)
+            row = _new_row(
+                member, protector, database.name, database.status, same_material=same_material
+            )
+            row["problem"] = _find_problem(
+                ctx, member, protector, database, same_material=same_material
+            )
             if not row["problem"]:
-                await self._canary(ctx, row, member)
+                await self._check_canary(ctx, row, member)
             rows.append(row)
         listed = {database.name.lower() for database in databases}
-        for place in sorted(member.names.keys() - listed):
-            row = _row(member, protector, member.names[place], "not listed", same=None)
+        for unlisted in sorted(member.names.keys() - listed):
+            row = _new_row(
+                member, protector, member.names[unlisted], "not listed", same_material=None
+            )
             row["problem"] = "it is not listed"
             rows.append(row)
         return rows
 
-    async def _canary(self, ctx: StepContext, row: dict[str, Any], member: _Member) -> None:
+    async def _check_canary(self, ctx: StepContext, row: dict[str, Any], member: _Member) -> None:
+        """Read a database's known row, and record in `row` whether it equals the inventory's."""
         expected = member.recorded.get(row["name"].lower(), {}).get("canary")
         fqdn = str(member.inventory.get("fqdn", ""))
         if not expected or not fqdn:
             row["canary"] = "no row in the inventory"
             return
-        found = await ctx.cloud.rows.canary(fqdn, row["name"])
-        if found is None:
+        actual = await ctx.cloud.rows.canary(fqdn, row["name"])
+        if actual is None:
             row["canary"] = "not read: no way to query the database from here"
-        elif found == expected:
+        elif actual == expected:
             row["canary"] = "equal"
         else:
             row["canary"] = "different"
@@ -240,80 +283,126 @@ class ProveDatabases(Action):
         return f"az sql midb list {az_instance(ctx)} --query '[].{{name:name,status:status}}'"
 
 
-async def _same_material(ctx: StepContext, member: _Member, protector: Protector) -> bool | None:
-    """Whether the protector's version of before is the same key now; None if that is not known.
+def _build_evidence(
+    ctx: StepContext,
+    rows: Sequence[Mapping[str, Any]],
+    lost_copies: list[dict[str, Any]],
+    unaccounted: Sequence[str],
+) -> dict[str, Any]:
+    """Return the step's evidence, in which the databases with a problem come first.
 
-    A newer version has another thumbprint: the old one is then compared as it is linked.
+    Parameters:
+        unaccounted: the recorded instances that are neither in the plan nor written off. Only the
+            proof of the whole plan lists them.
     """
-    old = member.thumbprint.upper()
-    if not old:  # of the service, or the inventory lacks the instance
+    evidence: dict[str, Any] = {
+        "databases": [
+            {column: cell for column, cell in row.items() if column != "problem"}
+            for row in sorted(rows, key=lambda row: not row["problem"])
+        ]
+    }
+    if lost_copies:
+        evidence["lost_copies"] = lost_copies
+    if unaccounted and _proves_whole_plan(ctx):
+        evidence[NOT_IN_PLAN] = [short_name(instance) for instance in unaccounted]
+    return evidence
+
+
+def _proves_whole_plan(ctx: StepContext) -> bool:
+    return bool(ctx.plan.get("groups") == ctx.values["groups"])
+
+
+async def _has_same_key_material(
+    ctx: StepContext, member: _Member, protector: Protector
+) -> bool | None:
+    """Whether the recorded protector's key material is still the same; None if that is unknown.
+
+    A newer version of the key has another thumbprint. The linked copy of the recorded version is
+    compared then.
+    """
+    recorded_thumbprint = member.thumbprint.upper()
+    if not recorded_thumbprint:  # a service-managed key, or the inventory lacks the instance
         return None
-    if protector.thumbprint.upper() == old:
+    if protector.thumbprint.upper() == recorded_thumbprint:
         return True
     rows = await ctx.cloud.sql.keys(member.id)
-    if protector.with_row(rows).thumbprint.upper() == old:
+    if protector.with_row(rows).thumbprint.upper() == recorded_thumbprint:
         return True
-    before = str(member.inventory["protector"].get("uri") or "")
-    if not (ctx.target.holds(protector.uri) and was_lost(ctx, before)):
+    recorded_uri = str(member.inventory["protector"].get("uri") or "")
+    if not (ctx.target.holds(protector.uri) and was_lost(ctx, recorded_uri)):
         return False
-    kid = kid_on(before, ctx.target.host).lower()
+    kid = kid_on(recorded_uri, ctx.target.host).lower()
     if kid == protector.uri.lower():
         return False
     linked = [row.thumbprint.upper() for row in rows if row.uri.lower() == kid]
-    return linked[0] == old if linked else None
+    return linked[0] == recorded_thumbprint if linked else None
 
 
-async def _without_copies(
-    ctx: StepContext, members: Sequence[_Member], answers: Sequence[list[dict[str, Any]]]
+async def _set_aside_lost_copies(
+    ctx: StepContext, members: Sequence[_Member], rows_by_member: Sequence[list[dict[str, Any]]]
 ) -> tuple[list[dict[str, Any]], list[dict[str, Any]], Findings]:
-    """Return the rows that must hold, the lost copies, and what people do about these."""
-    rows = [row for answer in answers for row in answer]
+    """Return the rows that must pass, the lost copies, and the manual tasks for those copies.
+
+    A lost copy is a secondary's database that isn't online, or a database that was inaccessible
+    before this incident and still is.
+    """
+    rows = [row for of_member in rows_by_member for row in of_member]
     if all(row["status"] == "Online" for row in rows):
         return rows, [], ()
-    groups = _groups(ctx)
-    copies = await copies_in(ctx, groups)
-    names = {member.name for member in members if member.id.lower() in copies}
-    lost = [row for row in rows if row["instance"] in names and row["status"] != "Online"]
+    groups = _all_groups(ctx)
+    secondary_ids = await copies_in(ctx, groups)
+    secondaries = {member.name for member in members if member.id.lower() in secondary_ids}
+    lost = [row for row in rows if row["instance"] in secondaries and row["status"] != "Online"]
     notes = []
     for group in groups:
-        own = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
-        if gone := [f"{row['instance']}/{row['name']}" for row in lost if row["instance"] in own]:
-            notes.append(to_be_seeded(ctx, group, gone))
+        in_group = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
+        if copies := [_full_name(row) for row in lost if row["instance"] in in_group]:
+            notes.append(to_be_seeded(ctx, group, copies))
         elif earlier := lost_before(ctx, group):
-            stay = [row for row in rows if row["instance"] in own and _stays_lost(row, earlier)]
-            lost += stay
-            notes += (
-                [still_lost(ctx, [f"{r['instance']}/{r['name']}" for r in stay])] if stay else []
-            )
-    named_copies = [{"instance": row["instance"], "name": row["name"]} for row in lost]
-    return [row for row in rows if row not in lost], named_copies, tuple(notes)
+            lost_earlier = [
+                row for row in rows if row["instance"] in in_group and _stays_lost(row, earlier)
+            ]
+            lost += lost_earlier
+            if lost_earlier:
+                notes.append(still_lost(ctx, [_full_name(row) for row in lost_earlier]))
+    lost_copies = [{"instance": row["instance"], "name": row["name"]} for row in lost]
+    return [row for row in rows if row not in lost], lost_copies, tuple(notes)
+
+
+def _full_name(row: Mapping[str, Any]) -> str:
+    return f"{row['instance']}/{row['name']}"
 
 
 def _stays_lost(row: Mapping[str, Any], earlier: frozenset[str]) -> bool:
     return row["status"] == "Inaccessible" and row["name"].lower() in earlier
 
 
-def _work_for_left_out(ctx: StepContext) -> list[str]:
-    """Return how the databases come back whose groups people gave up."""
-    if not (left_out := _left_out(ctx)):
+def _tasks_for_left_out(ctx: StepContext) -> list[str]:
+    """Return the task to recover the groups that people left out of the run, if there are any."""
+    left_out = _left_out_instances(ctx)
+    if not left_out:
         return []
     names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
-    same = {name: ctx.inputs.get(name) for name in names}
-    same["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
-    inputs = [word for name in same if same[name] for word in ("--input", f"{name}={same[name]}")]
+    reused = {name: ctx.inputs.get(name) for name in names}
+    reused["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
+    options = []
+    for name, input_value in reused.items():
+        if input_value:
+            options += ["--input", f"{name}={input_value}"]
     plan = command(
-        "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, inputs
+        "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, options
     )
     text = (
-        f"database owner: recover the databases of {_names(sorted(left_out))}, which people left"
-        " out of this run. A new plan skips what is already done; with written_off_instances and"
-        f" write_off_reason it switches a healthy instance without its unhealthy partner: {plan}"
+        f"database owner: recover the databases of {_format_names(sorted(left_out))}, which people"
+        " left out of this run. A new plan skips what is already done; with written_off_instances"
+        " and write_off_reason it switches a healthy instance without its unhealthy partner:"
+        f" {plan}"
     )
     return [text]
 
 
-def _row(
-    member: _Member, protector: Protector, name: str, status: str, *, same: bool | None
+def _new_row(
+    member: _Member, protector: Protector, name: str, status: str, *, same_material: bool | None
 ) -> dict[str, Any]:
     return {
         "instance": member.name,
@@ -321,112 +410,126 @@ def _row(
         "status": status,
         "canary": "not read",
         "protector": protector.uri,
-        "thumbprint_equal": same,
+        "thumbprint_equal": same_material,
         "problem": "",
         "before": member.planned.get(name.lower(), "not in the plan"),
     }
 
 
-def _problem(
+def _find_problem(
     ctx: StepContext,
     member: _Member,
     protector: Protector,
     database: Database,
     *,
-    same: bool | None,
+    same_material: bool | None,
 ) -> str:
-    """Return why a database that is listed is not recovered, by what is listed of it."""
-    old = member.thumbprint
+    """Return why a listed database isn't recovered, by its status and protector; empty if it is."""
+    recorded_thumbprint = member.thumbprint
     if database.status != "Online":
         return f"it is {database.status} {database.reason_code}".strip()
-    if not ctx.target.holds(protector.uri) and not _was_left(ctx, member, protector):
+    if not ctx.target.holds(protector.uri) and not _was_left_unchanged(ctx, member, protector):
         return f"its protector is {protector.uri}"
-    if old and same is False:
-        return f"the protector's thumbprint is not {old}"
+    if recorded_thumbprint and same_material is False:
+        return f"the protector's thumbprint is not {recorded_thumbprint}"
     return ""
 
 
-def _was_left(ctx: StepContext, member: _Member, protector: Protector) -> bool:
-    """Whether the protector is no key of the lost HSM, and the one that it was before."""
+def _was_left_unchanged(ctx: StepContext, member: _Member, protector: Protector) -> bool:
+    """Whether the protector is on neither the lost nor the target HSM, and hasn't changed."""
     before = (member.inventory.get("protector") or {}).get("uri") or member.protector
-    same = str(before or "").lower() == protector.uri.lower()
-    return is_elsewhere(ctx, protector.uri) and same
+    is_unchanged = str(before or "").lower() == protector.uri.lower()
+    return is_elsewhere(ctx, protector.uri) and is_unchanged
 
 
-def _not_recovered(
-    ctx: StepContext, bad: Sequence[Mapping[str, Any]], of: int, copies: int
+def _report_not_recovered(
+    ctx: StepContext, failed: Sequence[Mapping[str, Any]], total: int, copies: int
 ) -> Finding:
-    first = bad[0]
-    text = f"{len(bad)} of {of} databases are not recovered: "
+    """Return the finding that blocks the step. It names the first failed database's problem."""
+    first = failed[0]
+    text = f"{len(failed)} of {total} databases are not recovered: "
     text += f"{first['instance']}/{first['name']}: {first['problem']}{to_reseed(copies)}"
-    gone = [f"{row['instance']}/{row['name']}" for row in bad if row["status"] == "not listed"]
-    if not gone:
+    unlisted = [_full_name(row) for row in failed if row["status"] == "not listed"]
+    if not unlisted:
         return block("databases", text)
-    if len(bad) > 1:
-        text += f"; not listed by their instances: {named(gone)}"
-    advice = "The plan or the inventory lists them. You can restore a dropped database to"
-    advice += (
+    if len(failed) > 1:
+        text += f"; not listed by their instances: {named(unlisted)}"
+    advice = (
+        "The plan or the inventory lists them. You can restore a dropped database to"
         " a point in time; if it was dropped on purpose, two people each run this command with the"
+        " same file, before the next resume:"
     )
-    advice += " same file, before the next resume:"
     advice += command(" drengine mark-done {} {} --evidence FILE", ctx.run, ctx.step)
     return block("databases", text, advice)
 
 
-def _recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
-    read = sum(row["canary"] == "equal" for row in rows)
+def _report_watching(online: int, total: int, copies: int, left_ms: int) -> Finding:
+    """Return the finding that keeps the step waiting until `watch_ms` has passed."""
+    if copies:
+        count = f"{online} of {counted(total, 'database is', 'databases are')}"
+    else:
+        count = counted(online, "database is", "databases are")
+    text = f"{count} Online{to_reseed(copies)}; confirming for {ceil(left_ms / 60_000)} more min"
+    return block("soak", text)
+
+
+def _report_recovered(rows: Sequence[Mapping[str, Any]], copies: int) -> Finding:
+    with_known_row = sum(row["canary"] == "equal" for row in rows)
     text = counted(len(rows) + copies, "database is", "databases are")
-    text = f"{f'{len(rows)} of ' if copies else ''}{text} Online on the target's key"
-    if read == len(rows):
+    if copies:
+        text = f"{len(rows)} of {text}"
+    text += " Online on the target's key"
+    if with_known_row == len(rows):
         text += " and return their known rows"
     else:
-        text += f"; {read} of them return a row known from before"
+        text += f"; {with_known_row} of them return a row known from before"
     return ok("databases", text + to_reseed(copies))
 
 
-def _nothing_to_prove(members: Sequence[_Member], *, is_expected: bool) -> Finding:
+def _report_nothing_to_prove(members: Sequence[_Member], *, is_expected: bool) -> Finding:
     text = "no databases, nothing to prove: neither plan nor inventory names one"
     if not members:
-        return (ok if is_expected else warn)(
-            "databases", f"{text}, and no instance is to be proved"
-        )
+        report = ok if is_expected else warn
+        return report("databases", f"{text}, and no instance is to be proved")
     names = named(sorted(member.name for member in members))
     return warn("databases", f"{text}, and none is listed by {names}")
 
 
-def _without_databases(names: Sequence[str]) -> Findings:
+def _warn_of_empty_instances(names: Sequence[str]) -> Findings:
     if not names:
         return ()
-    shown = named(sorted(names))
-    some = counted(len(names), "instance has", "instances have")
-    text = f"{some} no databases, nothing to prove of them: {shown}"
+    listed = named(sorted(names))
+    count = counted(len(names), "instance has", "instances have")
+    text = f"{count} no databases, nothing to prove of them: {listed}"
     return (warn("databases", text),)
 
 
 def _stopped_when_planned(ctx: StepContext) -> list[str]:
     """Return the ids of the stopped instances that the plan leaves out, unless found later."""
-    switched = {str(member["id"]) for group in _groups(ctx) for member in group["members"]}
-    stopped = (str(entry["instance"]) for entry in ctx.plan.get("stopped") or ())
+    switched = {str(member["id"]) for group in _all_groups(ctx) for member in group["members"]}
+    stopped = (str(instance["instance"]) for instance in ctx.plan.get("stopped") or ())
     return [instance_id for instance_id in stopped if instance_id not in switched]
 
 
-async def _not_running(ctx: StepContext, stopped_since: Sequence[_Member]) -> Findings:
-    """Name the instances that are not proved because they are stopped, or were so for the plan."""
+async def _warn_of_stopped(ctx: StepContext, stopped_since: Sequence[_Member]) -> Findings:
+    """Warn of the instances that aren't proved because they are stopped, or were for the plan."""
     unplanned = set(_stopped_when_planned(ctx))
     started = unplanned.intersection(await find_started(ctx))
     stopped = {member.id for member in stopped_since} | (unplanned - started)
     findings = []
     if stopped:
-        text = f"the databases of stopped instances are not proved: {_names(sorted(stopped))}"
+        text = (
+            f"the databases of stopped instances are not proved: {_format_names(sorted(stopped))}"
+        )
         marks = {} if stopped_since else {BRIEF: ""}  # the plan has named the others
         findings.append(warn("databases", text, **marks))
     if started:
         text = "the databases of instances that have started since the plan was made are not proved"
-        findings.append(warn("databases", f"{text}: {_names(sorted(started))}"))
+        findings.append(warn("databases", f"{text}: {_format_names(sorted(started))}"))
     return tuple(findings)
 
 
-def _work_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str]:
+def _tasks_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str]:
     """Return the tasks for stopped instances, unless the search at the end of a run lists them."""
     has_search = any(step.action == "proof.users" for step in ctx.steps)
     if ctx.run != ctx.root or (has_search and not ctx.inputs.get("only_instances")):
@@ -438,20 +541,22 @@ def _work_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str]
     ]
 
 
-def _if_started_again(ctx: StepContext, bad: Sequence[Mapping[str, Any]]) -> Findings:
-    """Say what helps an instance whose child run has ended because it was stopped then."""
+def _advise_if_started_again(ctx: StepContext, failed: Sequence[Mapping[str, Any]]) -> Findings:
+    """Return advice for failed instances whose child run may have ended while they were stopped."""
     if "groups" not in ctx.plan:
         return ()  # this is the child run itself
     # Azure doesn't stop a member of a failover group.
-    alone = [str(group["members"][0]["id"]) for group in _groups(ctx) if len(group["members"]) == 1]
+    standalone = [
+        str(group["members"][0]["id"]) for group in _all_groups(ctx) if len(group["members"]) == 1
+    ]
     protectors = {
         row["instance"]: row["protector"]
-        for row in bad
+        for row in failed
         if row["status"] == "Inaccessible" or not ctx.target.holds(row["protector"])
         if not is_elsewhere(ctx, row["protector"])
     }
     findings = []
-    for instance_id in alone:
+    for instance_id in standalone:
         name = short_name(instance_id)
         if key_uri := protectors.get(name):
             remedy = remedy_after_start(instance_id, key_uri, ctx.target, ctx.where.subscription)
@@ -460,73 +565,69 @@ def _if_started_again(ctx: StepContext, bad: Sequence[Mapping[str, Any]]) -> Fin
     return tuple(findings)
 
 
-def _missing(
+def _find_unplanned(
     ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
 ) -> tuple[list[str], list[str]]:
-    """Return the inventory's instances that the plan lacks: those written off, and the others."""
+    """Return the ids of the recorded instances that the plan lacks: written off, and the others."""
     planned = {member.id.lower() for member in members}
     planned |= {instance_id.lower() for instance_id in _stopped_when_planned(ctx)}
-    known = [str(each["id"]) for each in inventory.get("instances") or ()]
+    recorded = [str(instance["id"]) for instance in inventory.get("instances") or ()]
     if only := as_names(ctx.inputs.get("only_instances")):  # another run has the others
-        known = [each for each in known if is_among(each, only)]
-    missing = sorted(each for each in known if each.lower() not in planned)
-    given_up = as_names(ctx.inputs.get("written_off_instances"))
-    lost = [each for each in missing if is_among(each, given_up)]
-    return lost, [each for each in missing if each not in lost]
+        recorded = [instance for instance in recorded if is_among(instance, only)]
+    unplanned = sorted(instance for instance in recorded if instance.lower() not in planned)
+    written_off_names = as_names(ctx.inputs.get("written_off_instances"))
+    written_off = [instance for instance in unplanned if is_among(instance, written_off_names)]
+    return written_off, [instance for instance in unplanned if instance not in written_off]
 
 
-def _unaccounted(
+def _warn_of_unplanned(
     ctx: StepContext, inventory: Inventory, members: Sequence[_Member]
-) -> dict[str, list[str]]:
-    """Return for the evidence which instances are neither in the plan nor written off."""
-    _, gone = _missing(ctx, inventory, members)
-    is_whole_plan = ctx.plan.get("groups") == ctx.values["groups"]
-    return {NOT_IN_PLAN: [short_name(each) for each in gone]} if gone and is_whole_plan else {}
-
-
-def _not_in_plan(ctx: StepContext, inventory: Inventory, members: Sequence[_Member]) -> Findings:
-    """Return which instances of the inventory are proved nowhere; one group says nothing of it."""
-    if ctx.plan.get("groups") != ctx.values["groups"]:
+) -> Findings:
+    """Warn of the recorded instances that no run proves. Only the proof of the whole plan does."""
+    if not _proves_whole_plan(ctx):
         return ()
-    lost, gone = _missing(ctx, inventory, members)
-    found = []
-    if lost:
-        some = counted(len(lost), "instance is", "instances are")
-        text = f"{some} written off, including all databases:"
-        text += f" {_names(lost)}. Reason: {ctx.inputs.get('write_off_reason')}"
-        found.append(warn("databases", text, "Restore them to another instance where possible."))
-    if gone:
-        some = counted(len(gone), "instance")
-        text = f"{some} of the inventory used no key of the source when the plan was"
-        text += f" made, or were gone; their databases are not proved: {_names(gone)}"
-        found.append(warn("databases", text, "Find out what became of them."))
-    return tuple(found)
+    written_off, unaccounted = _find_unplanned(ctx, inventory, members)
+    findings = []
+    if written_off:
+        count = counted(len(written_off), "instance is", "instances are")
+        text = f"{count} written off, including all databases:"
+        text += f" {_format_names(written_off)}. Reason: {ctx.inputs.get('write_off_reason')}"
+        findings.append(warn("databases", text, "Restore them to another instance where possible."))
+    if unaccounted:
+        count = counted(len(unaccounted), "instance")
+        text = f"{count} of the inventory used no key of the source when the plan was"
+        text += f" made, or were gone; their databases are not proved: {_format_names(unaccounted)}"
+        findings.append(warn("databases", text, "Find out what became of them."))
+    return tuple(findings)
 
 
-def _left_out(ctx: StepContext) -> frozenset[str]:
-    """Return the instances whose child runs people gave up."""
-    names = {name for each in ctx.outputs.values() for name in each.get(LEFT_OUT, ())}
-    groups = [group for group in _groups(ctx) if group.get("name") in names]
+def _left_out_instances(ctx: StepContext) -> frozenset[str]:
+    """Return the ids, in lower case, of the instances whose child runs people left out."""
+    names = {name for outputs in ctx.outputs.values() for name in outputs.get(LEFT_OUT, ())}
+    groups = [group for group in _all_groups(ctx) if group.get("name") in names]
     return frozenset(str(member["id"]).lower() for group in groups for member in group["members"])
 
 
-def _without_partner(groups: Sequence[Mapping[str, Any]]) -> Findings:
-    """Return what people do for instances whose partner in a failover group is written off."""
-    return tuple(
-        warn(
-            "databases",
-            f"{group['name']} is the {lost['role'].lower()} of {lost['failover_group']}, and its"
-            f" partner {short_name(lost['partner'])} is written off",
-            "Make a secondary the primary first: az sql instance-failover-group set-primary"
-            " --allow-data-loss. Then delete the group, and create it with a new partner.",
-        )
-        for group in groups
-        if (lost := group.get("written_off"))
-    )
+def _warn_of_written_off_partners(groups: Sequence[Mapping[str, Any]]) -> Findings:
+    """Warn of each instance whose partner in a failover group is written off."""
+    findings = []
+    for group in groups:
+        if written_off := group.get("written_off"):
+            text = (
+                f"{group['name']} is the {written_off['role'].lower()} of"
+                f" {written_off['failover_group']}, and its"
+                f" partner {short_name(written_off['partner'])} is written off"
+            )
+            advice = (
+                "Make a secondary the primary first: az sql instance-failover-group set-primary"
+                " --allow-data-loss. Then delete the group, and create it with a new partner."
+            )
+            findings.append(warn("databases", text, advice))
+    return tuple(findings)
 
 
-def _names(instances: Sequence[str]) -> str:
-    return named([short_name(each) for each in instances])
+def _format_names(instances: Sequence[str]) -> str:
+    return named([short_name(instance) for instance in instances])
 
 
 def _watch_left_ms(ctx: StepContext) -> int:

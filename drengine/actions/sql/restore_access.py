@@ -1,6 +1,7 @@
-"""Give databases their key back: undo, one by one, what people approved as a mistake.
+"""Give databases access to their key again, by undoing the changes that people approved undoing.
 
-A cause that appears later may be a revocation that is meant: it is left alone, and the run stops.
+A cause that appears after the approval may be an intended revocation. It is left as it is, and the
+run stops.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from drengine.model.known_inputs import given_object
 from drengine.rules.key_access import Cause, Fix, causes_of
 from drengine.shell import command
 
-_LONGER_SECONDS: Final = 90 * 86_400
-"""So much longer an expired key is valid, from now on."""
+_EXTENSION_SECONDS: Final = 90 * 86_400
+"""An expired key version is made valid for this long from now."""
 
-_CLOCKS_SECONDS: Final = 300
+_CLOCK_SKEW_SECONDS: Final = 300
 
 
 class RestoreAccess(Action):
-    """Remove what keeps instances from their key, many causes of a kind a send.
+    """Remove what keeps instances from their key. Each send removes several causes of one kind.
 
     Source: PATCH /keys/{name}/{version}, POST /deletedkeys/{name}/recover,
     PUT {scope}/providers/Microsoft.Authorization/roleAssignments/{name}.
@@ -40,40 +41,48 @@ class RestoreAccess(Action):
     stays = "databases need their key"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        causes = await _causes(ctx)
+        causes = await _read_causes(ctx)
         if not causes:
-            return Present({}, _nothing_left(ctx))
+            return Present({}, _describe_nothing_left(ctx))
         return Absent("; ".join(cause.text for cause in causes[:3]))
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the causes that are removed, each with what is sent for it.
+        """Choose the causes to remove next, each with its request.
 
         Raises:
-            GuardError: a cause is new since people approved, or needs another runbook.
-            Waiting: people must remove one.
+            GuardError: a cause has appeared since the approval, or needs another runbook.
+            Waiting: people must remove the remaining causes.
         """
-        causes = await _causes(ctx)
+        causes = await _read_causes(ctx)
         if causes and causes[0].fix is Fix.RUNBOOK:
             raise GuardError(f"{causes[0].text}; nothing was sent", hint=causes[0].how)
-        known = {one.id for one in _approved(ctx)}
-        if new := [cause for cause in causes if not _is_among(known, cause)]:
+        approved_ids = {cause.id for cause in _approved_causes(ctx)}
+        if unapproved := [cause for cause in causes if not _is_approved(approved_ids, cause)]:
             raise GuardError(
-                f"{new[0].text}: no one has approved this change, because the run did not see the"
-                " problem when it began; it may be intended, and nothing was sent for it",
+                f"{unapproved[0].text}: no one has approved this change, because the run did not"
+                " see the problem when it began; it may be intended, and nothing was sent for it",
                 hint=command(
                     "Ask the security officer. Where it is a mistake, too: drengine cancel {}, then"
                     " make a new plan",
                     ctx.root,
                 ),
             )
-        own = [(one.id, one.request) for one in causes if one.request]
-        if causes and not own:
+        requests = [(cause.id, cause.request) for cause in causes if cause.request]
+        if causes and not requests:
             raise Waiting(
                 f"the run waits for people: {causes[0].text}; {causes[0].how}",
                 hint=command("Then: drengine resume {}", ctx.root),
             )
-        alike = [(one, request) for one, request in own if request.keys() == own[0][1].keys()]
-        return {"causes": {one: _with_dates(has, ctx.now_ms) for one, has in alike[:AT_ONCE]}}
+        # Requests with the same fields are of the same kind.
+        same_kind = [
+            (cause_id, request)
+            for cause_id, request in requests
+            if request.keys() == requests[0][1].keys()
+        ]
+        batch = {
+            cause_id: _with_dates(request, ctx.now_ms) for cause_id, request in same_kind[:AT_ONCE]
+        }
+        return {"causes": batch}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         hsm = ctx.cloud.hsm(ctx.target.uri)
@@ -84,68 +93,74 @@ class RestoreAccess(Action):
             elif kid := request.get("change"):
                 await hsm.change_key(str(kid), request["attributes"])
             elif grant := request.get("grant"):
-                await hsm.put_role_assignment(_assignment(ctx, *map(str, grant)))
+                await hsm.put_role_assignment(_build_role_assignment(ctx, *map(str, grant)))
 
         await send_each(send, ctx.before["causes"].values())
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Look whether these causes are gone, and whether others are left."""
-        causes, sent = await _causes(ctx), ctx.before.get("causes") or {}
-        if late := [cause.id for cause in causes if cause.id in sent]:
-            return Verified((block("key-access", f"not gone yet: {named(late)}"),), again_ms=5_000)
+        """Check that the causes of the last send are gone, and whether others remain."""
+        causes = await _read_causes(ctx)
+        sent = ctx.before.get("causes") or {}
+        if pending := [cause.id for cause in causes if cause.id in sent]:
+            text = f"not gone yet: {named(pending)}"
+            return Verified((block("key-access", text),), again_ms=5_000)
         if causes:
-            return Verified(
-                (ok("key-access", f"{counted(len(causes), 'cause is', 'causes are')} left"),),
-                more=True,
-            )
-        return Verified((ok("key-access", _nothing_left(ctx)),))
+            text = f"{counted(len(causes), 'cause is', 'causes are')} left"
+            return Verified((ok("key-access", text),), more=True)
+        return Verified((ok("key-access", _describe_nothing_left(ctx)),))
 
     def manual(self, ctx: StepContext) -> str:
-        """Return the az commands of what is approved."""
+        """Return the az commands that remove the approved causes."""
         name = ctx.target.name
-        requests = [cause.request for cause in _approved(ctx) if cause.request]
+        requests = [cause.request for cause in _approved_causes(ctx) if cause.request]
         if not requests:
             usual = "az keyvault key set-attributes --hsm-name {} -n KEY --version VERSION"
             return f"{command(usual, name)} --enabled true"
-        return "\n".join(_az(name, request) for request in requests)
+        return "\n".join(_format_az_command(name, request) for request in requests)
 
 
-async def _causes(ctx: StepContext) -> Sequence[Cause]:
-    """Return what must be removed before the next step; what SQL said of the network may be past.
+async def _read_causes(ctx: StepContext) -> Sequence[Cause]:
+    """Return the causes that must be removed before the next step.
 
-    What people do for one instance holds up no other: the run of its group waits for that.
+    Network causes are left out, because SQL's report of them may be out of date. A cause that
+    people must remove for one instance blocks no other: only the run of its group waits for it.
     """
     facts, _ = await read_access(ctx)
     causes = [cause for cause in causes_of(facts) if not cause.id.startswith("network:")]
     if given_object(ctx.inputs, "group"):
         return causes
-    return [one for one in causes if one.fix is not Fix.PEOPLE or one.holds_all]
+    return [cause for cause in causes if cause.fix is not Fix.PEOPLE or cause.holds_all]
 
 
-def _nothing_left(ctx: StepContext) -> str:
+def _describe_nothing_left(ctx: StepContext) -> str:
     if given_object(ctx.inputs, "group"):
         return "nothing keeps these instances from their key"
     return "nothing is left that keeps all instances from their key, or that the run can remove"
 
 
-def _approved(ctx: StepContext) -> Sequence[Cause]:
-    known = ctx.values["approved"]
-    return causes_of(known) if known else ()  # in a tabletop it is empty
+def _approved_causes(ctx: StepContext) -> Sequence[Cause]:
+    facts = ctx.values["approved"]
+    return causes_of(facts) if facts else ()  # in a tabletop it is empty
 
 
-def _is_among(known: Collection[str], cause: Cause) -> bool:
-    """Whether people saw a cause, or it follows from one: a new identity has no role yet."""
-    kind, _, about = cause.id.partition(":")
-    return cause.id in known or (kind == "role" and f"identity:{about.split(':')[0]}" in known)
+def _is_approved(approved_ids: Collection[str], cause: Cause) -> bool:
+    """Whether people approved a cause, or one that it follows from.
+
+    A missing role follows from a missing identity, because the new identity has no role yet.
+    """
+    if cause.id in approved_ids:
+        return True
+    kind, _, subject = cause.id.partition(":")
+    return kind == "role" and f"identity:{subject.split(':')[0]}" in approved_ids
 
 
 def _with_dates(request: JsonObject, now_ms: int) -> dict[str, Any]:
-    """Return a request with the dates that a key version gets."""
+    """Return a request in which the empty `exp` and `nbf` of a key version are filled in."""
     if "attributes" not in request:
         return dict(request)
-    now = now_ms // 1000
-    dates = {"exp": now + _LONGER_SECONDS, "nbf": now - _CLOCKS_SECONDS}
+    now_seconds = now_ms // 1000
+    dates = {"exp": now_seconds + _EXTENSION_SECONDS, "nbf": now_seconds - _CLOCK_SKEW_SECONDS}
     attributes = {
         name: dates[name] if value is None else value
         for name, value in request["attributes"].items()
@@ -153,19 +168,19 @@ def _with_dates(request: JsonObject, now_ms: int) -> dict[str, Any]:
     return {**request, "attributes": attributes}
 
 
-def _assignment(ctx: StepContext, principal: str, scope: str) -> RoleAssignment:
-    """Return a role assignment whose name tells what it grants: made again it is the same."""
+def _build_role_assignment(ctx: StepContext, principal: str, scope: str) -> RoleAssignment:
+    """Return a role assignment whose name is derived from the grant, so a repeat is the same."""
     name = uuid.uuid5(uuid.NAMESPACE_URL, f"{ctx.target.uri}#{principal}#{scope}#restored")
     return RoleAssignment(str(name), scope, CRYPTO_SERVICE_USER, principal)
 
 
-def _az(hsm: str, request: JsonObject) -> str:
+def _format_az_command(hsm: str, request: JsonObject) -> str:
     if name := request.get("recover"):
         return command("az keyvault key recover --hsm-name {} -n {}", hsm, name)
     if kid := request.get("change"):
         options = {"enabled": "--enabled true", "exp": "--expires UTC", "nbf": "--not-before UTC"}
-        named = " ".join(options[one] for one in request["attributes"])
-        return command(f"az keyvault key set-attributes --id {{}} {named}", kid)
+        arguments = " ".join(options[attribute] for attribute in request["attributes"])
+        return command(f"az keyvault key set-attributes --id {{}} {arguments}", kid)
     principal, scope = request["grant"]
     return grant_command(hsm, str(principal), str(scope))
 

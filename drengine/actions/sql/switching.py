@@ -1,12 +1,12 @@
-"""Find what would refuse a switch of protectors before anything is changed.
+"""Find out what would make a switch of protectors fail, before anything is changed.
 
-Each refusal of a later step that can be read from the instances, the inventory, the backup or the
-target's keys is read here: when the plan is made, and again at the gates.
+If the instances, the inventory, the backup or the target's keys show that a later step would be
+refused, that is read here: when the plan is made, and again at the gates.
 
 Rules:
-- Only the key version that databases are encrypted under counts; an older one that cannot be used
-  is reported and blocks nothing.
-- What cannot be read now is said, and stops nothing: an instance's region may not answer.
+- Only the key version that databases are encrypted under counts. An older version that can't be
+used is reported, and blocks nothing.
+- A failed read is reported, and blocks nothing: an instance's region may not respond.
 """
 
 from __future__ import annotations
@@ -34,99 +34,133 @@ from drengine.model.catalogue import Needs
 from drengine.model.cloud import Database, Instance, KeyLoss, KeyVersion, Protector
 from drengine.model.gather import each
 from drengine.model.ids import group_of, part_of_id
-from drengine.model.inventory import KeyEntry
+from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.model.keep_known import kept_resources
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.outage import date_losses, first_loss, newest_outage
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 
-_LONGEST_NAMES: Final = 94
-"""Signs that the names of HSM and key may have together. Source: "Rotate the TDE protector"."""
+_MAX_COMBINED_NAME_LENGTH: Final = 94
+"""The most characters in the names of HSM and key together. Source: "Rotate the TDE protector"."""
 
 
 def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
-    """Return the groups that are switched: one, all of the plan, or as the inventory has them."""
+    """Return the groups that the run switches.
+
+    That is the one group of a child run, or else the plan's groups. Without such a plan, each
+    instance of the inventory counts as a group, if the HSM protects SQL.
+    """
     if group := given_object(ctx.inputs, "group"):
         return [group]
     if "groups" in ctx.plan:
         return ctx.plan["groups"] or ()
     if not ctx.inputs.get("protects_sql"):
         return ()
-    given_up = as_names(ctx.inputs.get("written_off_instances"))
+    written_off = as_names(ctx.inputs.get("written_off_instances"))
     return [
-        {"name": one["name"], "members": [one]}
-        for one in inventory_if_any(ctx).get("instances") or ()
-        if not is_among(one["id"], given_up)
+        {"name": instance["name"], "members": [instance]}
+        for instance in inventory_if_any(ctx).get("instances") or ()
+        if not is_among(instance["id"], written_off)
     ]
 
 
-def _of_plan(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
-    """Return the groups whose identities are given roles; those of an inventory are only read."""
-    return switched_groups(ctx) if given_object(ctx.inputs, "group") or "groups" in ctx.plan else ()
+def _planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+    """Return the groups whose identities get roles. Groups from an inventory are only read."""
+    if given_object(ctx.inputs, "group") or "groups" in ctx.plan:
+        return switched_groups(ctx)
+    return ()
 
 
 async def observe_switch(ctx: StepContext) -> dict[str, Any]:
-    """Find what would refuse the switch of each instance, and what the inventory lacks."""
+    """Find what would make the switch of each instance fail, and what the inventory lacks."""
     groups = switched_groups(ctx)
-    members = [(group, member) for group in groups for member in group["members"]]
-    rows = await _instances(ctx, members)
+    memberships = [(group, member) for group in groups for member in group["members"]]
+    members = [member for _, member in memberships]
+    rows = await _read_members(ctx, memberships)
     moving = [row for row in rows if row.get("moves")]
-    keys, is_there = await _keys(ctx, [str(row["uri"]) for row in moving])
-    for row in moving:
-        row.update(_key_facts(ctx, keys, str(row["uri"]), is_there=is_there))
-    for row, (_, member) in zip(rows, members, strict=True):
-        if row.get("moves") and (old := _unusable_old(keys, member, str(row["uri"]))):
-            row["unusable_old"] = old
+    keys, is_restored = await _expected_target_keys(ctx, [str(row["uri"]) for row in moving])
+    for row, member in zip(rows, members, strict=True):
+        if not row.get("moves"):
+            continue
+        row.update(_key_facts(ctx, keys, str(row["uri"]), is_restored=is_restored))
+        if unusable := _unusable_old_versions(keys, member, str(row["uri"])):
+            row["unusable_old"] = unusable
+
     inventory = inventory_if_any(ctx)
-    recorded = {str(one["id"]).lower(): one for one in inventory.get("instances") or ()}
-    given_up = as_names(ctx.inputs.get("written_off_instances"))
-    planned = {str(member["id"]).lower() for _, member in members}
+    recorded = {str(entry["id"]).lower(): entry for entry in inventory.get("instances") or ()}
+    unplanned = _unplanned_names(ctx, inventory, recorded, members)
+    is_for_sql = ctx.inputs.get("protects_sql") is not False
+    lost_region = await source_region(ctx) if ctx.inputs.get("written_off") else ""
+    in_lost_region = [
+        str(member["name"])
+        for member in members
+        if lost_region and member.get("location") == lost_region
+    ]
+    unrecorded = [
+        str(member["name"])
+        for member in members
+        if inventory and member.get("keys") and str(member["id"]).lower() not in recorded
+    ]
+    facts: dict[str, Any] = {
+        "inventory": inventory.get("taken_at", ""),
+        "in_lost_region": sorted(in_lost_region),
+        "instances": sorted(rows, key=lambda row: str(row["name"])),
+        "unrecorded": sorted(unrecorded),
+        "gone": unplanned if is_for_sql and not ctx.inputs.get("only_instances") else [],
+    }
+
+    # An approval is bound to the facts, so the following are only present if they report something.
+    if unplanned and not is_for_sql:
+        facts["not_asked_for"] = unplanned
+    if secondaries := await _secondaries_without_primary(ctx, groups):
+        facts["copies"] = secondaries
+    if dropped := dropped_databases(groups, inventory):
+        facts["dropped"] = dropped
+    if crowded := crowded_scopes(ctx, _planned_groups(ctx)):
+        facts["crowded"] = crowded
+    if missing_roles := _roles_not_restored(ctx, recorded):
+        facts["without_role"] = missing_roles
+    if moving and not ctx.cloud.sql.tries_keys():
+        facts["tries_nothing"] = True
+    facts |= await _read_started_fact(ctx)
+
+    facts["partners"] = [
+        {"name": group["name"], **group["elsewhere"]} for group in groups if "elsewhere" in group
+    ]
+    return facts
+
+
+def _unplanned_names(
+    ctx: StepContext,
+    inventory: Inventory,
+    recorded: Mapping[str, InstanceEntry],
+    members: Iterable[Mapping[str, Any]],
+) -> list[str]:
+    """Return the names of the recorded instances that aren't switched, stopped or written off.
+
+    Parameters:
+        recorded: the inventory's instances, by id in lower case.
+    """
+    written_off = as_names(ctx.inputs.get("written_off_instances"))
+    accounted_for = {str(member["id"]).lower() for member in members}
     if "stopped" in ctx.plan:
-        planned |= {str(entry["instance"]).lower() for entry in ctx.plan["stopped"] or ()}
+        accounted_for |= {str(stopped["instance"]).lower() for stopped in ctx.plan["stopped"] or ()}
     else:  # the daily check has no such plan, and has just taken the inventory
-        planned |= {key for key, entry in recorded.items() if is_stopped(entry.get("state", ""))}
+        accounted_for |= {
+            key for key, entry in recorded.items() if is_stopped(entry.get("state", ""))
+        }
         # It has its own finding for an instance that the inventory keeps from a predecessor.
-        planned |= {
+        accounted_for |= {
             key
             for key in recorded.keys() & kept_resources(inventory).keys()
             if not ctx.source.holds(recorded[key]["protector"]["uri"])
         }
-    left_out = sorted(
-        str(one["name"])
-        for key, one in recorded.items()
-        if key not in planned and not is_among(key, given_up)
+    return sorted(
+        str(entry["name"])
+        for key, entry in recorded.items()
+        if key not in accounted_for and not is_among(key, written_off)
     )
-    is_for_sql = ctx.inputs.get("protects_sql") is not False
-    region = await source_region(ctx) if ctx.inputs.get("written_off") else ""
-    return {
-        "inventory": inventory.get("taken_at", ""),
-        "in_lost_region": sorted(
-            str(member["name"])
-            for _, member in members
-            if region and member.get("location") == region
-        ),
-        "instances": sorted(rows, key=lambda row: str(row["name"])),
-        "unrecorded": sorted(
-            str(member["name"])
-            for _, member in members
-            if inventory and member.get("keys") and str(member["id"]).lower() not in recorded
-        ),
-        "gone": left_out if is_for_sql and not ctx.inputs.get("only_instances") else [],
-        # an approval is bound to these facts: the next are only there where they tell something
-        **({"not_asked_for": left_out} if left_out and not is_for_sql else {}),
-        **({"copies": copies} if (copies := await _copies_left(ctx, groups)) else {}),
-        **({"dropped": dropped} if (dropped := dropped_databases(groups, inventory)) else {}),
-        **({"crowded": crowded} if (crowded := crowded_scopes(ctx, _of_plan(ctx))) else {}),
-        **({"without_role": roles} if (roles := _roles_not_restored(ctx, recorded)) else {}),
-        **({} if not moving or ctx.cloud.sql.tries_keys() else {"tries_nothing": True}),
-        **await _started(ctx),
-        "partners": [
-            {"name": group["name"], **group["elsewhere"]}
-            for group in groups
-            if "elsewhere" in group
-        ],
-    }
 
 
 def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dict[str, str]]:
@@ -137,18 +171,22 @@ def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dic
     source_name = str(ctx.inputs.get("source_hsm")).lower()
     if source_name != ctx.target.name.lower() or not inventory_if_any(ctx):
         return []
-    return [
-        {"name": member["name"], "command": grant_command(ctx.target.name, principal, scope)}
-        for group in _of_plan(ctx)
-        for member in group["members"]
-        if str(member["id"]).lower() not in recorded
-        for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}]))
-    ]
+    roles = []
+    for group in _planned_groups(ctx):
+        for member in group["members"]:
+            if str(member["id"]).lower() in recorded:
+                continue
+            for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}])):
+                grant = grant_command(ctx.target.name, principal, scope)
+                roles.append({"name": member["name"], "command": grant})
+    return roles
 
 
-def _unusable_old(keys: TargetKeys, member: Mapping[str, Any], protector: str) -> list[str]:
-    """Return the key versions that an instance has linked beside its protector, and SQL refuses."""
-    found = []
+def _unusable_old_versions(
+    keys: TargetKeys, member: Mapping[str, Any], protector: str
+) -> list[str]:
+    """Return the linked key versions, other than the protector, that SQL would refuse, and why."""
+    unusable = []
     for row in member.get("keys") or ():  # a plan has names, an inventory whole rows
         linked = str(row["name"] if isinstance(row, Mapping) else row).lower()
         name, _, version = linked.partition("_")[2].partition("_")
@@ -156,76 +194,82 @@ def _unusable_old(keys: TargetKeys, member: Mapping[str, Any], protector: str) -
             continue
         problem = keys.problem(f"https://{keys.host}/keys/{name}/{version}")
         if problem not in ("", NOT_THERE) and (name, version) != key_parts(protector.lower()):
-            found.append(f"{name}/{version} {problem}")
-    return sorted(found)
+            unusable.append(f"{name}/{version} {problem}")
+    return sorted(unusable)
 
 
-async def _copies_left(
+async def _secondaries_without_primary(
     ctx: StepContext, groups: Sequence[Mapping[str, Any]]
 ) -> list[dict[str, str]]:
     """Return the secondaries whose primary is written off, and that no one has made primary yet."""
-    left = []
+    secondaries = []
     for group in groups:
-        lost = group.get("written_off") or {}
-        if lost.get("role") != SECONDARY:
+        written_off = group.get("written_off") or {}
+        if written_off.get("role") != SECONDARY:
             continue
         (member,) = group["members"]
         try:
-            now = await ctx.cloud.sql.failover_groups([as_instance(member)])
-        except AzureError:  # it is listed as it was when the plan was made
+            views = await ctx.cloud.sql.failover_groups([as_instance(member)])
+        except AzureError:  # assume that it still has the role that the plan found
             roles = [SECONDARY]
         else:
-            roles = [one.role for one in now if one.name == lost["failover_group"]]
+            roles = [view.role for view in views if view.name == written_off["failover_group"]]
         if any(role.lower() == SECONDARY.lower() for role in roles):
             place = {part: str(member[part]) for part in ("name", "resource_group", "location")}
-            left.append({**lost, **place})
-    return left
+            secondaries.append({**written_off, **place})
+    return secondaries
 
 
-async def _instances(
-    ctx: StepContext, members: Sequence[tuple[Mapping[str, Any], Mapping[str, Any]]]
+async def _read_members(
+    ctx: StepContext, memberships: Sequence[tuple[Mapping[str, Any], Mapping[str, Any]]]
 ) -> list[dict[str, Any]]:
-    """Read each group's members as they are now; of one that cannot be read, why."""
-    rows = [
-        {"name": member["name"], "group": group["name"]}
-        | ({"unplanned": group["unread"]} if "unread" in group else {})
-        for group, member in members
-    ]
-    ids = [str(member["id"]) for _, member in members]
-    subscriptions = sorted({_subscription(one) for one in ids})
-    found = await each(partial(_live, ctx, ids), subscriptions)
-    live = dict(zip(subscriptions, found, strict=True))
+    """Read the current state of each (group, member). A row has `unread` if its read failed."""
+    ids = [str(member["id"]) for _, member in memberships]
+    subscriptions = sorted({_subscription(instance) for instance in ids})
+    listings = await each(partial(_list_instances, ctx, ids), subscriptions)
+    by_subscription = dict(zip(subscriptions, listings, strict=True))
 
     async def read(instance: str) -> dict[str, Any]:
-        listed = live[_subscription(instance)]
-        if isinstance(listed, AzureError):
-            return {"unread": listed.message}
-        return await _instance(ctx, instance, listed.get(instance.lower()))
+        listing = by_subscription[_subscription(instance)]
+        if isinstance(listing, AzureError):
+            return {"unread": listing.message}
+        return await _read_instance_facts(ctx, instance, listing.get(instance.lower()))
 
-    return [{**row, **facts} for row, facts in zip(rows, await each(read, ids), strict=True)]
+    rows = []
+    for (group, member), facts in zip(memberships, await each(read, ids), strict=True):
+        row = {"name": member["name"], "group": group["name"]}
+        if "unread" in group:
+            row["unplanned"] = group["unread"]
+        rows.append(row | facts)
+    return rows
 
 
 def _subscription(instance: str) -> str:
     return part_of_id(instance, "subscriptions").lower()
 
 
-async def _live(
+async def _list_instances(
     ctx: StepContext, ids: Sequence[str], subscription: str
 ) -> dict[str, Instance] | AzureError:
-    """Return the instances of a subscription; one group of many is not worth the list of all."""
-    found: Sequence[Instance | None]
+    """Return a subscription's instances by id in lower case, or the error of the read.
+
+    The run of a single group reads only the instances in `ids`, instead of listing them all.
+    """
+    instances: Sequence[Instance | None]
     try:
         if given_object(ctx.inputs, "group"):
-            there = [one for one in ids if _subscription(one) == subscription]
-            found = await each(ctx.cloud.sql.get, there)
+            wanted = [instance for instance in ids if _subscription(instance) == subscription]
+            instances = await each(ctx.cloud.sql.get, wanted)
         else:
-            found = await ctx.cloud.sql.instances(subscription)
+            instances = await ctx.cloud.sql.instances(subscription)
     except AzureError as error:
         return error
-    return {one.id.lower(): one for one in found if one is not None}
+    return {instance.id.lower(): instance for instance in instances if instance is not None}
 
 
-async def _instance(ctx: StepContext, instance: str, live: Instance | None) -> dict[str, Any]:
+async def _read_instance_facts(
+    ctx: StepContext, instance: str, live: Instance | None
+) -> dict[str, Any]:
     try:
         protector = await ctx.cloud.sql.protector(instance)
     except AzureError as error:
@@ -242,31 +286,35 @@ async def _instance(ctx: StepContext, instance: str, live: Instance | None) -> d
     }
 
 
-async def _keys(ctx: StepContext, kids: Iterable[str]) -> tuple[TargetKeys, bool]:
-    """Return the key versions that the target has, or will have, and whether it has them now."""
+async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[TargetKeys, bool]:
+    """Return the key versions that the target has or will have, and whether it already has them.
+
+    Before a restore, these are the inventory's versions that are no newer than the backup.
+    """
     if "original" in ctx.plan:  # a failback restores the keys of the present HSM
         return await _read_keys(ctx, kids, ctx.source), True
     hsm = await target_hsm(ctx)
     if hsm is not None and hsm.activation_status == "Active" and "backup" not in ctx.plan:
         return await _read_keys(ctx, kids, ctx.target), True
-    if not (inventory := inventory_if_any(ctx)):  # nothing tells what the backup holds
+    inventory = inventory_if_any(ctx)
+    if not inventory:  # nothing shows what the backup contains
         return TargetKeys(ctx.target.host, ctx.now_ms, None), False
-    backup = instant_ms((ctx.plan.get("backup") or {}).get("taken_at"))
+    backup_ms = instant_ms((ctx.plan.get("backup") or {}).get("taken_at"))
     versions: dict[str, list[KeyVersion]] = {}
     for key in inventory["keys"]:
-        if backup is None or int(key.get("created") or 0) * 1000 <= backup:
-            versions.setdefault(str(key["name"]).lower(), []).append(_version(key))
+        if backup_ms is None or int(key.get("created") or 0) * 1000 <= backup_ms:
+            versions.setdefault(str(key["name"]).lower(), []).append(_key_version_from_entry(key))
     return TargetKeys(ctx.target.host, ctx.now_ms, versions), False
 
 
 async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedHsm) -> TargetKeys:
     try:
         return await with_lengths(ctx, await read_target_keys(ctx, kids, hsm))
-    except AzureError:  # each instance is asked itself before its switch
+    except AzureError:  # each instance validates the key itself before its switch
         return TargetKeys(hsm.host, ctx.now_ms, None)
 
 
-def _version(key: KeyEntry) -> KeyVersion:
+def _key_version_from_entry(key: KeyEntry) -> KeyVersion:
     return KeyVersion(
         name=str(key["name"]),
         version=str(key["version"]),
@@ -281,50 +329,64 @@ def _version(key: KeyEntry) -> KeyVersion:
     )
 
 
-def _key_facts(ctx: StepContext, keys: TargetKeys, uri: str, *, is_there: bool) -> dict[str, Any]:
-    """Return what is known against a protector's key."""
+def _key_facts(
+    ctx: StepContext, keys: TargetKeys, uri: str, *, is_restored: bool
+) -> dict[str, Any]:
+    """Return the name of a protector's key, and the problems that it has on the target."""
     name, version = key_parts(uri)
-    found: dict[str, Any] = {"key": "/".join(filter(None, (name, version)))}
-    if len(ctx.target.name) + len(name) > _LONGEST_NAMES:
-        found["too_long"] = _LONGEST_NAMES
+    facts: dict[str, Any] = {"key": "/".join(filter(None, (name, version)))}
+    if len(ctx.target.name) + len(name) > _MAX_COMBINED_NAME_LENGTH:
+        facts["too_long"] = _MAX_COMBINED_NAME_LENGTH
     if problem := keys.problem(uri):
-        if problem == NOT_THERE and not is_there:
-            problem = _why_lacking(ctx, version)
-        found |= {"problem": problem, "remedy": keys.remedy(uri)}
+        if problem == NOT_THERE and not is_restored:
+            problem = _explain_missing_version(ctx, version)
+        facts |= {"problem": problem, "remedy": keys.remedy(uri)}
     elif bits := keys.unfit_bits(uri):
-        found["problem"] = f"has a newer version of {bits} bits, and SQL takes 2048 or 3072"
-        found["remedy"] = f"Create one that it takes: {keys.new_version_command(uri)}"
+        facts["problem"] = f"has a newer version of {bits} bits, and SQL takes 2048 or 3072"
+        facts["remedy"] = f"Create one that it takes: {keys.new_version_command(uri)}"
     elif newer := keys.newer_unusable(uri):
-        found["newer"] = newer
-    return found
+        facts["newer"] = newer
+    return facts
 
 
-def _why_lacking(ctx: StepContext, version: str) -> str:
+def _explain_missing_version(ctx: StepContext, version: str) -> str:
     """Return why a key version is not expected on a target that is not restored yet."""
     inventory = inventory_if_any(ctx)
-    listed, backup = str(inventory.get("taken_at")), (ctx.plan.get("backup") or {}).get("taken_at")
+    inventory_at = str(inventory.get("taken_at"))
+    backup_at = (ctx.plan.get("backup") or {}).get("taken_at")
     is_recorded = any(str(key["version"]) == version for key in inventory["keys"])
-    if backup and (is_recorded or (instant_ms(backup) or 0) <= (instant_ms(listed) or 0)):
-        return f"is newer than the backup of {backup}: that does not hold it"
-    held = f"; whether the backup of {backup} holds it is unknown" if backup else ""
-    return f"is not in the inventory of {listed}{held}"
+    not_recorded = f"is not in the inventory of {inventory_at}"
+    if not backup_at:
+        return not_recorded
+    if is_recorded or (instant_ms(backup_at) or 0) <= (instant_ms(inventory_at) or 0):
+        return f"is newer than the backup of {backup_at}: that does not hold it"
+    return f"{not_recorded}; whether the backup of {backup_at} holds it is unknown"
 
 
 async def observe_stopped(ctx: StepContext) -> dict[str, Any]:
-    """Find which of the instances are stopped, or on their way there or back."""
-    ids = {str(one["id"]).lower() for group in switched_groups(ctx) for one in group["members"]}
-    listed = await each(partial(_live, ctx, sorted(ids)), sorted(set(map(_subscription, ids))))
+    """Find which of the instances are stopped, stopping or starting."""
+    ids = {
+        str(member["id"]).lower() for group in switched_groups(ctx) for member in group["members"]
+    }
+    listings = await each(
+        partial(_list_instances, ctx, sorted(ids)), sorted(set(map(_subscription, ids)))
+    )
     # A region that doesn't respond is reported by another fact.
-    there = [one for some in listed if isinstance(some, dict) for one in some.values()]
+    instances = [
+        instance
+        for listing in listings
+        if isinstance(listing, dict)
+        for instance in listing.values()
+    ]
     stopped = [
         [instance.name, group_of(instance.id), instance.state]
-        for instance in there
+        for instance in instances
         if instance.id.lower() in ids and instance.is_stopped
     ]
-    return {"instances": sorted(stopped), **await _started(ctx)}
+    return {"instances": sorted(stopped), **await _read_started_fact(ctx)}
 
 
-async def _started(ctx: StepContext) -> dict[str, list[str]]:
+async def _read_started_fact(ctx: StepContext) -> dict[str, list[str]]:
     """Return the fact that names the plan's stopped instances that are running now, if any."""
     started = await find_started(ctx)
     return {"started": started} if started else {}
@@ -333,39 +395,43 @@ async def _started(ctx: StepContext) -> dict[str, list[str]]:
 async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
     """Find which databases are inaccessible, and since when by the activity log."""
     members = [member for group in switched_groups(ctx) for member in group["members"]]
-    listed = await each(partial(_inaccessible, ctx), members)
-    sick = {
+    by_member = await each(partial(_read_inaccessible, ctx), members)
+    affected = {
         str(member["id"]): databases
-        for member, databases in zip(members, listed, strict=True)
+        for member, databases in zip(members, by_member, strict=True)
         if databases
     }
     unchecked = sorted(
         short_name(str(member["id"]))
-        for member, databases in zip(members, listed, strict=True)
+        for member, databases in zip(members, by_member, strict=True)
         if databases is None
     )
-    incident = instant_ms(ctx.inputs.get("incident_at")) or ctx.now_ms
-    since = utc_text(max(min(incident, ctx.now_ms) - DAY_MS, 0))
-    answers = await each(lambda instance: _losses(ctx, instance, since), sick)
-    inventory = inventory_if_any(ctx) if sick else {}
+    incident_ms = instant_ms(ctx.inputs.get("incident_at")) or ctx.now_ms
+    since = utc_text(max(min(incident_ms, ctx.now_ms) - DAY_MS, 0))
+    logs = await each(lambda instance: _read_key_losses(ctx, instance, since), affected)
+    inventory = inventory_if_any(ctx) if affected else {}
     dated = []
-    for instance, (log, _) in zip(sick, answers, strict=True):
-        dated += date_losses(short_name(instance), sick[instance], log, inventory)
+    for instance, (log, _) in zip(affected, logs, strict=True):
+        dated += date_losses(short_name(instance), affected[instance], log, inventory)
     outage = newest_outage(dated)
-    past_window = {database.name for database in dated} - {database.name for database in outage}
-    return {
-        "cached": _on_cached_keys(ctx, members),
-        "inaccessible": sorted(database.name for database in outage),
+    in_outage = [database.name for database in outage]
+    past_window = {database.name for database in dated} - set(in_outage)
+    read_errors = [message for _, message in logs if message]
+    facts = {
+        "cached": _instances_on_cached_keys(ctx, members),
+        "inaccessible": sorted(in_outage),
         "past_window": sorted(past_window),
         "first": first_loss(outage),
         "undated": sum(not database.lost_at for database in outage),
         "ended": any(database.has_window_ended for database in outage),
-        "unread": next((why for _, why in answers if why), ""),
-        **({"unchecked": unchecked} if unchecked else {}),
+        "unread": next(iter(read_errors), ""),
     }
+    if unchecked:
+        facts["unchecked"] = unchecked
+    return facts
 
 
-def _on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
+def _instances_on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the instances that have nothing but a cached key until they are switched."""
     is_lost = bool(ctx.inputs.get("location") or ctx.inputs.get("own_target"))
     if given_object(ctx.inputs, "group") or not is_lost:
@@ -377,7 +443,9 @@ def _on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> l
     )
 
 
-async def _inaccessible(ctx: StepContext, member: Mapping[str, Any]) -> Sequence[Database] | None:
+async def _read_inaccessible(
+    ctx: StepContext, member: Mapping[str, Any]
+) -> Sequence[Database] | None:
     """Return an instance's inaccessible databases; None if they can't be listed."""
     try:
         return await ctx.cloud.sql.inaccessible(str(member["id"]))
@@ -385,10 +453,14 @@ async def _inaccessible(ctx: StepContext, member: Mapping[str, Any]) -> Sequence
         return None
 
 
-async def _losses(ctx: StepContext, instance: str, since: str) -> tuple[Sequence[KeyLoss], str]:
+async def _read_key_losses(
+    ctx: StepContext, instance: str, since: str
+) -> tuple[Sequence[KeyLoss], str]:
+    """Return the logged key losses in an instance's resource group, and the error of the read."""
     group = group_of(instance)
     try:
-        return await ctx.cloud.sql.losses(group, since), ""  # one read for all, within a moment
+        # The client reads the log once for requests that arrive at about the same time.
+        return await ctx.cloud.sql.losses(group, since), ""
     except AzureError as error:
         return (), error.message
 

@@ -1,4 +1,4 @@
-"""Read the list of SQL Server instances that take their keys from an HSM by an EKM provider."""
+"""Read the list of SQL Server instances that get their keys from an HSM through an EKM provider."""
 
 from __future__ import annotations
 
@@ -25,32 +25,34 @@ _EXAMPLE: Final = (
     r" SQL01\PROD,standalone,sysadmin_ekm_cred,tde-key; as YAML, a list with these names. See"
     " drengine explain sqlserver-ekm-repoint"
 )
-_MARK: Final = re.compile("[,;\t]")
-_EMPTY: Final = ' ",;\t\xa0'
-_MOST_CHARACTERS: Final = 128
+_DELIMITER: Final = re.compile("[,;\t]")
+_PADDING: Final = ' ",;\t\xa0'
+_MAX_CHARACTERS: Final = 128
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029]")
-_FORMS: Final = {
+_NAME_PATTERNS: Final = {
     "instance": re.compile(r"[\w.-]+(\\[\w$#-]+)?"),
     "key": re.compile(r"[A-Za-z0-9-]+(/[0-9a-f]{32})?"),
 }
 
 
 async def discover_instances(ctx: StepContext) -> dict[str, Any]:
-    """Return the instances of the estate: secondary replicas are `first`, all others `then`."""
-    given = ctx.values["file"]
-    path = str(given["path"])
-    found = instances_of(_rows(ctx.objects.get_object(str(given["sha256"])), path), path)
+    """Return the listed instances: secondary replicas under `first`, all others under `then`."""
+    file = ctx.values["file"]
+    path = str(file["path"])
+    instances = group_by_instance(
+        _parse_rows(ctx.objects.get_object(str(file["sha256"])), path), path
+    )
     return {
-        "first": [one for one in found if one["kind"] == SECONDARY],
-        "then": [one for one in found if one["kind"] != SECONDARY],
+        "first": [instance for instance in instances if instance["kind"] == SECONDARY],
+        "then": [instance for instance in instances if instance["kind"] != SECONDARY],
     }
 
 
-def _rows(data: bytes, path: str) -> list[Any]:
+def _parse_rows(data: bytes, path: str) -> list[Any]:
     """Return the rows of a CSV file, or the list in a YAML or JSON file.
 
     Raises:
-        InputFileError: it is not one of them.
+        InputFileError: the file has none of these formats.
     """
     try:
         text = decode_text(data)
@@ -58,13 +60,15 @@ def _rows(data: bytes, path: str) -> list[Any]:
         raise InputFileError(
             f"the list of instances {path}: {error}", hint=f"Save it as CSV UTF-8. {_EXAMPLE}"
         ) from None
-    lines = [line for line in text.splitlines() if line.strip(_EMPTY)]
-    cells = ([cell.strip(_EMPTY).lower() for cell in _MARK.split(line)] for line in lines)
-    header = next((at for at, row in enumerate(cells) if "instance" in row and row[1:]), None)
+    lines = [line for line in text.splitlines() if line.strip(_PADDING)]
+    cells = ([cell.strip(_PADDING).lower() for cell in _DELIMITER.split(line)] for line in lines)
+    header_index = next(
+        (index for index, row in enumerate(cells) if "instance" in row and row[1:]), None
+    )
     try:
-        if header is not None:  # above it people and spreadsheets have titles
-            mark = _MARK.findall(lines[header])[0]
-            return list(csv.DictReader(lines[header:], delimiter=mark))
+        if header_index is not None:  # people and spreadsheets put titles above the header
+            delimiter = _DELIMITER.findall(lines[header_index])[0]
+            return list(csv.DictReader(lines[header_index:], delimiter=delimiter))
         rows = parse_yaml(text, path).value
     except (RunbookError, csv.Error) as error:
         problem = error.message if isinstance(error, RunbookError) else f"{path}: {error}"
@@ -75,69 +79,70 @@ def _rows(data: bytes, path: str) -> list[Any]:
     return rows
 
 
-def instances_of(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
-    """Return the instances, each with all its credentials and keys.
+def group_by_instance(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
+    """Combine the rows into instances, each with all its credentials and keys.
 
     Raises:
-        InputFileError: names every row that does not fit.
+        InputFileError: there is no row, or rows are invalid. The message names the first 20.
     """
-    found: dict[str, dict[str, Any]] = {}
-    wrong: list[str] = []
-    for at, row in enumerate(rows, 1):
-        values = _values(row)
-        if problem := _surplus(row) or _problem(values):
-            wrong.append(f"row {at}: {problem}")
+    instances: dict[str, dict[str, Any]] = {}
+    problems: list[str] = []
+    for number, row in enumerate(rows, 1):
+        columns = _read_columns(row)
+        if problem := _find_surplus_cells(row) or _find_problem(columns):
+            problems.append(f"row {number}: {problem}")
             continue
-        instance = values["instance"]
-        name = re.sub(r"[^A-Za-z0-9._-]", "-", instance)
-        new = {"name": name, "instance": instance, "kind": values["kind"]}
-        one = found.setdefault(name.lower(), {**new, "credentials": [], "keys": []})
-        if one["instance"].lower() != instance.lower() or one["kind"] != values["kind"]:
-            wrong.append(
-                f"row {at}: {instance} ({values['kind']}) does not go with the earlier row of"
-                f" {one['instance']} ({one['kind']})"
+        server, kind = columns["instance"], columns["kind"]
+        name = re.sub(r"[^A-Za-z0-9._-]", "-", server)
+        new = {"name": name, "instance": server, "kind": kind, "credentials": [], "keys": []}
+        instance = instances.setdefault(name.lower(), new)
+        if instance["instance"].lower() != server.lower() or instance["kind"] != kind:
+            problems.append(
+                f"row {number}: {server} ({kind}) does not go with the earlier row of"
+                f" {instance['instance']} ({instance['kind']})"
             )
-        for many, value in (("credentials", "credential"), ("keys", "key")):
-            if values[value] not in one[many]:
-                one[many].append(values[value])
-    if wrong or not found:
-        problems = "; ".join(wrong[:20]) or "it has no row"
-        raise InputFileError(f"the list of instances {path}: {problems}", hint=_EXAMPLE)
-    return list(found.values())
+        if columns["credential"] not in instance["credentials"]:
+            instance["credentials"].append(columns["credential"])
+        if columns["key"] not in instance["keys"]:
+            instance["keys"].append(columns["key"])
+    if problems or not instances:
+        summary = "; ".join(problems[:20]) or "it has no row"
+        raise InputFileError(f"the list of instances {path}: {summary}", hint=_EXAMPLE)
+    return list(instances.values())
 
 
-def _surplus(row: object) -> str:
+def _find_surplus_cells(row: object) -> str:
     """Return a problem if a CSV row has cells under no column: the others may have shifted."""
-    if isinstance(row, Mapping) and any(cell.strip(_EMPTY) for cell in row.get(None, ())):
+    if isinstance(row, Mapping) and any(cell.strip(_PADDING) for cell in row.get(None, ())):
         return "it has more cells than the header (put a value with a comma in double quotes)"
     return ""
 
 
-def _values(row: object) -> dict[str, str]:
-    """Return the columns of a row; more of them than are needed do no harm."""
-    given = row if isinstance(row, Mapping) else {}
-    named = {str(name).strip().lower(): value for name, value in given.items()}
-    values = {name: str(named.get(name) or "").strip() for name in COLUMNS}
-    return {**values, "kind": values["kind"].lower().replace(" ", "-")}
+def _read_columns(row: object) -> dict[str, str]:
+    """Return the cells of a row by column name, normalized. Other columns are ignored."""
+    cells = row if isinstance(row, Mapping) else {}
+    by_column = {str(name).strip().lower(): cell for name, cell in cells.items()}
+    columns = {name: str(by_column.get(name) or "").strip() for name in COLUMNS}
+    return {**columns, "kind": columns["kind"].lower().replace(" ", "-")}
 
 
-def _problem(values: Mapping[str, str]) -> str:
-    """Return what is wrong with a row, empty if nothing is."""
-    if missing := [name for name in COLUMNS if not values[name]]:
+def _find_problem(columns: Mapping[str, str]) -> str:
+    """Return what is wrong with a row; empty if it is valid."""
+    if missing := [name for name in COLUMNS if not columns[name]]:
         return f"{', '.join(missing)} missing"
-    if values["kind"] not in KINDS:
-        close = did_you_mean(values["kind"], KINDS)
-        return f"kind is {values['kind']!r}, expected {', '.join(KINDS)}{close}"
-    for name, value in values.items():
-        form = _FORMS.get(name)
-        if _CONTROL.search(value) or len(value) > _MOST_CHARACTERS:
+    if columns["kind"] not in KINDS:
+        suggestion = did_you_mean(columns["kind"], KINDS)
+        return f"kind is {columns['kind']!r}, expected {', '.join(KINDS)}{suggestion}"
+    for name, cell in columns.items():
+        pattern = _NAME_PATTERNS.get(name)
+        if _CONTROL.search(cell) or len(cell) > _MAX_CHARACTERS:
             return f"{name} holds a control character or is too long"
-        if form and not form.fullmatch(value):
-            return f"{name} is {value!r}, which is no name of {_WHAT[name]}"
+        if pattern and not pattern.fullmatch(cell):
+            return f"{name} is {cell!r}, which is no name of {_NAME_EXAMPLES[name]}"
     return ""
 
 
-_WHAT: Final = {
+_NAME_EXAMPLES: Final = {
     "instance": r"an instance, such as SQL01 or SQL01\PROD",
     "key": "a key in an HSM, such as tde-key or tde-key/VERSION",
 }

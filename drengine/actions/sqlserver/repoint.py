@@ -18,49 +18,49 @@ from drengine.model.cloud import find_named
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command
 
-_CLOCKS_MS: Final = 300_000
-"""So much a server's clock may differ from this one."""
+_CLOCK_SKEW_MS: Final = 300_000
+"""How much a server's clock may differ from this machine's."""
 
 
 class Repoint(Action):
     """Hand out an instance's scripts, and wait for the output that shows that they were run."""
 
     async def start(self, ctx: StepContext) -> JsonObject:
-        """Keep the scripts with the journal: the evidence has them as they were handed out."""
+        """Store the scripts with the journal, so that the evidence has the exact text."""
         instance: Mapping[str, Any] = ctx.values["instance"]
         since_ms = instant_ms(ctx.values["changed_since"]) or 0
-        said = {
+        parameters = {
             "run": str(ctx.run),
             "identity": ctx.source.host,
             "client_id": str(ctx.values["client_id"]),
-            "since": utc_seconds(max(since_ms - _CLOCKS_MS, 0)).removesuffix("Z"),
+            "since": utc_seconds(max(since_ms - _CLOCK_SKEW_MS, 0)).removesuffix("Z"),
         }
-        scripts = scripts_of(instance, step=ctx.step, **said)
-        named = {"instance": instance["instance"], "credentials": instance["credentials"]}
+        scripts = scripts_of(instance, step=ctx.step, **parameters)
+        names = {"instance": instance["instance"], "credentials": instance["credentials"]}
         return {
             "scripts": {
                 name: ctx.objects.put_object(text.encode()) for name, text in scripts.items()
             },
-            "expects": {**said, **named},
+            "expects": {**parameters, **names},
         }
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Check the output that a person submitted.
 
         Raises:
-            Waiting: there is none yet.
+            Waiting: no output has been submitted yet.
         """
         if not ctx.marked_evidence:
             server = ctx.values["instance"]["instance"]
             why = f"the run waits for people: run the scripts on {server}"
             raise Waiting(why, hint=self.manual(ctx))
-        kept = ctx.outputs[ctx.step]
-        found = check_output(ctx.objects.get_object(ctx.marked_evidence), kept["expects"])
+        outputs = ctx.outputs[ctx.step]
+        findings = check_output(ctx.objects.get_object(ctx.marked_evidence), outputs["expects"])
         scripts = {
             name: ctx.objects.get_object(sha256).decode()
-            for name, sha256 in kept["scripts"].items()
+            for name, sha256 in outputs["scripts"].items()
         }
-        return Verified(found, evidence={"scripts": scripts})  # a sealed bundle has them whole
+        return Verified(findings, evidence={"scripts": scripts})  # a sealed bundle has them whole
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands that write the scripts and submit their output."""
@@ -72,23 +72,23 @@ class Repoint(Action):
 
 
 async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
-    """Which instances are to use the HSM, and does it have their keys?"""
-    found = ctx.plan["sqlservers"]
-    instances = [*found["first"], *found["then"]]
+    """Return the instances that are to use the HSM, and which of their keys the HSM lacks."""
+    planned = ctx.plan["sqlservers"]
+    instances = [*planned["first"], *planned["then"]]
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
     facts: dict[str, Any] = {
         "hsm": ctx.source.name,
         "activation": hsm.activation_status if hsm else "",
         "instances": [
-            f"{one['instance']} ({one['kind']}): {', '.join(one['credentials'])}"
-            for one in instances
+            f"{instance['instance']} ({instance['kind']}): {', '.join(instance['credentials'])}"
+            for instance in instances
         ],
         "missing_keys": [],
         "unread": "",
     }
     if hsm is None or hsm.activation_status != "Active":
         return facts
-    wanted = {key.partition("/")[0] for one in instances for key in one["keys"]}
+    wanted = {key.partition("/")[0] for instance in instances for key in instance["keys"]}
     try:
         names = set(await ctx.cloud.hsm(hsm.uri).key_names())
     except AzureError as error:

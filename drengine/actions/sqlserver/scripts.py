@@ -14,7 +14,7 @@ from drengine.actions.sqlserver.estate import CLUSTER, PRIMARY, SECONDARY
 from drengine.installation import template_folder
 from drengine.shell import command
 
-_NO_ASCII: Final = re.compile(r"[^ -~]")
+_NOT_ASCII: Final = re.compile(r"[^ -~]")
 
 _REGISTRY: Final = r"SOFTWARE\Microsoft\SQL Server Cryptographic Provider"
 _RESTART: Final = {
@@ -36,29 +36,33 @@ _CHECKPOINT: Final = f"""
 
 
 def literal(text: str) -> str:
-    """Return a T-SQL expression in ASCII whose value is `text`."""
+    """Return a T-SQL expression in ASCII whose value is `text`.
+
+    Neither a file's encoding nor sqlcmd, which replaces anything that looks like a variable, can
+    change such an expression. SQL Server itself puts the names into brackets.
+    """
     quoted = text.replace("'", "''")
-    coded = _NO_ASCII.sub(lambda found: f"' + {_coded(found[0])} + N'", quoted)
-    return f"N'{coded.replace('$(', _NO_VARIABLE)}'"
+    escaped = _NOT_ASCII.sub(lambda match: f"' + {_format_nchar(match[0])} + N'", quoted)
+    return f"N'{escaped.replace('$(', _ESCAPED_VARIABLE)}'"
 
 
-_NO_VARIABLE: Final = "$' + N'("
+_ESCAPED_VARIABLE: Final = "$' + N'("
 
 
-def _coded(character: str) -> str:
+def _format_nchar(character: str) -> str:
     data = character.encode("utf-16-be")
-    units = (int.from_bytes(data[at : at + 2]) for at in range(0, len(data), 2))
+    units = (int.from_bytes(data[offset : offset + 2]) for offset in range(0, len(data), 2))
     return " + ".join(f"NCHAR({unit})" for unit in units)
 
 
 def scripts_of(
     instance: Mapping[str, Any], *, run: str, step: str, identity: str, client_id: str, since: str
 ) -> dict[str, str]:
-    """Return file name -> text: the script that changes an instance, and the one that checks it.
+    """Return the script that changes an instance and the script that checks it, by file name.
 
     Parameters:
         identity: the HSM's host, as credentials name it.
-        since: UTC text; a credential that was changed before is changed again.
+        since: UTC text; a credential that was last changed before this time is changed again.
     """
     name, kind = str(instance["name"]), str(instance["kind"])
     output = f"{name}.txt"
@@ -66,7 +70,7 @@ def scripts_of(
     values = {
         "run": run,
         "instance": literal(str(instance["instance"])),
-        "instance_ascii": _NO_ASCII.sub("?", str(instance["instance"])),
+        "instance_ascii": _NOT_ASCII.sub("?", str(instance["instance"])),
         "identity": identity,
         "key": instance["keys"][0],
         "client_id": client_id.replace("-", ""),
@@ -80,14 +84,22 @@ def scripts_of(
         "mark_done": command("drengine mark-done {} {} --evidence {}", run, step, output),
     }
     rows = {
-        "change": [f"    ({n}, {literal(one)}, 0)" for n, one in enumerate(credentials, 1)],
-        "check": [f"    ({n}, {literal(one)})" for n, one in enumerate(credentials, 1)],
+        "change": [
+            f"    ({number}, {literal(credential)}, 0)"
+            for number, credential in enumerate(credentials, 1)
+        ],
+        "check": [
+            f"    ({number}, {literal(credential)})"
+            for number, credential in enumerate(credentials, 1)
+        ],
     }
     return {
-        f"{name}.{part}.sql": _template(part).format(**values, credentials=",\n".join(listed))
-        for part, listed in rows.items()
+        f"{name}.{part}.sql": _read_template(part).format(
+            **values, credentials=",\n".join(credential_rows)
+        )
+        for part, credential_rows in rows.items()
     }
 
 
-def _template(part: str) -> str:
+def _read_template(part: str) -> str:
     return (template_folder() / f"sqlserver-ekm-{part}.sql").read_text(encoding="utf-8")

@@ -38,27 +38,27 @@ from drengine.model.times import utc_seconds
 from drengine.shell import command, expires_option
 
 _CONFLICT: Final = 409
-_OTHER_NAME: Final = (
+_USE_NEW_NAME: Final = (
     "No backup can be restored over a key that exists: rotate to a key of a new name, with the"
     " runbook keyvault-pair-rotate"
 )
 
 
 class PairAction(Action):
-    """An action on a pair of vaults; nothing that it does is taken back."""
+    """An action on a pair of vaults. A rollback undoes none of these actions."""
 
     stays = "databases and their backups may need the keys of the vaults already"
 
 
 class CreateKey(PairAction):
-    """Create the new protector in the first vault, under a name that no vault has.
+    """Create the new protector in the first vault, under a name that neither vault has.
 
-    Source: POST {vault}/keys/{name}/create. A second request would add a version; the run's tag
-    tells whose key it is.
+    Source: POST {vault}/keys/{name}/create. A second request would add a version, so the key is
+    tagged with the run that created it.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Look for the key, and for the tag of the run that made it."""
+        """Check whether the key exists, and whether its tag names this run."""
         first, _ = await pair_of(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
@@ -108,30 +108,30 @@ class CreateKey(PairAction):
 
 
 class CopyKeys(PairAction):
-    """Copy the keys of the first vault that the second lacks, one a send.
+    """Copy the keys of the first vault that the second lacks, one key at a time.
 
-    The backup goes from one request to the next, and is written nowhere. Source: POST
-    {vault}/keys/{name}/backup and POST {vault}/keys/restore.
+    A key's backup is passed from one request to the next, and is stored nowhere.
+    Source: POST {vault}/keys/{name}/backup and POST {vault}/keys/restore.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        pair, states = await self._states(ctx)
+        pair, states = await self._read_states(ctx)
         for key, state in states.items():
             if state not in (ABSENT, EQUAL):
-                return Undecidable(*_against(pair, key, state))
+                return Undecidable(*_explain_conflict(pair, key, state))
         if missing := [key for key, state in states.items() if state == ABSENT]:
             return Absent(f"{pair[1].name} has no key {', '.join(missing)}")
         return Present({}, "both vaults hold the same keys")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        _, states = await self._states(ctx)
+        _, states = await self._read_states(ctx)
         return {"key": next((key for key, state in states.items() if state == ABSENT), "")}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Back the key up and restore it.
+        """Back the key up in the first vault, and restore it in the second.
 
         Raises:
-            GuardError: its name is taken in the second vault, by another key.
+            GuardError: the second vault has another key of that name.
         """
         key = str(ctx.before.get("key") or "")
         if not key:
@@ -144,24 +144,25 @@ class CopyKeys(PairAction):
                 raise
             state = await state_in_second(ctx.cloud, pair, key)
             if state != EQUAL:
-                text, advice = _against(pair, key, state)
+                text, advice = _explain_conflict(pair, key, state)
                 raise GuardError(text, hint=advice) from None
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        pair, states = await self._states(ctx)
-        wrong = [(key, state) for key, state in states.items() if state not in (ABSENT, EQUAL)]
-        if wrong:
-            return Verified((block("same-keys", *_against(pair, *wrong[0])),))
-        sent = ctx.before.get("key")
-        if sent and states.get(str(sent)) != EQUAL:
-            return Verified((block("same-keys", f"{pair[1].name} does not list {sent} yet"),))
+        pair, states = await self._read_states(ctx)
+        conflicts = [(key, state) for key, state in states.items() if state not in (ABSENT, EQUAL)]
+        if conflicts:
+            return Verified((block("same-keys", *_explain_conflict(pair, *conflicts[0])),))
+        sent_key = ctx.before.get("key")
+        if sent_key and states.get(str(sent_key)) != EQUAL:
+            return Verified((block("same-keys", f"{pair[1].name} does not list {sent_key} yet"),))
         equal = [key for key, state in states.items() if state == EQUAL]
         text = f"{len(equal)} of {len(states)} keys are the same in {pair[0].name} and"
-        found = ok("same-keys", f"{text} {pair[1].name}: {', '.join(equal) or 'none yet'}")
-        return Verified((found,), more=len(equal) < len(states))
+        finding = ok("same-keys", f"{text} {pair[1].name}: {', '.join(equal) or 'none yet'}")
+        return Verified((finding,), more=len(equal) < len(states))
 
-    async def _states(self, ctx: StepContext) -> tuple[tuple[Vault, Vault], dict[str, str]]:
+    async def _read_states(self, ctx: StepContext) -> tuple[tuple[Vault, Vault], dict[str, str]]:
+        """Return the vaults, and the state of each key in the second vault."""
         pair = await pair_of(ctx)
         keys = keys_to_copy(ctx)
         return pair, {key: await state_in_second(ctx.cloud, pair, key) for key in keys}
@@ -178,18 +179,20 @@ class CopyKeys(PairAction):
         )
 
 
-def _against(pair: tuple[Vault, Vault], key: str, state: str) -> tuple[str, str]:
-    """Return why a key cannot be copied, and what to do about it."""
+def _explain_conflict(pair: tuple[Vault, Vault], key: str, state: str) -> tuple[str, str]:
+    """Return why a key can't be copied, and what to do about it."""
     first, second = (vault.name for vault in pair)
     if state == NO_SOURCE:
         return f"{first} has no key {key}", "Recover it there, or plan again."
     if state == DELETED:
         recover = command("az keyvault key recover --vault-name {} -n {}", second, key)
-        advice = f"Bring it back, then resume: {recover}   Where it is another key: {_OTHER_NAME}."
+        advice = (
+            f"Bring it back, then resume: {recover}   Where it is another key: {_USE_NEW_NAME}."
+        )
         return f"{second} has a deleted key {key}, which keeps the name", advice
     if state == OLDER:
-        return f"the key {key} of {second} lacks versions that {first} has", f"{_OTHER_NAME}."
-    return f"{second} has another key of the name {key}", f"{_OTHER_NAME}."
+        return f"the key {key} of {second} lacks versions that {first} has", f"{_USE_NEW_NAME}."
+    return f"{second} has another key of the name {key}", f"{_USE_NEW_NAME}."
 
 
 class GrantKeys(PairAction):
@@ -199,42 +202,44 @@ class GrantKeys(PairAction):
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        missing = await self._missing(ctx)
+        missing = await self._find_missing_grants(ctx)
         if not missing:
             return Present({}, "all may use the keys of both vaults")
-        return Absent(f"{missing[0][1]} may not use the keys of {missing[0][0].name}")
+        vault, principal = missing[0]
+        return Absent(f"{principal} may not use the keys of {vault.name}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the grant: it is what must be listed afterwards."""
-        missing = await self._missing(ctx)
-        return {"grant": [missing[0][0].name, missing[0][1]]} if missing else {}
+        """Choose the next grant, which the vault must list afterwards."""
+        missing = await self._find_missing_grants(ctx)
+        if not missing:
+            return {}
+        vault, principal = missing[0]
+        return {"grant": [vault.name, principal]}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        grant = list(ctx.before.get("grant") or ())
-        for vault in await pair_of(ctx) if grant else ():
-            if vault.name == grant[0]:
-                await ctx.cloud.vaults.put_access(vault, str(grant[1]))
+        grant = ctx.before.get("grant")
+        if not grant:
+            return {}
+        vault_name, principal = grant
+        for vault in await pair_of(ctx):
+            if vault.name == vault_name:
+                await ctx.cloud.vaults.put_access(vault, str(principal))
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        missing = await self._missing(ctx)
+        missing = await self._find_missing_grants(ctx)
         if not missing:
             return Verified((ok("I04", "every instance may read, wrap and unwrap in both vaults"),))
-        left = [[vault.name, principal] for vault, principal in missing]
-        if (sent := ctx.before.get("grant")) in left:
-            text = f"the right of {sent[1]} at {sent[0]} is not listed yet"
+        remaining = [[vault.name, principal] for vault, principal in missing]
+        sent_grant = ctx.before.get("grant")
+        if sent_grant in remaining:
+            vault_name, principal = sent_grant
+            text = f"the right of {principal} at {vault_name} is not listed yet"
             return Verified((block("I04", text),), again_ms=5_000)
-        return Verified(
-            (
-                ok(
-                    "I04",
-                    f"{counted(len(left), 'permission is', 'permissions are')} still to be granted",
-                ),
-            ),
-            more=True,
-        )
+        text = f"{counted(len(remaining), 'permission is', 'permissions are')} still to be granted"
+        return Verified((ok("I04", text),), more=True)
 
-    async def _missing(self, ctx: StepContext) -> list[tuple[Vault, str]]:
+    async def _find_missing_grants(self, ctx: StepContext) -> list[tuple[Vault, str]]:
         return [
             (vault, principal)
             for vault in await pair_of(ctx)
@@ -244,8 +249,8 @@ class GrantKeys(PairAction):
 
     def manual(self, ctx: StepContext) -> str:
         return "\n".join(
-            _grant_command(ctx.plan["pair"][which], principal)
-            for which in (FIRST, SECOND)
+            _grant_command(ctx.plan["pair"][position], principal)
+            for position in (FIRST, SECOND)
             for principal in _principals(ctx)
         )
 
@@ -264,9 +269,9 @@ def _grant_command(vault: Mapping[str, Any], principal: str) -> str:
 
 
 def _principals(ctx: StepContext) -> list[str]:
-    """Return the identity of each instance that reads its keys: the primary one."""
+    """Return the primary identity of each instance, which is the one that accesses its keys."""
     members = ctx.plan["pair"]["group"]["members"]
-    return sorted({str(one) for member in members for one in member["principals"][:1]})
+    return sorted({str(principal) for member in members for principal in member["principals"][:1]})
 
 
 CREATE_KEY: Final = CreateKey(

@@ -43,71 +43,79 @@ from drengine.shell import command
 
 
 class LinkVaultKeys(PairAction):
-    """Link every key that the group uses, from both vaults, one row a send; changes no protector.
+    """Link every key that the group uses, from both vaults. No protector is changed.
 
-    Versions that a member has linked already are linked from the other vault, too: logs and older
-    backups need them. Source: PUT {mi}/keys/{name}.
+    Each request links one key version. A version that a member has already linked is linked from
+    the other vault, too, because logs and older backups need it. Source: PUT {mi}/keys/{name}.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
-            return known
-        missing, count = await self._missing(ctx)
+        if probed := await known_operation(ctx, self):
+            return probed
+        missing, count = await self._find_missing_keys(ctx)
         if missing:
             return Absent(f"{len(missing)} of {count} keys are not linked")
         return Present({}, f"all {count} keys are linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        missing, _ = await self._missing(ctx)
+        missing, _ = await self._find_missing_keys(ctx)
         return {"kid": missing[0]} if missing else {}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         kid = str(ctx.before.get("kid") or "")
         if not kid:
             return {}
-        return await ctx.cloud.sql.put_key(await _instance(ctx), instance_key_name(kid), kid)
+        return await ctx.cloud.sql.put_key(
+            await _instance_with_role(ctx), instance_key_name(kid), kid
+        )
 
     async def verify(self, ctx: StepContext) -> Verified:
-        missing, count = await self._missing(ctx)
-        where, sent = short_name(await _instance(ctx)), ctx.before.get("kid")
-        if sent in missing:
-            return Verified((block("K07", f"{where} does not list {sent} yet"),))
-        found = ok("K07", f"{where}: {count - len(missing)} of {count} keys linked")
-        return Verified((found,), more=bool(missing))
+        missing, count = await self._find_missing_keys(ctx)
+        name = short_name(await _instance_with_role(ctx))
+        sent_kid = ctx.before.get("kid")
+        if sent_kid in missing:
+            return Verified((block("K07", f"{name} does not list {sent_kid} yet"),))
+        finding = ok("K07", f"{name}: {count - len(missing)} of {count} keys linked")
+        return Verified((finding,), more=bool(missing))
 
-    async def _missing(self, ctx: StepContext) -> tuple[list[str], int]:
-        """Return the keys that the instance lacks, and how many it is to have."""
-        instance, pair = await _instance(ctx), await pair_of(ctx)
+    async def _find_missing_keys(self, ctx: StepContext) -> tuple[list[str], int]:
+        """Return the ids of the keys that the instance lacks, and how many it needs in all."""
+        instance = await _instance_with_role(ctx)
+        pair = await pair_of(ctx)
         members = [str(member["id"]) for member in ctx.values["group"]["members"]]
-        rows = dict(zip(members, await each(ctx.cloud.sql.keys, members), strict=True))
+        rows_by_member = await each(ctx.cloud.sql.keys, members)
         hosts = {host_of(vault.uri) for vault in pair}
-        linked = {
+        linked_in_group = {
             key_parts(row.uri)
-            for listed in rows.values()
-            for row in listed
+            for rows in rows_by_member
+            for row in rows
             if row.uri and host_of(row.uri) in hosts
         }
-        wanted = [
-            version.kid
-            for vault, key in ((vault, key) for key in keys_to_copy(ctx) for vault in pair)
-            for version in await _usable(ctx, vault, key, linked)
-        ]
-        there = {row.uri.lower() for row in await ctx.cloud.sql.keys(instance)}
-        return [kid for kid in wanted if kid.lower() not in there], len(wanted)
+        wanted = []
+        for key in keys_to_copy(ctx):
+            for vault in pair:
+                versions = await _versions_to_link(ctx, vault, key, linked_in_group)
+                wanted += [version.kid for version in versions]
+        linked = {row.uri.lower() for row in await ctx.cloud.sql.keys(instance)}
+        return [kid for kid in wanted if kid.lower() not in linked], len(wanted)
 
     def manual(self, ctx: StepContext) -> str:
-        pair, where = ctx.plan["pair"], az_instance(ctx)
+        pair, instance_options = ctx.plan["pair"], az_instance(ctx)
         return "\n".join(
-            f"az sql mi key create {where} -k {pair[which]['uri']}/keys/{key}/VERSION"
+            f"az sql mi key create {instance_options} -k {pair[position]['uri']}/keys/{key}/VERSION"
             for key in keys_to_copy(ctx)
-            for which in (FIRST, SECOND)
+            for position in (FIRST, SECOND)
         )
 
 
-async def _usable(
+async def _versions_to_link(
     ctx: StepContext, vault: Vault, key: str, linked: set[tuple[str, str]]
 ) -> list[Any]:
-    """Return the newest version of a key, and older ones that a member has linked."""
+    """Return the newest version of a key and the versions in `linked`, unless they are disabled.
+
+    Raises:
+        GuardError: the vault doesn't have the key.
+    """
     versions = await ctx.cloud.vaults.versions(vault, key)
     if not versions:
         raise GuardError(
@@ -115,13 +123,14 @@ async def _usable(
             hint=command("Copy it there first: drengine status {}", ctx.root),
         )
     return [
-        one
-        for one in versions
-        if one.enabled and (one is versions[-1] or (one.name, one.version) in linked)
+        version
+        for version in versions
+        if version.enabled
+        and (version is versions[-1] or (version.name, version.version) in linked)
     ]
 
 
-async def _instance(ctx: StepContext) -> str:
+async def _instance_with_role(ctx: StepContext) -> str:
     """Return the instance that has the step's role now.
 
     Raises:
@@ -137,39 +146,39 @@ async def _instance(ctx: StepContext) -> str:
 
 
 class SetVaultProtector(PairAction):
-    """Make the key of the vault in the instance's region its protector, which stays that version.
+    """Make the key in the vault of the instance's region its protector, without rotation.
 
-    One that rotated by itself would follow its own vault, and the other instance would lack the
-    new version.
+    A protector that rotated automatically would follow its own vault, and the other instance would
+    lack the new version.
 
     Source: PUT {mi}/encryptionProtector/current.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if known := await known_operation(ctx, self):
-            return known
-        instance, kid = await self._wanted(ctx)
+        if probed := await known_operation(ctx, self):
+            return probed
+        instance, kid = await self._instance_and_key(ctx)
         protector = await ctx.cloud.sql.protector(instance)
-        if _is_set(protector, kid):
+        if _is_pinned_to(protector, kid):
             return Present({"key_name": protector.key_name}, "it is the protector already")
         if busy := await ctx.cloud.sql.busy(instance):
             return Busy(f"{short_name(instance)} is busy: {', '.join(busy)}", 15_000)
-        sick = await ctx.cloud.sql.inaccessible(instance)
-        if sick:
+        inaccessible = await ctx.cloud.sql.inaccessible(instance)
+        if inaccessible:
             return Undecidable(
-                f"{short_name(instance)} has {counted(len(sick), 'inaccessible database')}, and"
-                " SQL accepts no new protector then",
+                f"{short_name(instance)} has {counted(len(inaccessible), 'inaccessible database')},"
+                " and SQL accepts no new protector then",
                 "Let them reach their present key again first.",
             )
         return Absent(f"the protector is {protector.key_name}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the key; check that both members have this material linked.
+        """Choose the key, and check that both members have linked its key material.
 
         Raises:
-            GuardError: one lacks it: SQL would refuse the switch.
+            GuardError: a member hasn't, so SQL would refuse the switch.
         """
-        instance, kid = await self._wanted(ctx)
+        instance, kid = await self._instance_and_key(ctx)
         members = [str(member["id"]) for member in ctx.values["group"]["members"]]
         name, version = key_parts(kid)
         for member, rows in zip(members, await each(ctx.cloud.sql.keys, members), strict=True):
@@ -189,42 +198,45 @@ class SetVaultProtector(PairAction):
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         kid = str(ctx.before["kid"])
-        return await ctx.cloud.sql.put_protector(await _instance(ctx), instance_key_name(kid))
+        return await ctx.cloud.sql.put_protector(
+            await _instance_with_role(ctx), instance_key_name(kid)
+        )
 
     async def verify(self, ctx: StepContext) -> Verified:
-        instance, kid = await self._wanted(ctx)
+        instance, kid = await self._instance_and_key(ctx)
         protector = await ctx.cloud.sql.protector(instance)
-        found = f"{short_name(instance)}: protector is {protector.key_name}"
-        if not _is_set(protector, kid):
-            found += ", and rotates by itself" if protector.auto_rotation else ""
-            return Verified((block("protector-in-region", found),))
+        text = f"{short_name(instance)}: protector is {protector.key_name}"
+        if not _is_pinned_to(protector, kid):
+            if protector.auto_rotation:
+                text += ", and rotates by itself"
+            return Verified((block("protector-in-region", text),))
         evidence = {"protector": protector.to_json()}
         outputs = {"key_name": protector.key_name}
-        return Verified((ok("protector-in-region", found),), outputs, evidence)
+        return Verified((ok("protector-in-region", text),), outputs, evidence)
 
-    async def _wanted(self, ctx: StepContext) -> tuple[str, str]:
+    async def _instance_and_key(self, ctx: StepContext) -> tuple[str, str]:
         """Return the instance, and the newest version of the key in its region's vault."""
-        instance = await _instance(ctx)
-        return instance, await _own_key(ctx, instance)
+        instance = await _instance_with_role(ctx)
+        return instance, await _regional_key_id(ctx, instance)
 
     def manual(self, ctx: StepContext) -> str:
         kid = f"{member_of(ctx).get('vault')}/keys/{protector_key(ctx)}/VERSION"
-        once = f"-t AzureKeyVault --auto-rotation-enabled false -k {kid}"
-        return f"az sql mi tde-key set {az_instance(ctx)} {once}"
+        options = f"-t AzureKeyVault --auto-rotation-enabled false -k {kid}"
+        return f"az sql mi tde-key set {az_instance(ctx)} {options}"
 
 
-def _is_set(protector: Protector, kid: str) -> bool:
+def _is_pinned_to(protector: Protector, kid: str) -> bool:
     return protector.uri.lower() == kid.lower() and not protector.auto_rotation
 
 
-async def _own_key(ctx: StepContext, instance: str) -> str:
-    """Return the key that an instance is to have as protector.
+async def _regional_key_id(ctx: StepContext, instance: str) -> str:
+    """Return the id of the key that an instance should have as its protector.
 
     Raises:
         GuardError: there is no vault in its region, or the vault lacks the key.
     """
     pair = await pair_of(ctx)
-    members = {str(one["id"]).lower(): one for one in ctx.values["group"]["members"]}
+    members = {str(member["id"]).lower(): member for member in ctx.values["group"]["members"]}
     vault = vault_in(pair, str(members[instance.lower()]["location"]))
     versions = await ctx.cloud.vaults.versions(vault, protector_key(ctx)) if vault else ()
     if vault is None or not versions:
@@ -239,8 +251,8 @@ async def _own_key(ctx: StepContext, instance: str) -> str:
 class ProvePair(PairAction):
     """Wait until every database is Online, and each instance uses the key in its region.
 
-    With `watch_ms` each look must hold for that long: an instance checks its keys about every ten
-    minutes.
+    With `watch_ms`, every check must pass for that long, because an instance checks its keys about
+    every ten minutes.
     """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -248,44 +260,54 @@ class ProvePair(PairAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         members = ctx.values["group"]["members"]
-        rows = [row for one in await each(partial(self._of, ctx), members) for row in one]
+        rows_by_member = await each(partial(self._read_databases, ctx), members)
+        rows = [row for of_member in rows_by_member for row in of_member]
         evidence = {"databases": rows}
-        if bad := [row for row in rows if row["problem"]]:
-            text = f"{bad[0]['instance']}/{bad[0]['name']}: {bad[0]['problem']}"
-            found = block("databases", f"{len(bad)} of {len(rows)} databases differ: {text}")
-            return Verified((found,), evidence=evidence, again_ms=30_000)
-        since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
-        left = since + int(ctx.values.get("watch_ms") or 0) - ctx.now_ms
-        some = counted(len(rows), "database is", "databases are")
-        text = f"{some} Online on the key of their region's vault"
-        if left > 0:
-            watched = block("soak", f"{text}; confirming for {ceil(left / 60_000)} more min")
-            again = max(min(left, 300_000), 1_000)
-            return Verified((watched,), evidence=evidence, again_ms=again, watches=True)
+        if failed := [row for row in rows if row["problem"]]:
+            text = f"{failed[0]['instance']}/{failed[0]['name']}: {failed[0]['problem']}"
+            finding = block("databases", f"{len(failed)} of {len(rows)} databases differ: {text}")
+            return Verified((finding,), evidence=evidence, again_ms=30_000)
+        since_ms = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
+        watch_left_ms = since_ms + int(ctx.values.get("watch_ms") or 0) - ctx.now_ms
+        count = counted(len(rows), "database is", "databases are")
+        text = f"{count} Online on the key of their region's vault"
+        if watch_left_ms > 0:
+            watching = block(
+                "soak", f"{text}; confirming for {ceil(watch_left_ms / 60_000)} more min"
+            )
+            again_ms = max(min(watch_left_ms, 300_000), 1_000)
+            return Verified((watching,), evidence=evidence, again_ms=again_ms, watches=True)
         return Verified((ok("databases", text),), evidence=evidence)
 
-    async def _of(self, ctx: StepContext, member: JsonObject) -> list[dict[str, Any]]:
+    async def _read_databases(self, ctx: StepContext, member: JsonObject) -> list[dict[str, Any]]:
+        """Return a row for each listed or planned database. `problem` is empty if it passes."""
         instance = str(member["id"])
         protector, databases, kid = await gather(
             ctx.cloud.sql.protector(instance),
             ctx.cloud.sql.databases(instance),
-            _own_key(ctx, instance),
+            _regional_key_id(ctx, instance),
         )
-        listed = {one.name: one.status for one in databases}
-        before = {str(one["name"]): one["status"] for one in member["databases"]}
-        is_own = protector.uri.lower() == kid.lower()
-        wrong = "" if is_own else f"its protector is {protector.uri}"
-        return [
-            {
+        current = {database.name: database.status for database in databases}
+        planned = {str(database["name"]): database["status"] for database in member["databases"]}
+        rows = []
+        for name in sorted({*current, *planned}):
+            status = current.get(name, "not listed")
+            if status != "Online":
+                problem = f"it is {status}"
+            elif protector.uri.lower() != kid.lower():
+                problem = f"its protector is {protector.uri}"
+            else:
+                problem = ""
+            row = {
                 "instance": member["name"],
                 "name": name,
-                "status": (status := listed.get(name, "not listed")),
-                "before": before.get(name, "not in the plan"),
+                "status": status,
+                "before": planned.get(name, "not in the plan"),
                 "protector": protector.uri,
-                "problem": wrong if status == "Online" else f"it is {status}",
+                "problem": problem,
             }
-            for name in sorted({*listed, *before})
-        ]
+            rows.append(row)
+        return rows
 
     def manual(self, ctx: StepContext) -> str:
         return f"az sql midb list {az_instance(ctx)} --query '[].{{name:name,status:status}}'"

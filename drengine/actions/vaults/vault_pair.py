@@ -30,21 +30,21 @@ OLDER: Final = "older"
 NO_SOURCE: Final = "no source"
 
 _KEY_NAME: Final = re.compile(r"[0-9A-Za-z-]{1,127}")
-_LONGEST: Final = 94
-"""So many signs the names of a vault and a key may have together, for SQL.
+_MAX_COMBINED_NAME_LENGTH: Final = 94
+"""The most characters that SQL accepts in the names of a vault and a key together.
 
 Source: "Rotate the Transparent Data Encryption (TDE) protector".
 """
 
 
 def vault_named(vaults: Sequence[Vault], name: str) -> Vault | None:
-    """Return the vault of a name, None where there is none."""
-    return next((one for one in vaults if one.name.lower() == name.lower()), None)
+    """Return the vault with a name; None if there is none."""
+    return next((vault for vault in vaults if vault.name.lower() == name.lower()), None)
 
 
 def vault_in(vaults: Sequence[Vault], location: str) -> Vault | None:
-    """Return the vault in a region, None where there is none."""
-    return next((one for one in vaults if one.location == region_key(location)), None)
+    """Return the vault in a region; None if there is none."""
+    return next((vault for vault in vaults if vault.location == region_key(location)), None)
 
 
 def holds(vault: Vault, uri: str) -> bool:
@@ -53,25 +53,26 @@ def holds(vault: Vault, uri: str) -> bool:
 
 
 async def pair_of(ctx: StepContext) -> tuple[Vault, Vault]:
-    """Return the vaults of the plan as they are now.
+    """Return the current state of the plan's two vaults.
 
     Raises:
-        GuardError: one is gone.
+        GuardError: a vault is gone.
     """
     listed = await ctx.cloud.vaults.all()
-    names = [str(ctx.plan["pair"][which]["name"]) for which in (FIRST, SECOND)]
-    found = [one for name in names if (one := vault_named(listed, name)) is not None]
-    if len(found) < len(names):
-        gone = ", ".join({*names} - {one.name for one in found})
+    names = [str(ctx.plan["pair"][position]["name"]) for position in (FIRST, SECOND)]
+    vaults = [vault_named(listed, name) for name in names]
+    existing = [vault for vault in vaults if vault is not None]
+    if len(existing) < len(names):
+        gone = ", ".join({*names} - {vault.name for vault in existing})
         raise GuardError(
             f"the vault {gone} was there when the plan was made and is gone now; nothing was sent",
             hint="Where it was deleted: az keyvault recover -n NAME   Then resume.",
         )
-    return found[0], found[1]
+    return existing[0], existing[1]
 
 
 def keys_to_copy(ctx: StepContext) -> list[str]:
-    """Return the names of the keys that both vaults are to hold at the end."""
+    """Return the names of the keys that both vaults must have when the run ends."""
     pair = ctx.plan["pair"]
     return [str(pair["new_key"])] if pair["new_key"] else [str(key) for key in pair["keys"]]
 
@@ -81,37 +82,39 @@ def protector_key(ctx: StepContext) -> str:
     return str(ctx.plan["pair"]["new_key"] or ctx.plan["pair"]["key"])
 
 
-def compared(first: Sequence[KeyVersion], second: Sequence[KeyVersion]) -> str:
-    """Return how a key of the second vault relates to that of the same name in the first.
+def compare_versions(first: Sequence[KeyVersion], second: Sequence[KeyVersion]) -> str:
+    """Compare a key's versions in the second vault with its versions in the first.
 
-    A disabled version shows no public part; its name then says enough.
+    A disabled version shows no public key, so it is compared only by its version id.
 
     Returns:
-        `absent`, `equal`, `older` where it only lacks versions, `other`, or `no source` where
-        the first has none.
+        `NO_SOURCE` if the first vault lacks the key, `ABSENT` if the second does, `OTHER` if they
+        are different keys, `OLDER` if the second only lacks versions, and otherwise `EQUAL`.
     """
     if not first:
         return NO_SOURCE
     if not second:
         return ABSENT
-    there = {one.version: one for one in second}
-    for one in first:
-        other = there.get(one.version)
-        if other is not None and one.n and other.n and (one.n, one.e) != (other.n, other.e):
+    copies = {copy.version: copy for copy in second}
+    for original in first:
+        copy = copies.get(original.version)
+        if copy is None or not original.n or not copy.n:
+            continue
+        if (original.n, original.e) != (copy.n, copy.e):
             return OTHER
-    common = there.keys() & {one.version for one in first}
+    common = copies.keys() & {original.version for original in first}
     if not common:
         return OTHER
     return EQUAL if len(common) == len(first) else OLDER
 
 
 async def state_in_second(cloud: Cloud, pair: tuple[Vault, Vault], key: str) -> str:
-    """Return how a key of the second vault relates to that of the first; or it is `deleted`."""
+    """Return a key's state in the second vault: `DELETED`, or the result of `compare_versions`."""
     versions = await gather(*(cloud.vaults.versions(vault, key) for vault in pair))
-    found = compared(*versions)
-    if found == ABSENT and await cloud.vaults.has_deleted(pair[1], key):
+    state = compare_versions(*versions)
+    if state == ABSENT and await cloud.vaults.has_deleted(pair[1], key):
         return DELETED
-    return found
+    return state
 
 
 async def validity_of(cloud: Cloud, vaults: Sequence[Vault], key: str) -> int | None:
@@ -124,49 +127,49 @@ async def validity_of(cloud: Cloud, vaults: Sequence[Vault], key: str) -> int | 
 
 
 async def discover_pair(ctx: StepContext) -> dict[str, Any]:
-    """Find two vaults, a failover group, and the keys that it has from the first vault.
+    """Find two vaults, a failover group, and the keys that the group uses from the first vault.
 
     Raises:
-        InputError: one of them is not there, or the group uses neither vault.
+        InputError: a vault or the group doesn't exist, or the group uses neither vault.
         NotAuthorized: this principal may not read the keys.
     """
     listed = await ctx.cloud.vaults.all()
-    names = [str(ctx.values[f"{which}_vault"]) for which in (FIRST, SECOND)]
+    names = [str(ctx.values[f"{position}_vault"]) for position in (FIRST, SECOND)]
     vaults = [vault_named(listed, name) for name in names]
-    if missing := [name for name, one in zip(names, vaults, strict=True) if one is None]:
-        there = ", ".join(sorted(one.name for one in listed)) or "none"
+    if missing := [name for name, vault in zip(names, vaults, strict=True) if vault is None]:
+        available = ", ".join(sorted(vault.name for vault in listed)) or "none"
         raise InputError(
             f"there is no vault {', '.join(missing)} in this subscription; nothing was sent",
-            hint=f"Vaults here: {there}. A key's backup opens in no other subscription.",
+            hint=f"Vaults here: {available}. A key's backup opens in no other subscription.",
         )
-    first, second = (one for one in vaults if one is not None)
+    first, second = (vault for vault in vaults if vault is not None)
     if first.id.lower() == second.id.lower():
         raise InputError(
             f"{first.name} is named twice: a pair needs two vaults; nothing was sent",
             hint="Name the vault in the other region as second_vault.",
         )
     new_key = str(ctx.values.get("new_key") or "")
-    _check_name(new_key, max(len(first.name), len(second.name)))
-    group = await _group(ctx, str(ctx.values["failover_group"]))
+    _check_new_key_name(new_key, max(len(first.name), len(second.name)))
+    group = await _read_group(ctx, str(ctx.values["failover_group"]))
     for member in group["members"]:
-        own = vault_in((first, second), member["location"])
-        member["vault"] = own.uri if own else ""
+        regional = vault_in((first, second), member["location"])
+        member["vault"] = regional.uri if regional else ""
     linked = {uri for member in group["members"] for uri in member["linked"] if holds(first, uri)}
-    primary = next(one for one in group["members"] if one["role"] == PRIMARY)
+    primary = next(member for member in group["members"] if member["role"] == PRIMARY)
     protector = str(primary["protector"]["uri"])
-    if not any(holds(one, protector) for one in (first, second)):
+    if not any(holds(vault, protector) for vault in (first, second)):
         raise InputError(
             f"the protector of {primary['name']} is {protector or 'managed by the service'}, which"
             f" is neither in {first.name} nor in {second.name}; nothing was sent",
             hint="Name the vault that has it as first_vault. For a Managed HSM: sqlmi-repoint.",
         )
     key, _ = key_parts(protector)
-    # a missing right to read the keys is reported now, and not once people were asked to approve
-    readable = [one for one in (first, second) if _is_own(ctx, one)]
-    await gather(*(ctx.cloud.vaults.versions(one, key) for one in readable))
+    # Report a missing permission to read the keys now, before people are asked to approve.
+    readable = [vault for vault in (first, second) if _is_in_own_tenant(ctx, vault)]
+    await gather(*(ctx.cloud.vaults.versions(vault, key) for vault in readable))
     return {
-        FIRST: _frozen(first),
-        SECOND: _frozen(second),
+        FIRST: _describe_for_plan(first),
+        SECOND: _describe_for_plan(second),
         "group": group,
         "key": key,
         "keys": sorted({key, *(key_parts(uri)[0] for uri in linked)}),
@@ -175,27 +178,27 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-def _frozen(vault: Vault) -> dict[str, Any]:
-    """Return what the plan has of a vault: enough for the commands that do a step manually."""
-    named = {"id": vault.id, "name": vault.name, "uri": vault.uri}
-    return {**named, "uses_roles": vault.uses_roles}
+def _describe_for_plan(vault: Vault) -> dict[str, Any]:
+    """Return what the plan stores of a vault: enough for the commands that do a step manually."""
+    return {"id": vault.id, "name": vault.name, "uri": vault.uri, "uses_roles": vault.uses_roles}
 
 
-def _check_name(key: str, longest_vault: int) -> None:
-    """Check that Key Vault and SQL take the name of a new key; empty where there is none.
+def _check_new_key_name(key: str, longest_vault: int) -> None:
+    """Check that Key Vault and SQL accept the name of the new key, which is empty without one.
 
     Raises:
-        InputError: they do not.
+        InputError: the name has invalid characters, or is too long.
     """
     if key and not _KEY_NAME.fullmatch(key):
         raise InputError(
             f"new_key is {key!r}, which no vault takes as a name; nothing was sent",
             hint="Use letters, digits and hyphens, as in tde-2027.",
         )
-    if len(key) + longest_vault > _LONGEST:
+    max_length = _MAX_COMBINED_NAME_LENGTH - longest_vault
+    if len(key) > max_length:
         raise InputError(
             f"new_key has {len(key)} signs; nothing was sent",
-            hint=f"For SQL it may have {_LONGEST - longest_vault} next to these vaults' names.",
+            hint=f"For SQL it may have {max_length} next to these vaults' names.",
         )
 
 
@@ -203,8 +206,8 @@ async def _find_group(ctx: StepContext, name: str, instances: Sequence[Instance]
     """Return a failover group by its name, even if another team's groups can't be listed.
 
     Raises:
-        AzureError: it wasn't found, and may be among those that can't be listed.
-        InputError: it wasn't found.
+        AzureError: the group wasn't found, and may be among those that can't be listed.
+        InputError: the group wasn't found.
     """
     errors: list[AzureError] = []
 
@@ -230,31 +233,33 @@ async def _find_group(ctx: StepContext, name: str, instances: Sequence[Instance]
     )
 
 
-async def _group(ctx: StepContext, name: str) -> dict[str, Any]:
+async def _read_group(ctx: StepContext, name: str) -> dict[str, Any]:
     """Return a failover group as `sqlmi.groups` does, with the keys that each member has linked."""
     instances = await ctx.cloud.sql.instances()
-    found = await _find_group(ctx, name, instances)
-    by_id = {one.id.lower(): one for one in instances}
+    group = await _find_group(ctx, name, instances)
+    by_id = {instance.id.lower(): instance for instance in instances}
     pair = {
-        PRIMARY: by_id.get(found.primary.lower()),
-        SECONDARY: by_id.get(found.secondary.lower()),
+        PRIMARY: by_id.get(group.primary.lower()),
+        SECONDARY: by_id.get(group.secondary.lower()),
     }
-    if any(one is None for one in pair.values()):
+    if any(instance is None for instance in pair.values()):
         raise InputError(
-            f"a member of {found.name} is in another subscription, or you can't read it; nothing"
+            f"a member of {group.name} is in another subscription, or you can't read it; nothing"
             " was sent",
             hint="Its keys cannot be changed from here: link them there manually.",
         )
-    members = await gather(*(_member(ctx, role, one) for role, one in pair.items() if one))
+    members = await gather(
+        *(_read_member(ctx, role, instance) for role, instance in pair.items() if instance)
+    )
     return {
-        "name": found.name,
-        "id": f"fog:{found.name}",
-        "failover_group": {"name": found.name, "resource_group": found.resource_group},
+        "name": group.name,
+        "id": f"fog:{group.name}",
+        "failover_group": {"name": group.name, "resource_group": group.resource_group},
         "members": members,
     }
 
 
-async def _member(ctx: StepContext, role: str, instance: Instance) -> dict[str, Any]:
+async def _read_member(ctx: StepContext, role: str, instance: Instance) -> dict[str, Any]:
     sql = ctx.cloud.sql
     rows, protector, databases = await gather(
         sql.keys(instance.id), sql.protector(instance.id), sql.databases(instance.id)
@@ -266,77 +271,92 @@ async def _member(ctx: StepContext, role: str, instance: Instance) -> dict[str, 
         "location": instance.location,
         "principals": list(instance.principals),
         "role": role,
-        "databases": [{"name": one.name, "status": one.status} for one in databases],
+        "databases": [{"name": database.name, "status": database.status} for database in databases],
         "linked": sorted(row.uri for row in rows if row.uri),
         "protector": {"uri": protector.uri, "auto_rotation": protector.auto_rotation},
     }
 
 
 async def observe_pair(ctx: StepContext) -> dict[str, Any]:
-    """Where the vaults are, how they are protected, and what they have of the keys."""
+    """Read where the vaults are, how they are protected, and which of the keys they have."""
     pair, geographies = await gather(pair_of(ctx), ctx.cloud.subscription.geographies())
     planned: Mapping[str, Any] = ctx.plan["pair"]
-    is_readable = all(_is_own(ctx, one) for one in pair)
+    is_readable = all(_is_in_own_tenant(ctx, vault) for vault in pair)
+    vaults = [
+        {
+            "name": vault.name,
+            "location": vault.location,
+            "geography": geographies.get(vault.location, ""),
+            "tenant": vault.tenant,
+            "purge_protection": vault.purge_protection,
+            "lets_in": vault.lets_in,
+            "premium": vault.premium,
+        }
+        for vault in pair
+    ]
+    instances = [_describe_member(member, pair) for member in planned["group"]["members"]]
+    facts: dict[str, Any] = {"vaults": vaults, "instances": instances, "keys": [], "new_key": None}
+    if is_readable:
+        facts["keys"] = await each(partial(_describe_key, ctx, pair), planned["keys"])
+        facts["new_key"] = await _describe_new_key(ctx, pair, str(planned["new_key"]))
+    return facts
+
+
+def _describe_member(member: Mapping[str, Any], pair: tuple[Vault, Vault]) -> dict[str, Any]:
+    """Return an instance's role and protector as planned, and the vault in its region."""
+    vault = vault_in(pair, member["location"])
     return {
-        "vaults": [
-            {
-                "name": one.name,
-                "location": one.location,
-                "geography": geographies.get(one.location, ""),
-                "tenant": one.tenant,
-                "purge_protection": one.purge_protection,
-                "lets_in": one.lets_in,
-                "premium": one.premium,
-            }
-            for one in pair
-        ],
-        "instances": [
-            {
-                "name": member["name"],
-                "role": member["role"],
-                "location": member["location"],
-                "protector": member["protector"]["uri"],
-                "rotates": member["protector"]["auto_rotation"],
-                "vault": found.name if (found := vault_in(pair, member["location"])) else "",
-            }
-            for member in planned["group"]["members"]
-        ],
-        "keys": await each(partial(_key, ctx, pair), planned["keys"] if is_readable else ()),
-        "new_key": await _new_key(ctx, pair, str(planned["new_key"])) if is_readable else None,
+        "name": member["name"],
+        "role": member["role"],
+        "location": member["location"],
+        "protector": member["protector"]["uri"],
+        "rotates": member["protector"]["auto_rotation"],
+        "vault": vault.name if vault else "",
     }
 
 
-def _is_own(ctx: StepContext, vault: Vault) -> bool:
-    """Whether a vault takes this session's sign-in: one of another tenant refuses it."""
+def _is_in_own_tenant(ctx: StepContext, vault: Vault) -> bool:
+    """Whether a vault is in this session's tenant. A vault of another tenant refuses its token."""
     return vault.tenant.lower() == ctx.where.tenant.lower()
 
 
-async def _key(ctx: StepContext, pair: tuple[Vault, Vault], key: str) -> dict[str, Any]:
-    """Return type, size and state of a key's newest version, and what the second vault has."""
+async def _describe_key(ctx: StepContext, pair: tuple[Vault, Vault], key: str) -> dict[str, Any]:
+    """Describe a key's newest version in the first vault, and the key's state in the second."""
     versions = await ctx.cloud.vaults.versions(pair[0], key)
-    newest = versions[-1] if versions else None
-    return {
-        "name": key,
-        "versions": len(versions),
-        "kind": newest.kty if newest else "",
-        "bits": newest.bits if newest else 0,
-        "enabled": bool(newest and newest.enabled),
-        "expires": newest.exp if newest else None,
-        "in_second": await state_in_second(ctx.cloud, pair, key),
-    }
+    facts: dict[str, Any] = {"name": key, "versions": len(versions)}
+    if versions:
+        newest = versions[-1]
+        facts |= {
+            "kind": newest.kty,
+            "bits": newest.bits,
+            "enabled": bool(newest.enabled),
+            "expires": newest.exp,
+        }
+    else:
+        facts |= {"kind": "", "bits": 0, "enabled": False, "expires": None}
+    facts["in_second"] = await state_in_second(ctx.cloud, pair, key)
+    return facts
 
 
-async def _new_key(ctx: StepContext, pair: tuple[Vault, Vault], key: str) -> dict[str, Any] | None:
-    """Return which vaults have a key of the new name, and whose it is; None without a new name."""
+async def _describe_new_key(
+    ctx: StepContext, pair: tuple[Vault, Vault], key: str
+) -> dict[str, Any] | None:
+    """Return which vaults have a key with the new name, and which runs created it.
+
+    The result is None if the plan has no new key.
+    """
     if not key:
         return None
-    found = await gather(*(ctx.cloud.vaults.versions(vault, key) for vault in pair))
+    by_vault = await gather(*(ctx.cloud.vaults.versions(vault, key) for vault in pair))
     deleted = await gather(*(ctx.cloud.vaults.has_deleted(vault, key) for vault in pair))
+    creators = {version.tags.get(RUN_TAG, "") for versions in by_vault for version in versions}
+    taken_in = [vault.name for vault, versions in zip(pair, by_vault, strict=True) if versions]
+    deleted_in = [vault.name for vault, is_deleted in zip(pair, deleted, strict=True) if is_deleted]
     return {
         "name": key,
-        "made_by": sorted({one.tags.get(RUN_TAG, "") for versions in found for one in versions}),
-        "taken_in": [one.name for one, versions in zip(pair, found, strict=True) if versions],
-        "deleted_in": [one.name for one, gone in zip(pair, deleted, strict=True) if gone],
+        "made_by": sorted(creators),
+        "taken_in": taken_in,
+        "deleted_in": deleted_in,
     }
 
 

@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import CONTAINER, context
 
 from drengine.actions.action import Absent
-from drengine.actions.backups.living import discover_earlier
+from drengine.actions.backups.living import discover_backup_before_restore
 from drengine.actions.backups.survival import survival_findings
 from drengine.actions.discovery import discover_backup
 from drengine.actions.inventory.take_inventory import _backups
@@ -263,10 +263,12 @@ def test_a_rollback_behind_a_firewall_needs_only_the_folders_name():
     values = {"source_hsm": "source", "container_url": CONTAINER}
     values["restored_at"] = "2026-11-12T00:00:00Z"
     ctx = context(World(refusal=FIREWALL).cloud, values={**values, "folder": NEW})
-    found = asyncio.run(discover_earlier(ctx))
+    found = asyncio.run(discover_backup_before_restore(ctx))
     assert (found["folder"], found["unlisted"]) == (NEW, True)
     with pytest.raises(NotAuthorized) as refused:
-        asyncio.run(discover_earlier(replace(ctx, values={**values, "folder": "latest"})))
+        asyncio.run(
+            discover_backup_before_restore(replace(ctx, values={**values, "folder": "latest"}))
+        )
     assert "--input backup=FOLDER" in refused.value.hint
 
 

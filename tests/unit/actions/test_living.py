@@ -92,7 +92,7 @@ def found(azure: Azure, past: Any = None, **values: Any) -> dict[str, Any]:
     asked = {"source_hsm": "target", "folder": "latest", "container_url": "https://c/x"}
     asked |= {"restored_at": None, "restored_by": ""}
     given = context(azure, values=asked | values, past_run=lambda _: past)
-    return asyncio.run(living.discover_own_or_other(given))
+    return asyncio.run(living.resolve_backup(given))
 
 
 def run_that_restored(**steps: Any) -> PastRun:

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from drengine.actions.sqlserver.estate import _rows, instances_of
+from drengine.actions.sqlserver.estate import _parse_rows, group_by_instance
 from drengine.errors import InputFileError
 
 ROWS = [
@@ -22,7 +22,7 @@ YAML = r"""
 
 
 def read(data: bytes) -> object:
-    return instances_of(_rows(data, "estate"), "estate")
+    return group_by_instance(_parse_rows(data, "estate"), "estate")
 
 
 @pytest.mark.parametrize(
