@@ -40,14 +40,12 @@ from drengine.actions.keys import backups, replace_key, retire_key, retiring, st
 from drengine.actions.lookup import storage_facts
 from drengine.actions.other_packages import load_others
 from drengine.actions.regions import add_region, region_lost
-from drengine.actions.regions import compare as compare_regions
 from drengine.actions.sql import (
     databases,
     fail_over,
     group_history,
     groups,
     key_access,
-    late_groups,
     link_keys,
     lost_settings,
     protectors,
@@ -56,7 +54,6 @@ from drengine.actions.sql import (
     switching,
 )
 from drengine.actions.sqlserver import estate, repoint
-from drengine.actions.sqlserver.output import check_output
 from drengine.actions.standby import attach, catch_up, mark, refresh
 from drengine.actions.standby import compare as compare_standbys
 from drengine.actions.vaults import vault_keys, vault_links, vault_pair
@@ -102,14 +99,12 @@ MODULES: Final = (
     retiring,
     standbys,
     add_region,
-    compare_regions,
     region_lost,
     databases,
     fail_over,
     group_history,
-    groups,
     key_access,
-    late_groups,
+    groups,
     link_keys,
     lost_settings,
     protectors,
@@ -165,7 +160,7 @@ REGISTRY: Final = Registry(
         "ceremony_attestation": security_domain.check_attestation,
         "ceremony_transcript": security_domain.check_transcript,
     },
-    evidence={repoint.REPOINT.spec.name: check_output},
+    evidence={repoint.REPOINT.spec.name: repoint.check_output},
 )
 
 

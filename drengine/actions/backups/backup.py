@@ -163,7 +163,8 @@ def _after_ms(folder: str) -> int:
 
 async def folders_since(ctx: StepContext, since_ms: int) -> list[str]:
     """Return the target's backup folders that began at `since_ms` or later, ordered by name."""
-    name, storage = ctx.target.name, await storage_of(writable(ctx))
+    name = ctx.target.name
+    storage = await storage_of(writable(ctx))
     folders = await ctx.cloud.storage.list_folders(storage, folder_prefix(name))
     own_folders = [folder for folder in folders if is_folder_of(name, folder)]
     return [folder for folder in own_folders if (folder_time_ms(folder) or 0) >= since_ms]
@@ -185,7 +186,8 @@ def _source_folder(ctx: StepContext) -> str:
     Raises:
         GuardError: it is not a backup of the source.
     """
-    folder, source = str(ctx.values["folder"]), ctx.source.name
+    folder = str(ctx.values["folder"])
+    source = ctx.source.name
     if is_restorable(source, folder, lineage_of(ctx.plan.get("backup") or {})):
         return folder
     if not folder:

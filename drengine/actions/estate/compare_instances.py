@@ -13,16 +13,14 @@ from drengine.actions.key_use.instances import SECONDARY, short_name
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.predecessors import lost_hsms
 from drengine.actions.lookup.target import kid_on
-from drengine.actions.sql.compare_rotation import (
-    PROTECTOR_PATH,
-    group_members,
-    set_protector_command,
-)
 from drengine.actions.sql.compare_settings import (
+    PROTECTOR_PATH,
     TEAM,
     added_instances,
+    group_members,
     of_each_instance,
     recorded_groups,
+    set_protector_command,
 )
 from drengine.actions.sql.lost_copies import link_command
 from drengine.model.ids import is_same_id

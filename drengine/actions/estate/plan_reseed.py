@@ -14,8 +14,7 @@ from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.predecessors import earlier_inventory
 from drengine.actions.sql.compare_settings import added_instances
 from drengine.actions.sql.fail_over import FAIL_OVER, is_in_sync
-from drengine.actions.sql.forced_failovers import INSTANCE_ID, primary_views
-from drengine.actions.sql.healing import missing_endpoints
+from drengine.actions.sql.group_history import INSTANCE_ID, primary_views
 from drengine.actions.sql.lost_copies import (
     INACCESSIBLE,
     ONLINE,
@@ -30,6 +29,7 @@ from drengine.actions.sql.lost_copies import (
     read_pair,
     reseed_commands,
 )
+from drengine.actions.sql.reseed_checks import missing_endpoints
 from drengine.errors import AzureError
 from drengine.model.catalogue import READ_ACCESS, READ_ROLES, Needs, Parameter
 from drengine.model.cloud import group_policy

@@ -52,13 +52,11 @@ from drengine.actions.inventory.refusals import (
     unlock_target,
 )
 from drengine.actions.permissions import check_permissions
-from drengine.actions.regions.compare import region_changes
-from drengine.actions.sql.compare_rotation import (
-    protector_changes,
-    send_protector,
-)
+from drengine.actions.regions.add_region import region_changes
 from drengine.actions.sql.compare_settings import (
+    protector_changes,
     retention_changes,
+    send_protector,
     send_retention,
     send_tags,
     tag_changes,

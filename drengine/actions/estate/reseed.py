@@ -34,18 +34,7 @@ from drengine.actions.key_use.stopped_instances import revalidate_instance_comma
 from drengine.actions.lookup.target import host_of
 from drengine.actions.permissions import check_permissions
 from drengine.actions.sql.fail_over import is_in_sync
-from drengine.actions.sql.forced_failovers import GROUPS
-from drengine.actions.sql.group_requirements import unmet_requirements
-from drengine.actions.sql.healing import (
-    ACCEPTED,
-    KEY_TESTS,
-    REVALIDATED,
-    latest_time_ms,
-    missing_endpoints,
-    read_key_proof,
-    read_lost_copies,
-    with_passed_test,
-)
+from drengine.actions.sql.group_history import GROUPS
 from drengine.actions.sql.lost_copies import (
     INACCESSIBLE,
     MANUAL_PROCEDURE,
@@ -68,6 +57,17 @@ from drengine.actions.sql.lost_copies import (
     remedies,
 )
 from drengine.actions.sql.lost_settings import lost_listener
+from drengine.actions.sql.reseed_checks import (
+    ACCEPTED,
+    KEY_TESTS,
+    REVALIDATED,
+    latest_time_ms,
+    missing_endpoints,
+    read_key_proof,
+    read_lost_copies,
+    unmet_requirements,
+    with_passed_test,
+)
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat

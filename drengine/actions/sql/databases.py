@@ -1,13 +1,14 @@
-"""Bring back databases that lost their key, and name those that only people can restore.
+"""Bring databases that lost their key online, and report those that only people can restore.
 
-The databases of a former primary must come back. Those of a secondary are copies: Azure may
-break their link, and then a person must create them again.
+The databases of a former primary must come online. Those of a secondary are copies: Azure may
+break their replication link, and then they must be seeded again. If a revalidation fails, the step
+looks for the cause: a failover, or a key version or role that the HSM lacks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from drengine.actions.action import (
     Verified,
     known_operation,
 )
+from drengine.actions.hsm.grants import grant_command, had_group_role, lacking_roles
 from drengine.actions.key_use.instances import (
     SECONDARY,
     as_instance,
@@ -29,12 +31,13 @@ from drengine.actions.key_use.instances import (
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.step_instance import member_of
-from drengine.actions.sql.former_roles import former_roles
-from drengine.actions.sql.group_history import fail_back_hint
+from drengine.actions.lookup.target import key_parts, keys_of
+from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys
+from drengine.actions.sql.group_history import fail_back_hint, former_roles
 from drengine.actions.sql.lost_settings import lost_listener
-from drengine.actions.sql.missing_access import find_missing_access
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATE, TRIES_NOTHING, look_again
 from drengine.errors import AzureError, GuardError, Waiting
+from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Permissions, Repeat
 from drengine.model.cloud import KeyLoss, Operation, OperationState, OperationStatus
@@ -49,6 +52,12 @@ from drengine.model.outcome import LOSSES, Loss
 from drengine.model.run import WORK_LEFT
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 from drengine.shell import command
+
+_LOST_WHEN_LATE: Final = (
+    "database owner: the key was restored after the auto-heal deadline. Run mhsm-protect-again,"
+    " which restores from the inventory what Azure loses then: failover group settings, tags and"
+    " retention policies. The databases' point-in-time history may be lost"
+)
 
 
 async def copies_in(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
@@ -278,7 +287,7 @@ async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
     if not instance:
         return "", ""
     fail_back = await fail_back_hint(ctx, ctx.values["group"], instance, code)
-    if missing := await find_missing_access(ctx, instance):
+    if missing := await _find_missing_access(ctx, instance):
         return f"{missing.cause}. Azure says: ", f"{missing.hint}\n{fail_back}".strip()
     return "", fail_back
 
@@ -301,13 +310,6 @@ def _revalidated_earlier(ctx: StepContext) -> Sequence[str]:
     """Return the instances that earlier requests have reached. A lost request doesn't count."""
     instances: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
     return instances
-
-
-_LOST_WHEN_LATE: Final = (
-    "database owner: the key was restored after the auto-heal deadline. Run mhsm-protect-again,"
-    " which restores from the inventory what Azure loses then: failover group settings, tags and"
-    " retention policies. The databases' point-in-time history may be lost"
-)
 
 
 async def _is_past_auto_heal(ctx: StepContext) -> bool:
@@ -377,6 +379,75 @@ async def _members_with_inaccessible_databases(ctx: StepContext) -> list[str]:
     members = [str(member["id"]) for member in ctx.values["group"]["members"]]
     by_member = await gather(*(ctx.cloud.sql.inaccessible(member) for member in members))
     return [member for member, databases in zip(members, by_member, strict=True) if databases]
+
+
+@dataclass(frozen=True, slots=True)
+class _MissingAccess:
+    """Why an instance can't use its key, and the lines that say what to do about it."""
+
+    cause: str
+    hint: str
+
+
+async def _find_missing_access(ctx: StepContext, instance: str) -> _MissingAccess | None:
+    """Return the key version or role that an instance lacks; None if no such lack is found.
+
+    A restore returns keys and role assignments to their state at the backup. An instance that was
+    added since then has no role, and an instance whose key was rotated since then has no key.
+    """
+    hsm = NamedHsm(str(ctx.inputs.get("target_hsm")), ctx.where.hsm_suffix)
+    try:
+        key_uri = (await ctx.cloud.sql.protector(instance)).uri
+    except AzureError:
+        return None  # the revalidation's own error is still shown
+    if not hsm.holds(key_uri):
+        return None
+    missing_version = await _find_missing_version(ctx, hsm, key_uri)
+    return missing_version or await _find_missing_role(ctx, hsm, instance, key_uri)
+
+
+async def _find_missing_version(
+    ctx: StepContext, hsm: NamedHsm, key_uri: str
+) -> _MissingAccess | None:
+    key, version = key_parts(key_uri)
+    try:
+        versions = await ctx.cloud.hsm(hsm.uri).versions(key)
+    except AzureError:
+        return None  # an administrator may read roles without being allowed to list keys
+    keys = TargetKeys(hsm.host, ctx.now_ms, {key.lower(): versions})
+    if keys.problem(key_uri) != NOT_THERE:
+        return None
+    # The secondary of a failover group holds copies of the same databases.
+    names = " and ".join(short_name(member["id"]) for member in ctx.values["group"]["members"])
+    cause = (
+        f"the databases of {names} need the key version {key}/{version}, which {hsm.name} doesn't"
+        " have. Unless another backup has that version, they are lost for good"
+    )
+    return _MissingAccess(cause, keys.remedy(key_uri))
+
+
+async def _find_missing_role(
+    ctx: StepContext, hsm: NamedHsm, instance: str, key_uri: str
+) -> _MissingAccess | None:
+    key = key_parts(key_uri)[0]
+    name = short_name(instance)
+    members = ctx.values["group"]["members"]
+    keys = sorted({key, *keys_of(members)})
+    try:
+        assignments = await ctx.cloud.hsm(hsm.uri).role_assignments(*keys)
+        live = await ctx.cloud.sql.get(instance)
+    except AzureError:
+        return None
+    if live is None or not live.principals:
+        return None
+    principal = live.principals[0]
+    scopes = lacking_roles(ctx, principal, key, members, assignments)
+    if not scopes or had_group_role(ctx, principal, f"/keys/{key}", assignments):
+        return None
+    cause = f"the identity of {name} has no role assignment for the key {key} on {hsm.name}"
+    why = f"if {name} may use this key; the role can take ten minutes to apply"
+    grants = [f"{grant_command(hsm.name, principal, scope)}   # {why}" for scope in scopes]
+    return _MissingAccess(cause, "\n".join(grants))
 
 
 REEVALUATE = Reevaluate(

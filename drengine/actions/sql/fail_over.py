@@ -157,7 +157,8 @@ class FailOver(Action):
         return operation or _failover_outputs(ctx)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        view, region = await _read_group_at_destination(ctx), ctx.values["to"]
+        view = await _read_group_at_destination(ctx)
+        region = ctx.values["to"]
         if not is_primary(view):
             text = f"{view.name}: {region} has the {view.role.lower()} still"
             return Verified((block("failed-over", text),))
@@ -171,7 +172,8 @@ class FailOver(Action):
         return Kept(f"{name} stays in {ctx.values['to']}, where data was written since")
 
     def manual(self, ctx: StepContext) -> str:
-        group, region = ctx.values["group"], region_key(str(ctx.values["to"]))
+        group = ctx.values["group"]
+        region = region_key(str(ctx.values["to"]))
         member = _member_in(group, region)
         text = command(
             "az sql instance-failover-group set-primary -g {} -l {} -n {}",

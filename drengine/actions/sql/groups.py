@@ -1,13 +1,18 @@
-"""Plan the switch of SQL Managed Instances: which of them use an HSM, alone or in a group."""
+"""Find the SQL Managed Instances that use an HSM, alone or in a failover group.
+
+The plan finds them with `discover_groups`. A plan with an inventory doesn't wait for a search of
+the whole tenant, so the run searches again with `FindLateGroups`, and switches those instances too.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final
 
-from drengine.actions.action import DiscoverySpec, StepContext
+from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.key_use.instances import (
     PRIMARY,
     SECONDARY,
@@ -16,17 +21,24 @@ from drengine.actions.key_use.instances import (
     short_name,
 )
 from drengine.actions.key_use.key_users import find_users, instances_path
-from drengine.actions.lookup.inventory import read_inventory
+from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.errors import AzureError, InputError, NotAuthorized
 from drengine.model.addresses import NamedHsm
-from drengine.model.catalogue import Parameter
+from drengine.model.canonical import canonical
+from drengine.model.catalogue import ActionSpec, Parameter, Repeat
 from drengine.model.cloud import FailoverGroup, Instance
+from drengine.model.findings import named, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import InstanceEntry
 from drengine.model.key_users import InstanceWithKeys, KeyUsers
 from drengine.model.known_inputs import as_names
 from drengine.model.stopped import start_command
+from drengine.shell import command
+
+_RULE: Final = "users"
+_MAX_LATE_GROUPS_BYTES: Final = 256 * 1024
+"""The groups are part of one journal record, whose size is limited."""
 
 
 async def discover_groups(ctx: StepContext) -> list[dict[str, Any]]:
@@ -128,7 +140,7 @@ def _find_missing_partners(
     """
     partners = {}
     for group in groups:
-        if members.keys().isdisjoint(_member_keys(group)):
+        if members.keys().isdisjoint(_lower_case_ids(group)):
             continue
         for instance in (group.primary, group.secondary):
             if instance and instance.lower() not in members and not is_among(instance, written_off):
@@ -276,7 +288,7 @@ def _unmatched_names(names: Sequence[str], instance_ids: Collection[str]) -> lis
     ]
 
 
-def _member_keys(group: FailoverGroup) -> tuple[str, str]:
+def _lower_case_ids(group: FailoverGroup) -> tuple[str, str]:
     """Return the ids of a group's primary and secondary, in lower case."""
     return group.primary.lower(), group.secondary.lower()
 
@@ -290,7 +302,7 @@ def _describe_missing_partner(
     unreachable. `role` is the role of `instance` itself.
     """
     for group in groups:
-        primary, secondary = _member_keys(group)
+        primary, secondary = _lower_case_ids(group)
         if instance == primary:
             role, partner = PRIMARY, group.secondary
         elif instance == secondary:
@@ -367,7 +379,7 @@ def _pair_members(
     pairs: list[dict[str, Any]] = []
     paired: set[str] = set()
     for group in groups:
-        pair = _member_keys(group)
+        pair = _lower_case_ids(group)
         # Both regions show the group, and another DNS zone may have a group of the same name.
         if not paired.isdisjoint(pair) or not all(key in members for key in pair):
             continue
@@ -406,6 +418,64 @@ def _first_read_error(*members: Mapping[str, Any]) -> dict[str, str]:
     return {}
 
 
+class FindLateGroups(ReadAction):
+    """Search all subscriptions, and list the unplanned groups whose protector is on the HSM.
+
+    Instances that this step leaves out are still reported, with a manual task, by the search at
+    the end of the run.
+    """
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """List the groups that the run can switch without waiting for anyone to repair them."""
+        written_off = as_names(ctx.values.get("written_off"))
+        users = await find_users(
+            ctx.cloud,
+            ctx.where,
+            str(ctx.values["hsm"]),
+            inventory=inventory_if_any(ctx),
+            only_likely=True,
+            skipped=written_off,
+        )
+        planned = {member for group in ctx.values["groups"] for member in _member_ids(group)}
+        unplanned = [user for user in users.instances if user.instance.id.lower() not in planned]
+        late = replace(users, instances=tuple(unplanned), errors={})
+        candidates = await describe_groups(ctx, late, written_off)
+        groups = _fit_record([group for group in candidates if _can_switch(group, planned)])
+        if not groups:
+            return Verified((ok(_RULE, "found no further instance to switch"),), {"groups": []})
+        names = named([member["name"] for group in groups for member in group["members"]])
+        return Verified((warn(_RULE, f"found {names}, which the plan lacks"),), {"groups": groups})
+
+    def manual(self, ctx: StepContext) -> str:
+        """Return a query for the instances whose protector is on the HSM."""
+        query = (
+            "resources | where type =~ 'microsoft.sql/managedinstances' and"
+            f" tostring(properties) contains '//{ctx.values['hsm']}.managedhsm.' | project id"
+        )
+        return command("az graph query -q {}   # needs the az extension resource-graph", query)
+
+
+def _member_ids(group: Mapping[str, Any]) -> set[str]:
+    return {str(member["id"]).lower() for member in group["members"]}
+
+
+def _can_switch(group: Mapping[str, Any], excluded: Collection[str]) -> bool:
+    """Whether a group was read, has no member in `excluded`, and has a protector on the HSM."""
+    if "unread" in group or not _member_ids(group).isdisjoint(excluded):
+        return False
+    return any(member["protector"]["moves"] for member in group["members"])
+
+
+def _fit_record(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the first groups, as many as fit into one journal record."""
+    kept, size = [], 0
+    for group in groups:
+        size += len(canonical(group))
+        if size <= _MAX_LATE_GROUPS_BYTES:
+            kept.append(group)
+    return kept
+
+
 _PARAMETERS: Final = (
     Parameter("hsm", "the HSM whose keys are used", type="string"),
     Parameter(
@@ -422,4 +492,28 @@ _REASON: Final = Parameter("write_off_reason", "why they are lost", required=Fal
 DISCOVERIES: Final = (
     DiscoverySpec("sqlmi.groups", discover_groups, (*_PARAMETERS, _REASON)),
     DiscoverySpec("sqlmi.stopped", discover_stopped, _PARAMETERS),
+)
+
+
+ACTIONS: Final = (
+    FindLateGroups(
+        ActionSpec(
+            name="sql.find_late_groups",
+            title="Search all subscriptions for managed instances that the plan lacks",
+            parameters=(
+                Parameter("hsm", "the lost HSM", type="string"),
+                Parameter("groups", "the instances of the plan", type="object_list"),
+                Parameter(
+                    "written_off",
+                    "instances that are not asked",
+                    required=False,
+                    type="string_list",
+                ),
+            ),
+            outputs=("groups",),
+            repeat=Repeat.READ,
+            expected_ms=30_000,
+            reads=("inventory",),
+        )
+    ),
 )

@@ -82,7 +82,8 @@ def _summarize_instance(
 
 async def _read_instance(ctx: StepContext, member: Mapping[str, Any]) -> dict[str, Any]:
     """Return an instance's current state, with SQL's reasons for its inaccessible databases."""
-    sql, instance = ctx.cloud.sql, str(member["id"])
+    sql = ctx.cloud.sql
+    instance = str(member["id"])
     live, inaccessible = await gather(sql.get(instance), sql.inaccessible(instance))
     protector, keys = await gather(sql.protector(instance), sql.keys(instance))
     state, principal = "gone", ""

@@ -127,7 +127,8 @@ class LinkKeys(Action):
         return {"kid": missing[0].kid}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        instance, kid = await instance_of(ctx), str(ctx.before.get("kid") or "")
+        instance = await instance_of(ctx)
+        kid = str(ctx.before.get("kid") or "")
         if instance is None or not kid:
             return {}
         return await ctx.cloud.sql.put_key(instance, instance_key_name(kid), kid)

@@ -15,7 +15,7 @@ from typing import Any, Final
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.sql.fail_over import is_primary
-from drengine.actions.sql.forced_failovers import (
+from drengine.actions.sql.group_history import (
     LOG_KEPT_MS,
     FailedOver,
     Failovers,
@@ -236,7 +236,8 @@ def _copy_obstacles(pair: Pair, copy: Database, original: Database | None) -> It
 
     `original` is the primary's database of the same name.
     """
-    key, primary = copy.name.lower(), short_name(pair.primary)
+    key = copy.name.lower()
+    primary = short_name(pair.primary)
     name = f"{short_name(pair.secondary)}/{copy.name}"
     if copy.status != INACCESSIBLE:
         is_approved = key in map(str.lower, pair.copies)

@@ -29,9 +29,8 @@ from drengine.actions.sql.compare_settings import (
     tag_command,
     tags_of,
 )
-from drengine.actions.sql.forced_failovers import find_failovers
-from drengine.actions.sql.forced_failovers import recorded_groups as groups_of_inventory
-from drengine.actions.sql.former_roles import former_roles
+from drengine.actions.sql.group_history import find_failovers, former_roles
+from drengine.actions.sql.group_history import recorded_groups as groups_of_inventory
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import DEFAULT_VALIDITY_SECONDS, Database, expiry_text, group_policy
@@ -171,7 +170,8 @@ async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListe
         group: the group's name in Azure.
         primary: the resource id of the instance that was its primary.
     """
-    name, sql = short_name(primary), ctx.cloud.sql
+    name = short_name(primary)
+    sql = ctx.cloud.sql
     try:
         instance, inaccessible = await gather(sql.get(primary), sql.inaccessible(primary))
     except AzureError:
@@ -306,7 +306,8 @@ async def _find_instance_losses(
     member: Mapping[str, Any],
 ) -> list[_LostSetting]:
     """Return what one instance and its databases have lost."""
-    sql, instance = ctx.cloud.sql, str(member["id"])
+    sql = ctx.cloud.sql
+    instance = str(member["id"])
     live, databases = await gather(sql.get(instance), sql.databases(instance))
     planned = {str(database["name"]).lower() for database in member["databases"]}
 

@@ -102,7 +102,8 @@ class ReadRoles(Action):
         return Verified((ok("G01", f"primary is {short_name(primary)}"),))
 
     def manual(self, ctx: StepContext) -> str:
-        member, group = member_of(ctx), ctx.values["group"].get("failover_group")
+        member = member_of(ctx)
+        group = ctx.values["group"].get("failover_group")
         if not group:
             return command(
                 "az sql mi show -g {} -n {}",

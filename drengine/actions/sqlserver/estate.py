@@ -35,6 +35,12 @@ _NAME_PATTERNS: Final = {
 }
 
 
+_NAME_EXAMPLES: Final = {
+    "instance": r"an instance, such as SQL01 or SQL01\PROD",
+    "key": "a key in an HSM, such as tde-key or tde-key/VERSION",
+}
+
+
 async def discover_instances(ctx: StepContext) -> dict[str, Any]:
     """Return the listed instances: secondary replicas under `first`, all others under `then`."""
     file = ctx.values["file"]
@@ -141,11 +147,6 @@ def _find_problem(columns: Mapping[str, str]) -> str:
             return f"{name} is {cell!r}, which is no name of {_NAME_EXAMPLES[name]}"
     return ""
 
-
-_NAME_EXAMPLES: Final = {
-    "instance": r"an instance, such as SQL01 or SQL01\PROD",
-    "key": "a key in an HSM, such as tde-key or tde-key/VERSION",
-}
 
 DISCOVERIES: Final = (
     DiscoverySpec(

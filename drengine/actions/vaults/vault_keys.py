@@ -74,7 +74,8 @@ class CreateKey(PairAction):
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Create the key, with the same validity period as the one that it replaces."""
         first, second = await pair_of(ctx)
-        kind, size = str(ctx.values["kind"]), int(ctx.values["size"])
+        kind = str(ctx.values["kind"])
+        size = int(ctx.values["size"])
         tags = {RUN_TAG: str(ctx.root)}
         validity = await validity_of(ctx.cloud, (first, second), str(ctx.plan["pair"]["key"]))
         expires = expiry_after(validity, ctx.now_ms)

@@ -100,7 +100,8 @@ class LinkVaultKeys(PairAction):
         return [kid for kid in wanted if kid.lower() not in linked], len(wanted)
 
     def manual(self, ctx: StepContext) -> str:
-        pair, instance_options = ctx.plan["pair"], az_instance(ctx)
+        pair = ctx.plan["pair"]
+        instance_options = az_instance(ctx)
         return "\n".join(
             f"az sql mi key create {instance_options} -k {pair[position]['uri']}/keys/{key}/VERSION"
             for key in keys_to_copy(ctx)

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from support.fake_reads import context
 
-from drengine.actions.sql.forced_failovers import (
+from drengine.actions.sql.group_history import (
     FORCED,
     PLANNED,
     FailedOver,

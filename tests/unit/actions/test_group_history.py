@@ -12,8 +12,7 @@ from support.fake_reads import context
 
 from drengine.actions.sql import group_history
 from drengine.actions.sql.databases import REEVALUATE, copies_in
-from drengine.actions.sql.forced_failovers import FORCED, PLANNED
-from drengine.actions.sql.group_history import observe_group_history
+from drengine.actions.sql.group_history import FORCED, PLANNED, observe_group_history
 from drengine.actions.sql.lost_settings import LOST_SETTINGS, lost_listener
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import (

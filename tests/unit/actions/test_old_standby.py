@@ -12,7 +12,7 @@ import pytest
 from support.fake_reads import context, target
 
 from drengine.actions.action import Undecidable
-from drengine.actions.regions.compare import discover_second_region, region_changes
+from drengine.actions.regions.add_region import discover_second_region, region_changes
 from drengine.actions.registry import REGISTRY
 from drengine.actions.standby.compare import standby_changes
 from drengine.app.library import Library, catalogue

@@ -11,7 +11,7 @@ from support.fake_reads import context, target
 
 from drengine.actions.action import Absent, Busy, Present, Undecidable
 from drengine.actions.regions import add_region
-from drengine.actions.regions.compare import region_changes
+from drengine.actions.regions.add_region import region_changes
 from drengine.errors import AzureError
 from drengine.model.cloud import DeletedHsm, HsmOffer, Operation, OperationKind
 from drengine.model.findings import Severity

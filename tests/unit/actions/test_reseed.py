@@ -23,7 +23,7 @@ from drengine.actions.estate.reseed import (
     REVALIDATE_COPIES,
     observe_originals,
 )
-from drengine.actions.sql.forced_failovers import FORCED
+from drengine.actions.sql.group_history import FORCED
 from drengine.actions.sql.lost_copies import Pair
 from drengine.azure.key_losses import logged_operations
 from drengine.errors import AzureError, GuardError, NotAuthorized

@@ -17,7 +17,7 @@ from drengine.actions.estate.reseed import (
     PROVE_SEEDED,
     REVALIDATE_COPIES,
 )
-from drengine.actions.sql.forced_failovers import FORCED, PLANNED
+from drengine.actions.sql.group_history import FORCED, PLANNED
 from drengine.actions.sql.lost_copies import Pair
 from drengine.errors import AzureError, GuardError
 from drengine.model.cloud import KeyLoss, OperationState, OperationStatus

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.sqlserver.output import NEVER_RUN, check_output
+from drengine.actions.sqlserver.repoint import NEVER_RUN, check_output
 from drengine.model.findings import all_hold
 
 EXPECTS = {

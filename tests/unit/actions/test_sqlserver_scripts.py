@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.sqlserver.scripts import literal, scripts_of
+from drengine.actions.sqlserver.repoint import literal, scripts_of
 
 REFERENCES = Path(__file__).parent / "sqlserver"
 STANDALONE = {

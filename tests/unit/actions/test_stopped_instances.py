@@ -18,7 +18,7 @@ from drengine.actions.key_use.losing import Retiring, instances_needing
 from drengine.actions.key_use.stopped_instances import instance_as_consumer, stopped_task
 from drengine.actions.regions.region_lost import discover_lost_region
 from drengine.actions.registry import REGISTRY
-from drengine.actions.sql.compare_rotation import protector_changes, set_protector_command
+from drengine.actions.sql.compare_settings import protector_changes, set_protector_command
 from drengine.actions.sql.groups import discover_groups, discover_stopped
 from drengine.actions.sql.lost_copies import link_command
 from drengine.actions.standby.refresh import observe_standby_users
