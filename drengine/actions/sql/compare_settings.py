@@ -24,6 +24,7 @@ from drengine.actions.key_use.key_users import affects_everything, find_users, r
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.predecessors import lost_hsms
 from drengine.actions.lookup.target import key_parts
+from drengine.actions.sql.group_history import INSTANCE_ID
 from drengine.actions.sql.lost_copies import link_command
 from drengine.errors import AzureError
 from drengine.model.cloud import Database, FailoverGroup, Instance, Operation, Protector
@@ -56,10 +57,6 @@ INSTANCES: Final = "Microsoft.Sql/managedInstances"
 _SHORT_TERM_POLICY: Final = "backupShortTermRetentionPolicies"
 _LONG_TERM_POLICY: Final = "backupLongTermRetentionPolicies"
 _AT_ONCE: Final = 8
-_INSTANCE_ID: Final = re.compile(
-    rf"/subscriptions/[\w-]+/resourceGroups/[\w.()-]+/providers/{re.escape(INSTANCES)}/[\w-]+",
-    re.IGNORECASE,
-)
 _DATABASE_NAME: Final = re.compile(r"[^/\\?\x00-\x1f]*[^/\\?\x00-\x20.]")
 
 PROTECTOR_PATH: Final = "/encryptionProtector/current"
@@ -69,7 +66,7 @@ _Obstacle = tuple[Next, str]
 def recorded_instances(ctx: StepContext) -> list[InstanceEntry]:
     """Return the managed instances of the inventory that have a valid id."""
     instances = objects_in(inventory_if_any(ctx).get("instances"))
-    return [instance for instance in instances if _INSTANCE_ID.fullmatch(str(instance.get("id")))]
+    return [instance for instance in instances if INSTANCE_ID.fullmatch(str(instance.get("id")))]
 
 
 async def added_instances(ctx: StepContext) -> list[InstanceEntry]:
