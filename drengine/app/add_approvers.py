@@ -1,4 +1,4 @@
-"""Say what people do when too few of them can approve a gate of a run that follows its kit."""
+"""Explain how to add approvers to an open run that follows its kit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,12 @@ from drengine.shell import command
 
 
 def how_to_add_approvers(roles: Iterable[str], owners: Sequence[str], address: str) -> list[str]:
-    """Return who joins and who admits, so that the open run gets approvers with these roles."""
+    """Return instructions for adding approvers with these roles to an open run.
+
+    Parameters:
+        owners: the names of the kit's owners, who can admit a new person.
+        address: the kit's address; if it is empty, the command has a placeholder.
+    """
     join = command("drengine join {}", address or "KIT")
     options = [word for role in roles for word in ("--role", f"NAME={role}")]
     admit = command("drengine people {}", ["--admit", "CODE", *options])

@@ -1,7 +1,8 @@
-"""Refuse, or warn of, YAML values that were probably meant differently.
+"""Refuse, or warn about, YAML values that were probably meant differently.
 
-The parser finds them, as `Tree.ambiguous`. A command that signs or validates a file refuses them.
-One that may run during an incident warns, and reads the file as YAML defines.
+The parser lists these values in `Tree.ambiguous`. A command that signs or validates a file
+refuses them. A command that may run during an incident only warns, and reads the file as the YAML
+specification defines.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from drengine.errors import DrError
 
 
 def refuse_ambiguities(ambiguities: Iterable[DrError]) -> None:
-    """Raise the first one, if any."""
+    """Raise the error of the first ambiguous value, if there is one."""
     for ambiguity in ambiguities:
         raise ambiguity
 
 
 def warn_of_ambiguities(ambiguities: Iterable[DrError], reporter: Reporter) -> None:
-    """Report each one."""
+    """Report a warning for each ambiguous value."""
     for ambiguity in ambiguities:
         reporter.notice(f"⚠ {ambiguity.message}. {ambiguity.hint}")

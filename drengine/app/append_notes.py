@@ -23,15 +23,15 @@ from drengine.model.run import RunState
 
 def record_pending_notes(home: Home, store: JournalStore, run: RunId, reporter: Reporter) -> None:
     """Record the notes that are still in the inbox, before the run is sealed or handed over."""
-    if any(each.kind in NOTES for each in store.peek_signals(run)):
+    if any(signal.kind in NOTES for signal in store.peek_signals(run)):
         with suppress(Locked):  # the process that has the lock records them
             append_notes(home, store, run, reporter=reporter)
 
 
 def append_notes(
-    home: Home, store: JournalStore, run: RunId, *new: Signal, reporter: Reporter
+    home: Home, store: JournalStore, run: RunId, *new_notes: Signal, reporter: Reporter
 ) -> None:
-    """Append the notes in the run's inbox, and then the new ones.
+    """Append the notes in the run's inbox to its journal, followed by `new_notes`.
 
     Raises:
         Locked: another process holds the run.
@@ -43,15 +43,18 @@ def append_notes(
         def record(body: JsonObject, actor: str) -> None:
             append_note(home, store, lease, actor, body)
 
-        notes = [*(each for each in store.peek_signals(run) if each.kind in NOTES), *new]
-        for note in (each for each in notes if each.id not in state.signals):
+        notes = [signal for signal in store.peek_signals(run) if signal.kind in NOTES]
+        notes += new_notes
+        for note in notes:
+            if note.id in state.signals:
+                continue  # the journal already has it
             approvers = judge_of(store, state) if "envelope" in note.body else None
             verdict = judge_note(note, state, store, approvers, home.clock().now_ms())
             if isinstance(verdict, Ignored):
                 note_ignored(record, note, verdict)
             else:
                 record({**verdict.body, "signal": note.id}, note.actor)
-        store.delete_signals(lease, [each.id for each in notes])
+        store.delete_signals(lease, [note.id for note in notes])
 
 
 @contextmanager

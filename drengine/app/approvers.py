@@ -1,7 +1,8 @@
 """Store the register of approvers with a run, and check signatures against it.
 
-The register is stored with the journal, so that every host accepts the same signatures. One from a
-trust folder can't change later. One from a kit is replaced by each newer version that owners sign.
+The register is stored with the journal, so that every host accepts the same signatures. A register
+from a trust folder can't change later. A register from a kit is replaced by each newer version of
+the kit that the owners sign.
 """
 
 from __future__ import annotations
@@ -60,35 +61,38 @@ def with_approvers(
     initiator: str | None = None,
     begun_by: Sequence[str] = (),
 ) -> Setup:
-    """Return `env` with a check of signatures, if the run has a register or gets one now.
+    """Return `env` with a signature check, if the run has a register or gets one now.
+
+    A new run gets the register in `folder`. An existing run keeps the register that it began with.
 
     Parameters:
         folder: the trust folder to read the register from.
-        initiator: who starts the run; None if it is resumed.
-        begun_by: who else counts as starting it, because it is being submitted to a fleet.
+        initiator: the person who starts the run; None if it is resumed.
+        begun_by: other people who count as starting the run, because they submit it to a fleet.
 
     Raises:
         GuardError: the people in the folder can't approve every gate.
         UsageError: the run exists and has another register, or none.
         JournalDamaged: the register that record 0 names is missing.
     """
-    known = _recorded_digest(env.store, run)
+    recorded_digest = _recorded_digest(env.store, run)
     register = read_trust(folder).register if folder else None
-    if known is None:
+    if recorded_digest is None:  # a new run
         if register is None or folder is None:
             return env
         check_gates(register, folder, env, initiator or "", *begun_by)
         env.store.put_document(run, DOCUMENT, register.to_json())
         return _with_register(env, register)
-    if register is not None and register.digest != known:
+    if register is not None and register.digest != recorded_digest:
+        how = "with another" if recorded_digest else "without a"
         raise UsageError(
-            f"run {run} was started {'with another' if known else 'without a'} register of"
-            " approvers, which cannot change; nothing was sent",
+            f"run {run} was started {how} register of approvers, which cannot change; nothing was"
+            " sent",
             hint=command("Leave --approvers out: drengine resume {}", run),
         )
-    if not known:
+    if not recorded_digest:  # the run was started without a register
         return env
-    register = kept_register(env.store, run, known)
+    register = stored_register(env.store, run, recorded_digest)
     versions = versions_of(env.store, run)
     if begun_by:
         _check_later_submit(current_approvers(env.store, run), env, begun_by)
@@ -99,41 +103,54 @@ def with_approvers(
 def with_kit_approvers(
     env: Setup, version: Version, starters: Sequence[str], warn: Callable[[str], None]
 ) -> Setup:
-    """Return `env` for a new run that follows its kit from a version on.
+    """Return `env` for a new run whose approvers come from a kit, beginning with `version`.
 
     A role that nobody can fill is only a warning, because owners can fill it during the run.
     """
     people = version.content.people
-    lacking, roles = _unfilled_gates(people.register, env, starters)
-    if lacking:
+    problems, roles = _describe_unfilled_gates(people.register, env, starters)
+    if problems:
         owners = [person.name for person in people.with_role(OWNER)]
         remedy = how_to_add_approvers(roles, owners, SignedEstate.of_plan(env.plan.summary).address)
-        warn(f"⚠ The run starts, but will wait for more approvers: {lacking}.")
+        warn(f"⚠ The run starts, but will wait for more approvers: {problems}.")
         for line in remedy:
             warn(f"  {line}")
     return replace(_with_register(env, people.register), kit_version=version_label(version))
 
 
 def store_kit_approvers(store: JournalStore, run: RunId, version: Version) -> None:
-    """Store the version with which a run begins. That can be done only once."""
+    """Store the version of the kit that a run begins with. This can be done only once."""
     store.put_document(run, DOCUMENT, version.content.people.register.to_json())
     add_version(store, run, version.number, version.envelope.to_json())
 
 
-def _check_later_submit(register: Register, env: RunSetup, names: Sequence[str]) -> None:
-    """Refuse a submit that would leave a remaining gate without enough approvers."""
+def _check_later_submit(register: Register, env: RunSetup, submitters: Sequence[str]) -> None:
+    """Refuse to submit an existing run if a remaining gate needs a submitter's approval.
+
+    People who submit a run count as its starters, and so can no longer approve it.
+    """
     run = env.plan.run_id
     state = fold(env.store.read(run))
-    earlier = (state.first_record["initiator"], *state.begun_by, *stored_starters(env.store, run))
-    before = [one for one in _eligible(register, env) if not one.is_initiator(*earlier)]
-    for path, gate in _gates_of(env.plan, env.load):
+    starters = (state.first_record["initiator"], *state.begun_by, *stored_starters(env.store, run))
+    before = [
+        person
+        for person in _eligible_approvers(register, env)
+        if not person.is_initiator(*starters)
+    ]
+    for path, gate in _reachable_gates(env.plan, env.load):
         step = state.steps[path.partition("/")[0]]
-        approved = step.gate.approvers if step.gate else ()
-        after = [one for one in before if one.actor in approved or not one.is_initiator(*names)]
-        if step.status.is_done or gate.break_glass or who_lacks(gate, before):
+        approved_by = step.gate.approvers if step.gate else ()
+        after = [
+            person
+            for person in before
+            if person.actor in approved_by or not person.is_initiator(*submitters)
+        ]
+        if step.status.is_done or gate.break_glass:
             continue
+        if who_lacks(gate, before):
+            continue  # the gate lacks approvers whoever submits the run
         if who_lacks(gate, after):
-            needed = ", ".join(one.name for one in before if one not in after)
+            needed = ", ".join(person.name for person in before if person not in after)
             raise GuardError(
                 f"gate {path} of run {run} needs the approval of {needed}, but whoever plans or"
                 " submits a run of the fleet can't approve it; the run was not submitted",
@@ -142,15 +159,16 @@ def _check_later_submit(register: Register, env: RunSetup, names: Sequence[str])
 
 
 def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
-    """Return `env` with the standing approval that the run has, or gets now.
+    """Return `env` with the standing approval in `file`, or else the one stored with the run.
 
     Raises:
         InputFileError: the file is not a standing approval.
         UsageError: the run accepts unsigned decisions.
     """
     if file is None:
-        known = _STANDING in env.store.documents(run)
-        return replace(env, standing=env.store.get_document(run, _STANDING)) if known else env
+        if _STANDING not in env.store.documents(run):
+            return env
+        return replace(env, standing=env.store.get_document(run, _STANDING))
     if env.judge is None:
         raise UsageError(
             "a standing approval counts only where signatures do; nothing was sent",
@@ -168,13 +186,13 @@ def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
     return replace(env, standing=doc)
 
 
-def _eligible(register: Register, env: RunSetup) -> list[Approver]:
+def _eligible_approvers(register: Register, env: RunSetup) -> list[Approver]:
     """Return the people who have a key that this run would accept now."""
     plan = env.plan
     is_lab_drill = plan.cloud.lab and plan.run_class is RunClass.DRILL
     run_class, lab = str(plan.run_class), plan.cloud.lab
     pages = register.addresses
-    has_page = any(not why_not_at(each, pages, run_class=run_class, lab=lab) for each in pages)
+    has_page = any(not why_not_at(page, pages, run_class=run_class, lab=lab) for page in pages)
     people = register.people if has_page else map(without_passkeys, register.people)
     return who_may_approve(people, at_ms=env.clock.now_ms(), is_lab_drill=is_lab_drill)
 
@@ -183,47 +201,52 @@ def check_gates(register: Register, folder: Path, env: RunSetup, *begun_by: str)
     """Check that the people in a register can approve every gate, including those of child runs.
 
     Raises:
-        GuardError: names the gates, the missing roles, and the command that adds a person.
+        GuardError: they can't. The error names the gates, the missing roles, and the command that
+            adds a person.
     """
-    lacking, roles = _unfilled_gates(register, env, begun_by)
-    if not lacking:
+    problems, roles = _describe_unfilled_gates(register, env, begun_by)
+    if not problems:
         return
     options = ["--public", "FILE", *(word for role in roles for word in ("--role", role))]
     hint = command("drengine key trust {} NAME {}   # for each missing person", folder, options)
     if folder.match("kits/*/trust-*"):
         hint = "An owner admits the missing people with 'drengine people'."
     raise GuardError(
-        f"checking the approvers in {folder}: {lacking}. The run was not started, and nothing was"
+        f"checking the approvers in {folder}: {problems}. The run was not started, and nothing was"
         " sent",
         hint=hint,
     )
 
 
-def _unfilled_gates(
+def _describe_unfilled_gates(
     register: Register, env: RunSetup, begun_by: Sequence[str]
 ) -> tuple[str, list[str]]:
-    """Return which gates lack approvers, as a text that is empty if none does, and their roles."""
-    plan, eligible = env.plan, _eligible(register, env)
-    others = [person for person in eligible if not person.is_initiator(*begun_by)]
-    starters = [person.name for person in eligible if person not in others]
-    lacking, roles = [], dict[str, None]()
-    for step, gate in _gates_of(plan, env.load):
-        # In an emergency any one person may approve a break-glass gate.
-        why = who_lacks(gate, others)
-        if not why or (gate.break_glass and eligible):
+    """Describe the gates that lack approvers, and return the first role that each one asks for.
+
+    The description is empty if every gate can be approved.
+    """
+    eligible = _eligible_approvers(register, env)
+    approvers = [person for person in eligible if not person.is_initiator(*begun_by)]
+    starters = [person.name for person in eligible if person not in approvers]
+    problems = []
+    roles: dict[str, None] = {}
+    for step, gate in _reachable_gates(env.plan, env.load):
+        why = who_lacks(gate, approvers)
+        if not why:
             continue
-        lacking.append(f"gate {step} {why}")
+        if gate.break_glass and eligible:
+            continue  # in an emergency, any one person may approve a break-glass gate
+        problems.append(f"gate {step} {why}")
         roles |= dict.fromkeys(gate.roles[:1])
-    if lacking:
-        lacking += [f"{name} starts the run and cannot approve it" for name in starters]
-    return "; ".join(lacking), list(roles)
+    if problems:
+        problems += [f"{name} starts the run and cannot approve it" for name in starters]
+    return "; ".join(problems), list(roles)
 
 
-def _gates_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple[str, Gate]]:
+def _reachable_gates(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple[str, Gate]]:
     """Yield every gate that the plan's run can reach, with the path of its step."""
-    gates = plan.summary.get("gates", ())
-    for each in gates:
-        step_path = str(each["step"])
+    for planned_gate in plan.summary.get("gates", ()):
+        step_path = str(planned_gate["step"])
         *path, step = step_path.split("/")
         gate = load(plan.part(path)).step(step).gate
         if gate is not None:
@@ -231,12 +254,15 @@ def _gates_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> Iterator[tuple
 
 
 def _recorded_digest(store: JournalStore, run: RunId) -> str | None:
-    """Return the register's digest in record 0; empty without a register, None without a run."""
+    """Return the digest of the register that record 0 names.
+
+    The digest is empty if the run has no register, and None if the run doesn't exist yet.
+    """
     first_record = first_record_of(store, run)
     return str(first_record.get("approvers", "")) if first_record else None
 
 
-def kept_register(store: JournalStore, run: RunId, digest: str) -> Register:
+def stored_register(store: JournalStore, run: RunId, digest: str) -> Register:
     """Return the register that is stored with a run's journal.
 
     Raises:
@@ -261,12 +287,12 @@ def current_approvers(store: JournalStore, run: RunId) -> Register:
     """
     if versions := versions_of(store, run):
         return versions[-1].content.people.register
-    known = _recorded_digest(store, root_of(run))
-    return kept_register(store, root_of(run), known) if known else Register(())
+    digest = _recorded_digest(store, root_of(run))
+    return stored_register(store, root_of(run), digest) if digest else Register(())
 
 
 def another_key(store: JournalStore, state: RunState, signal: Signal) -> str:
-    """Return the hint for a signed decision whose key, name or role is not accepted."""
+    """Return the hint for a signed decision whose key, name or role the run doesn't accept."""
     run, envelope = root_of(state.run), signal.body["envelope"]
     owner = current_approvers(store, run).owner_of(envelope["signatures"][0]["keyid"])
     if owner is not None and owner[0].actor != signal.actor:
@@ -289,16 +315,16 @@ def another_key(store: JournalStore, state: RunState, signal: Signal) -> str:
 
 def judge_of(store: JournalStore, state: RunState) -> Judge | None:
     """Return the function that checks a run's signatures; None if the run has no register."""
-    known = str(state.first_record.get("approvers", ""))
+    digest = str(state.first_record.get("approvers", ""))
     root = root_of(state.run)
-    return _judge_by(store, root, kept_register(store, root, known)) if known else None
+    return _make_judge(store, root, stored_register(store, root, digest)) if digest else None
 
 
 def judge_at_cancel(store: JournalStore, run: RunId) -> Judge | None:
     """Like `judge_of`, but return None for a damaged register, which must not prevent a cancel."""
     with suppress(JournalError):
-        if known := _recorded_digest(store, run):
-            return _judge_by(store, run, kept_register(store, root_of(run), known))
+        if digest := _recorded_digest(store, run):
+            return _make_judge(store, run, stored_register(store, root_of(run), digest))
     return None
 
 
@@ -308,21 +334,31 @@ def check_signed(
     """Check the signature of a signal, if it has one, in the same way as the engine."""
     if "envelope" not in signal.body:
         return Checked()
-    approvers, name = judge_of(store, state), signal.body.get("step")
+    judge_signature, step_id = judge_of(store, state), signal.body.get("step")
     if signal.kind == "note":
-        return check_stored_note(signal, state, store, approvers, at_ms)
-    if newer := version_numbers(store, state.run, state.first_record)[1:]:
-        state = replace(state, kit_version=newer[-1])  # the engine records it before the signal
-    if name not in state.steps:
+        return check_stored_note(signal, state, store, judge_signature, at_ms)
+    if newer_versions := version_numbers(store, state.run, state.first_record)[1:]:
+        state = replace(
+            state, kit_version=newer_versions[-1]
+        )  # the engine records it before the signal
+    if step_id not in state.steps:
         return Checked()  # the engine refuses a signal for an unknown step
     if signal.kind == "deliver":
-        return check_deliverer(signal, state, store, approvers, at_ms)
-    step = next((each for each in runbook.steps if each.id == name), None) if runbook else None
+        return check_deliverer(signal, state, store, judge_signature, at_ms)
+    step = None
+    if runbook:
+        step = next((candidate for candidate in runbook.steps if candidate.id == step_id), None)
     state = replace(state, begun_by=state.begun_by | stored_starters(store, state.run))
-    return check_signature(signal, state, step, approvers, at_ms)
+    return check_signature(signal, state, step, judge_signature, at_ms)
 
 
-def _judge_by(store: JournalStore, run: RunId, first_register: Register) -> Judge:
+def _make_judge(store: JournalStore, run: RunId, first_register: Register) -> Judge:
+    """Return the signature check of a run.
+
+    It uses the people of the kit version that applies to the decision, or `first_register` if the
+    run follows no kit.
+    """
+
     def judge_in_run(doc: object, terms: Terms) -> Judged:
         if not terms.kit_version:
             return judge(doc, terms, first_register)
@@ -339,5 +375,5 @@ def _judge_by(store: JournalStore, run: RunId, first_register: Register) -> Judg
 
 
 def _with_register(env: Setup, register: Register) -> Setup:
-    judge_in_run = _judge_by(env.store, env.plan.run_id, register)
+    judge_in_run = _make_judge(env.store, env.plan.run_id, register)
     return replace(env, judge=judge_in_run, approvers=register.digest)

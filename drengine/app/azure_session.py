@@ -12,9 +12,12 @@ async def open_azure_session(home: Home, sign_in: SignIn) -> auth.Session:
     """Sign in, and record the session's responses if the command has `--record-answers`.
 
     Raises:
-        AzureError, LabMismatch: as of `session_of`.
+        NotAuthorized: the credential is not signed in.
+        AzureError: the sign-in timed out.
+        LabMismatch: the session would mix a lab with Azure.
     """
-    kind, is_lab = sign_in.kind or USUAL_AUTH, home.lab is not None
+    kind = sign_in.kind or USUAL_AUTH
+    is_lab = home.lab is not None
     session = await auth.session_of(kind, is_lab, sign_in.subscription)
     listener = current_listener()
     if listener is not None:

@@ -28,13 +28,14 @@ _OWN_VARIABLES: Final = re.compile(
 )
 _OWN_FILES: Final = ("/proc", "~/.azure", "~/.pgpass")
 _REPEATABLE: Final = ("env:", "file:")
+"""The kinds of reference that can be read at any time, unlike prompts and file descriptors."""
 
 
 class CommandSecrets:
     """The secrets that a plan gives to commands.
 
     Attributes:
-        references: theirs, without the SAS of the backups.
+        references: the references to these secrets, except the SAS of the backup container.
     """
 
     def __init__(
@@ -42,104 +43,154 @@ class CommandSecrets:
     ) -> None:
         self._resolver = resolver
         parts = [plan.root]
-        for part in parts:
+        for part in parts:  # the list grows until it has all descendants
             parts += part.children.values()
-        self._sas = {str(sas) for part in parts if (sas := part.inputs.get("storage_sas"))}
-        steps = ((part, step) for part in parts for step in load(part).steps)
-        given = (part.inputs.get(name) for part, step in steps for name in step.secrets.values())
-        self.references = sorted({str(one) for one in given if one} - self._sas)
+        self._sas_references: set[str] = set()
+        references: set[str] = set()
+        for part in parts:
+            if sas := part.inputs.get("storage_sas"):
+                self._sas_references.add(str(sas))
+            for step in load(part).steps:
+                for input_name in step.secrets.values():
+                    if reference := part.inputs.get(input_name):
+                        references.add(str(reference))
+        self.references = sorted(references - self._sas_references)
 
     def read(self, reference: str, *, may_ask: bool = False) -> Secret:
-        """Return a secret. Prompts and descriptors are read only with `may_ask`, before a run.
+        """Return a secret for a command.
+
+        Parameters:
+            may_ask: also read prompts and file descriptors. This is done only before a run starts.
 
         Raises:
-            GuardError: no command may have it.
-            DrError: it is not available.
+            GuardError: the secret is not in the plan, or is one of drengine's own credentials.
+            DrError: the secret is not available.
         """
-        if reference in self.references and not is_own_credential(reference):
-            is_ready = reference.startswith(_REPEATABLE) or self._resolver.has_read(reference)
-            if not (is_ready or (may_ask and _is_offered(reference))):
-                raise Waiting(f"the secret {reference} was not given when this process started")
-            if self._resolver(reference) not in self._own_values():
-                return self._resolver.whole(reference)
-        raise GuardError(
-            f"no command gets {reference}: it is one of drengine's own credentials, or it is not"
-            " in the plan",
-            hint="Give the command its own secret, such as env:DNS_TOKEN, and plan again.",
-        )
+        if reference not in self.references or is_own_credential(reference):
+            raise _forbidden_secret_error(reference)
+        if not (self._is_ready(reference) or (may_ask and _can_ask_for(reference))):
+            raise Waiting(f"the secret {reference} was not given when this process started")
+        if self._resolver(reference) in self._sas_values():  # the SAS under another name
+            raise _forbidden_secret_error(reference)
+        return self._resolver.whole(reference)
 
     def available(self) -> Iterator[Secret]:
-        """Yield all that can be read: one command may print what another one has stored."""
+        """Yield every secret that can be read now.
+
+        All of them are masked, because a command may print a secret that another one has stored.
+        """
         for reference in self.references:
             with suppress(DrError):
                 yield self.read(reference)
 
-    def _own_values(self) -> Iterator[Secret]:
-        for reference in self._sas:
-            if reference.startswith(_REPEATABLE) or self._resolver.has_read(reference):
+    def _is_ready(self, reference: str) -> bool:
+        """Return whether a secret can be read without a prompt or a file descriptor."""
+        return reference.startswith(_REPEATABLE) or self._resolver.has_read(reference)
+
+    def _sas_values(self) -> Iterator[Secret]:
+        for reference in self._sas_references:
+            if self._is_ready(reference):
                 with suppress(DrError):
                     yield self._resolver(reference)
+
+
+def _forbidden_secret_error(reference: str) -> GuardError:
+    return GuardError(
+        f"no command gets {reference}: it is one of drengine's own credentials, or it is not"
+        " in the plan",
+        hint="Give the command its own secret, such as env:DNS_TOKEN, and plan again.",
+    )
 
 
 def is_own_credential(reference: str) -> bool:
     """Return whether a reference names one of drengine's credentials, which no command gets."""
     scheme, _, name = reference.partition(":")
-    settings = [text for key, text in os.environ.items() if _OWN_VARIABLES.fullmatch(key)]
+    own_settings = [text for key, text in os.environ.items() if _OWN_VARIABLES.fullmatch(key)]
     if scheme == "file":
-        path = _real(name)
-        folders = filter(None, (*_OWN_FILES, os.environ.get("AZURE_CONFIG_DIR")))
-        is_named = path in (_real(text.removeprefix("file:")) for text in settings)
-        is_job_key = path.match("job-*.key")
-        return is_named or is_job_key or any(path.is_relative_to(_real(one)) for one in folders)
-    return scheme == "mint" or reference in settings or bool(_OWN_VARIABLES.fullmatch(name))
+        return _is_own_file(_real_path(name), own_settings)
+    if scheme == "mint":
+        return True
+    if reference in own_settings:  # one of drengine's variables contains this reference
+        return True
+    return bool(_OWN_VARIABLES.fullmatch(name))
 
 
-def _real(path: str) -> Path:
+def _is_own_file(path: Path, own_settings: list[str]) -> bool:
+    """Return whether a file may hold one of drengine's credentials."""
+    if path in (_real_path(setting.removeprefix("file:")) for setting in own_settings):
+        return True
+    if path.match("job-*.key"):
+        return True
+    folders = filter(None, (*_OWN_FILES, os.environ.get("AZURE_CONFIG_DIR")))
+    return any(path.is_relative_to(_real_path(folder)) for folder in folders)
+
+
+def _real_path(path: str) -> Path:
     return Path(os.path.realpath(os.path.expanduser(path)))  # noqa: PTH111 - never raises
 
 
-def _is_offered(reference: str) -> bool:
-    """Whether it is a prompt or a descriptor from the shell; any other may be the journal's."""
+def _can_ask_for(reference: str) -> bool:
+    """Return whether a reference is a prompt, or a file descriptor that the shell has passed.
+
+    Any other descriptor may belong to the journal.
+    """
     with suppress(OSError, ValueError, OverflowError):
-        number = int(reference.removeprefix("fd:"))
-        return number not in (1, 2) and os.get_inheritable(number)
+        descriptor = int(reference.removeprefix("fd:"))
+        return descriptor not in (1, 2) and os.get_inheritable(descriptor)
     return reference.startswith("prompt:")
 
 
 def command_findings(plan: Plan, load: Callable[[PlanPart], Runbook]) -> dict[str, Findings]:
-    """Return the missing programs and secrets of a new plan, by step."""
-    found: dict[str, Findings] = {}
-    commands = plan.summary.get("commands", ())
-    for entry in commands:
-        *path, name = entry["step"].split("/")
-        is_optional = load(plan.part(path)).step(name).optional
+    """Return, by step, the programs and secrets that the commands of a new plan lack here.
+
+    They block the plan, unless the step is optional or the run is a tabletop exercise.
+    """
+    findings: dict[str, Findings] = {}
+    for planned in plan.summary.get("commands", ()):
+        *path, step_id = planned["step"].split("/")
+        is_optional = load(plan.part(path)).step(step_id).optional
         report = warn if is_optional or plan.run_class is RunClass.TABLETOP else block
-        then = "; the run would leave this step as a manual task" if is_optional else ""
-        lacks = _lacks(entry, CommandSecrets(plan, load, SecretResolver()))
-        found[entry["step"]] = tuple(report("command", what + then, fix) for what, fix in lacks)
-    return found
+        consequence = "; the run would leave this step as a manual task" if is_optional else ""
+        problems = _find_problems(planned, CommandSecrets(plan, load, SecretResolver()))
+        findings[planned["step"]] = tuple(
+            report("command", problem + consequence, fix) for problem, fix in problems
+        )
+    return findings
 
 
 def missing_programs(values: Mapping[str, Any], path: str | None) -> Iterator[str]:
-    """Yield the programs of a command and its check that this host doesn't have."""
-    for program in dict.fromkeys(str(values[key][0]) for key in ("run", "check") if key in values):
-        if "${" not in f"{program}{path}" and not shutil.which(program, path=path):
+    """Yield the programs of a command and its check that this host doesn't have.
+
+    Parameters:
+        values: has the argument lists `run` and `check`; either may be missing.
+        path: the command's own `PATH`; None for that of this process.
+    """
+    programs = (str(values[key][0]) for key in ("run", "check") if key in values)
+    for program in dict.fromkeys(programs):
+        if "${" in f"{program}{path}":
+            continue  # an expression, whose value isn't known yet
+        if not shutil.which(program, path=path):
             yield program
 
 
-def _lacks(entry: PlannedCommand, secrets: CommandSecrets) -> Iterator[tuple[str, str]]:
-    variables = entry.get("environment", ())
-    path = next((str(one.get("value")) for one in variables if one["name"] == "PATH"), None)
-    for program in missing_programs(entry, path):
+def _find_problems(planned: PlannedCommand, secrets: CommandSecrets) -> Iterator[tuple[str, str]]:
+    """Yield a message and a remedy for each program or secret that a command lacks."""
+    variables = planned.get("environment", ())
+    paths = (str(variable.get("value")) for variable in variables if variable["name"] == "PATH")
+    for program in missing_programs(planned, next(paths, None)):
         fix = "Install it, make it executable, or give its full path."
         yield f"the program {program!r} was not found on this host", fix
-    for one in (one for one in variables if "secret" in one):
-        if one["secret"] is None:
+    for variable in variables:
+        if "secret" not in variable:
+            continue
+        reference = variable["secret"]
+        if reference is None:
             fix = "Give its input a reference such as env:NAME or file:PATH."
-            yield f"no secret is given for {one['name']}", fix
+            yield f"no secret is given for {variable['name']}", fix
             continue
         try:
-            secrets.read(one["secret"])
+            secrets.read(reference)
         except DrError as error:
-            if isinstance(error, GuardError) or one["secret"].startswith(_REPEATABLE):
+            # Prompts and file descriptors are not read until the run starts.
+            if isinstance(error, GuardError) or reference.startswith(_REPEATABLE):
                 yield error.message, error.hint

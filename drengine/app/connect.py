@@ -40,6 +40,8 @@ from drengine.shell import command
 
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
 MAX_INPUT_BYTES: Final = 256 * 1024 * 1024
+_STALE_HINT: Final = "Restore the plan's file, or make a new plan: drengine plan …"
+_GROUP_ID: Final = re.compile(r"/subscriptions/([^/]+)/resourceGroups/[^/]+/?", re.IGNORECASE)
 
 
 def keep_file(store: JournalStore, path: str) -> JsonObject:
@@ -51,8 +53,8 @@ def keep_file(store: JournalStore, path: str) -> JsonObject:
     data = read_input_file(Path(path).absolute(), "input file", max_bytes=MAX_INPUT_BYTES)
     if _PRIVATE_KEY in data or _PRIVATE_KEY.decode().encode("utf-16-le") in data:
         raise InputFileError(f"{path} holds a private key, which stays with its owner: not kept")
-    where = str(Path(path).absolute())
-    return {"path": where, "sha256": store.put_object(data), "size": len(data)}
+    absolute_path = str(Path(path).absolute())
+    return {"path": absolute_path, "sha256": store.put_object(data), "size": len(data)}
 
 
 def check_files(plan: Plan, store: JournalStore, *, resuming: bool, optional: str = "") -> None:
@@ -65,35 +67,34 @@ def check_files(plan: Plan, store: JournalStore, *, resuming: bool, optional: st
     Raises:
         PlanStale: a file is missing or has changed.
     """
-    for named in _files(plan.root):
-        path, sha256 = str(named["path"]), str(named["sha256"])
+    for input_file in _input_files(plan.root):
+        path, sha256 = str(input_file["path"]), str(input_file["sha256"])
         if sha256 == optional or (resuming and store.has_object(sha256)):
             continue
         try:
             data = read_input_file(Path(path), "input file", max_bytes=MAX_INPUT_BYTES)
         except InputFileError as error:
             raise PlanStale(f"{error.message}; the plan needs it", hint=_STALE_HINT) from None
-        if (found := sha256_hex(data)) != sha256:
+        actual_sha256 = sha256_hex(data)
+        if actual_sha256 != sha256:
             raise PlanStale(
-                f"{path} changed after the plan was made: SHA-256 is {found}, the plan says "
-                f"{sha256}; nothing was sent",
+                f"{path} changed after the plan was made: SHA-256 is {actual_sha256}, the plan"
+                f" says {sha256}; nothing was sent",
                 hint=_STALE_HINT,
             )
         store.put_object(data)
 
 
-_STALE_HINT: Final = "Restore the plan's file, or make a new plan: drengine plan …"
-
-
-def _files(part: PlanPart) -> list[dict[str, Any]]:
-    found = [
-        dict(value)
-        for value in part.inputs.values()
-        if isinstance(value, dict) and value.keys() == {"path", "sha256", "size"}
+def _input_files(part: PlanPart) -> list[dict[str, Any]]:
+    """Return the path, digest and size of each input file of a part and its children."""
+    files = [
+        dict(argument)
+        for argument in part.inputs.values()
+        if isinstance(argument, dict) and argument.keys() == {"path", "sha256", "size"}
     ]
     for child in part.children.values():
-        found += _files(child)
-    return found
+        files += _input_files(child)
+    return files
 
 
 def check_secrets(
@@ -104,13 +105,13 @@ def check_secrets(
     A command's missing secret is only a warning: its step may be optional, or already done.
 
     Raises:
-        Waiting: one is missing; nothing was sent.
+        Waiting: a secret is missing; nothing was sent.
     """
-    of_commands = CommandSecrets(plan, library.from_part, resolve)
+    command_secrets = CommandSecrets(plan, library.from_part, resolve)
     for reference in secrets_of(plan, library.from_part):
-        if reference in of_commands.references:
+        if reference in command_secrets.references:
             try:
-                of_commands.read(reference, may_ask=True)
+                command_secrets.read(reference, may_ask=True)
             except DrError as error:
                 reporter.notice(f"⚠ Commands that need this secret can't run: {error.message}.")
         elif reference != USER_DELEGATION:  # created when it is needed
@@ -181,7 +182,7 @@ async def signed_in(
 
     Parameters:
         only_reads: refuse every request that changes something, as in a tabletop.
-        loads: as in `AzureCloud`.
+        loads: modules to import in the background during the first long operation.
         inputs: the runbook's inputs; their HSMs are searched in all readable subscriptions.
         objects: has the inventory that `inputs` names, which locates its HSM without a search.
         hsms: names of further HSMs to find.
@@ -204,78 +205,92 @@ async def signed_in(
     session = replace(session, patience=patience)
     if only_reads or sign_in.view:
         session.transport.allow_only_reads()
-    others = other_subscriptions(inputs or {}, session.subscription)
-    async with AzureCloud(session, loads, others) as cloud:
-        ids = _recorded_ids(inputs or {}, objects) if objects else ()
-        cloud.look_for((*hsms, *_hsm_names(inputs or {})), ids, standbys_of=standbys_of)
-        where = await cloud.identity.whoami()
+    other_subscription_ids = other_subscriptions(inputs or {}, session.subscription)
+    async with AzureCloud(session, loads, other_subscription_ids) as cloud:
+        hsm_ids = _inventory_hsm_ids(inputs or {}, objects) if objects else ()
+        cloud.look_for((*hsms, *_hsm_names(inputs or {})), hsm_ids, standbys_of=standbys_of)
+        identity = await cloud.identity.whoami()
         if warning := await session.fetch_tokens_early():
             reporter.warning(warning)
-        seen = cloud
+        visible_cloud = cloud
         if sign_in.view:
-            seen = cast("AzureCloud", sign_in.view(cloud))
-            where = replace(where, principal=sign_in.plans_for or where.principal)
-        yield SignedIn(seen, where, await session.warnings())
+            visible_cloud = cast("AzureCloud", sign_in.view(cloud))
+            identity = replace(identity, principal=sign_in.plans_for or identity.principal)
+        yield SignedIn(visible_cloud, identity, await session.warnings())
 
 
 def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:
-    """Return the HSMs that the inputs name; a resource group already says where the target is."""
-    names = ("source_hsm", "hsm", *(() if inputs.get("resource_group") else ("target_hsm",)))
-    return [value for name in names if isinstance(value := inputs.get(name), str)]
+    """Return the names of the HSMs that must be searched for.
+
+    The target is left out if the inputs have a resource group, which already says where it is.
+    """
+    input_names = ["source_hsm", "hsm"]
+    if not inputs.get("resource_group"):
+        input_names.append("target_hsm")
+    hsms = (inputs.get(name) for name in input_names)
+    return [hsm for hsm in hsms if isinstance(hsm, str)]
 
 
-def _recorded_ids(inputs: Mapping[str, Json], objects: Objects) -> list[str]:
-    """Return the resource id of the inventory's HSM. The plan itself refuses a bad inventory."""
-    if not isinstance(given := inputs.get("inventory"), Mapping):
+def _inventory_hsm_ids(inputs: Mapping[str, Json], objects: Objects) -> list[str]:
+    """Return the resource id of the inventory's HSM, or nothing without a readable inventory.
+
+    A bad inventory is no error here, because planning refuses it.
+    """
+    inventory_file = inputs.get("inventory")
+    if not isinstance(inventory_file, Mapping):
         return []
     with suppress(DrError, KeyError, TypeError):
-        return [str(read_inventory(objects, given)["hsm"]["id"])]
+        return [str(read_inventory(objects, inventory_file)["hsm"]["id"])]
     return []
 
 
 def other_subscriptions(inputs: Mapping[str, Json], own: str) -> list[str]:
     """Return the subscriptions other than `own` that the inputs name in resource group ids."""
-    found = (_GROUP_ID.fullmatch(value) for value in inputs.values() if isinstance(value, str))
-    return sorted({match[1].lower() for match in found if match} - {own.lower()})
-
-
-_GROUP_ID: Final = re.compile(r"/subscriptions/([^/]+)/resourceGroups/[^/]+/?", re.IGNORECASE)
+    matches = (_GROUP_ID.fullmatch(text) for text in inputs.values() if isinstance(text, str))
+    return sorted({match[1].lower() for match in matches if match} - {own.lower()})
 
 
 def check_lab(plan: CloudIdentity, *, lab: bool, reporter: Reporter = SILENT) -> None:
-    """Refuse a lab's plan outside a lab, and a plan for Azure in one.
+    """Refuse a lab's plan outside a lab, and a plan for Azure inside a lab.
 
     Raises:
-        LabMismatch: one is a lab, the other is not.
+        LabMismatch: only one of the plan and the session is in a lab.
     """
     if plan.lab == lab:
         return
-    planned, here = ("a lab", "Azure") if plan.lab else ("Azure", "a lab")
+    if plan.lab:
+        planned_for, session_in = "a lab", "Azure"
+        arguments = reporter.command_line() or ["run", "PLAN"]
+        hint = command("drengine lab exec -- drengine {}", arguments)
+    else:
+        planned_for, session_in = "Azure", "a lab"
+        hint = "Run it without 'drengine lab exec --', in a shell without DRENGINE_LAB."
     raise LabMismatch(
-        f"the plan was made for {planned}, but this session is in {here}; nothing was sent",
-        hint=command("drengine lab exec -- drengine {}", reporter.command_line() or ["run", "PLAN"])
-        if plan.lab
-        else "Run it without 'drengine lab exec --', in a shell without DRENGINE_LAB.",
+        f"the plan was made for {planned_for}, but this session is in {session_in}; nothing was"
+        " sent",
+        hint=hint,
     )
 
 
-def check_identity(plan: CloudIdentity, found: CloudIdentity, reporter: Reporter = SILENT) -> None:
+def check_identity(
+    plan: CloudIdentity, session: CloudIdentity, reporter: Reporter = SILENT
+) -> None:
     """Refuse a session whose cloud, subscription or account differs from the plan's.
 
     Raises:
-        LabMismatch: one is a lab, the other is not.
-        GuardError: names everything that differs.
+        LabMismatch: only one of the plan and the session is in a lab.
+        GuardError: the identities differ; the message lists each difference.
     """
-    check_lab(plan, lab=found.lab, reporter=reporter)
-    wanted, have = dict(plan.to_json()), dict(found.to_json())
-    wrong = [
-        f"{name}: the plan has {wanted[name]}, this session has {have[name] or 'none'}"
-        for name in wanted
-        if wanted[name] and wanted[name] != have[name]
+    check_lab(plan, lab=session.lab, reporter=reporter)
+    planned, actual = dict(plan.to_json()), dict(session.to_json())
+    differences = [
+        f"{name}: the plan has {planned[name]}, this session has {actual[name] or 'none'}"
+        for name in planned
+        if planned[name] and planned[name] != actual[name]
     ]
-    if wrong:
+    if differences:
         raise GuardError(
-            f"this session does not match the plan; nothing was sent. {'; '.join(wrong)}",
+            f"this session does not match the plan; nothing was sent. {'; '.join(differences)}",
             hint="Use 'az account set --subscription …' or 'az login' to match the plan, or make"
             " a new plan.",
         )

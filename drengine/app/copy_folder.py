@@ -1,7 +1,7 @@
 """Check and update the folder with the copy of a run's journals (`--copy-to`).
 
-A run can't continue here if the copy has more records than this home, because they may describe
-requests that this home doesn't know about. Cancelling is always possible.
+A run can't continue here if the copy has more records than this state directory, because they may
+describe requests that this machine doesn't know about. Cancelling is always possible.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ def check_copy_folder(
     other disk, and at the start of a run an unmounted share looks the same.
 
     Parameters:
-        home: the folder that has the journal.
+        home: the state directory, which has the journal.
 
     Raises:
         UsageError: an incident has neither a folder nor `no_copy`.
         InputError: the folder can't be created or written.
     """
     if folder is not None:
-        _create(folder)
+        _create_writable_folder(folder)
         if _on_same_disk(folder, home):
             _warn_of_same_disk(folder, home, reporter)
     elif run_class is RunClass.INCIDENT and not no_copy:
@@ -56,14 +56,14 @@ def previous_copy_folder(home: Path, run: RunId, copied_to: str, reporter: Repor
     """
     folder = Path(copied_to)
     if not folder.is_dir():
-        found = "no longer exists"
+        problem = "no longer exists"
     elif _on_same_disk(folder, home) and not (folder / run).exists():
-        found = f"is now on the same disk as the journal, without the copy of {run}"
+        problem = f"is now on the same disk as the journal, without the copy of {run}"
     else:
         reporter.notice(f"Journals are copied to {folder}, as before.")
         return folder
     raise InputError(
-        f"the journals of this run were copied to {folder}, which {found}; nothing was sent",
+        f"the journals of this run were copied to {folder}, which {problem}; nothing was sent",
         hint="Mount the share again, or give --copy-to FOLDER or --no-copy.",
     )
 
@@ -78,7 +78,7 @@ def open_copy(
         before: where the run's last process copied to; empty if it made no copy.
 
     Raises:
-        JournalError, HandedOver: a copy has more records than this home.
+        JournalError, HandedOver: a copy has more records than this state directory.
         StoreFailed: the copy in `folder` can't be read.
     """
     if folder is None or Path(before) != folder.absolute():
@@ -95,7 +95,7 @@ def open_copy(
 def refuse_if_copy_is_ahead(
     store: JournalStore, run: RunId, copied_to: str, reporter: Reporter
 ) -> None:
-    """Refuse to append to a run if its copy has more records than this home.
+    """Refuse to append to a run if its copy has more records than this state directory.
 
     A missing folder is ignored; an unreadable one is reported.
 
@@ -103,7 +103,7 @@ def refuse_if_copy_is_ahead(
         JournalError, HandedOver: the copy has more records.
     """
     folder = Path(copied_to)
-    if not copied_to or not _exists(folder):
+    if not copied_to or not _is_folder(folder):
         return
     try:
         JournalCopy(store, folder).check(run)
@@ -122,7 +122,7 @@ def update_copy(store: JournalStore, run: RunId, copied_to: str, reporter: Repor
         return
     folder = Path(copied_to)
     try:
-        if not _exists(folder):
+        if not _is_folder(folder):
             raise StoreFailed("the folder no longer exists")
         JournalCopy(store, folder).bring_up(run)
     except JournalError as error:
@@ -136,14 +136,14 @@ def _on_same_disk(folder: Path, home: Path) -> bool:
     return folder.stat().st_dev == home.stat().st_dev
 
 
-def _exists(folder: Path) -> bool:
+def _is_folder(folder: Path) -> bool:
     try:
         return folder.is_dir()
     except OSError:
         return False
 
 
-def _create(folder: Path) -> None:
+def _create_writable_folder(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not os.access(folder, os.W_OK | os.X_OK):

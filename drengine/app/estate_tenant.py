@@ -43,37 +43,44 @@ def follow_subscription(sign_in: SignIn, subscription: str, reporter: Reporter) 
         return sign_in
     from drengine.azure import auth  # noqa: PLC0415 - loads Azure's libraries
 
-    known = auth.cli_subscriptions()
-    default = next((entry for entry in known if entry.is_default), None)
+    subscriptions = auth.cli_subscriptions()
+    default = next((candidate for candidate in subscriptions if candidate.is_default), None)
     if default is None:
         return sign_in  # the sign-in will fail, and name 'az login'
-    wanted = next((entry for entry in known if is_same_id(entry.id, subscription)), None)
-    if wanted is None:
-        reporter.notice(_unknown_text(subscription, default))
+    hsm_subscription = next(
+        (candidate for candidate in subscriptions if is_same_id(candidate.id, subscription)), None
+    )
+    if hsm_subscription is None:
+        reporter.notice(_describe_unknown_subscription(subscription, default))
         return sign_in
-    if is_same_id(wanted.tenant, default.tenant):
+    if is_same_id(hsm_subscription.tenant, default.tenant):
         return sign_in
-    chosen = _usable_subscription(wanted, known)
-    reporter.notice_once(f"tenant {chosen.id}", _switched_text(chosen, default))
+    chosen = _usable_subscription(hsm_subscription, subscriptions)
+    reporter.notice_once(f"tenant {chosen.id}", _describe_switch(chosen, default))
     return replace(sign_in, subscription=chosen.id)
 
 
 def _is_chosen_by_user(sign_in: SignIn) -> bool:
-    """The other credentials belong to one tenant, and need AZURE_SUBSCRIPTION_ID."""
+    """Return whether the user has already chosen the tenant.
+
+    Every credential except the Azure CLI's belongs to one tenant, and needs AZURE_SUBSCRIPTION_ID.
+    """
     return sign_in.kind not in (None, USUAL_AUTH) or bool(os.environ.get("AZURE_SUBSCRIPTION_ID"))
 
 
 def _usable_subscription(
-    wanted: CliSubscription, known: Sequence[CliSubscription]
+    wanted: CliSubscription, subscriptions: Sequence[CliSubscription]
 ) -> CliSubscription:
     """Return `wanted` or, if nothing can be created in it, another subscription of its tenant."""
     if wanted.is_enabled:
         return wanted
-    same_tenant = (entry for entry in known if is_same_id(entry.tenant, wanted.tenant))
-    return next((entry for entry in same_tenant if entry.is_enabled), wanted)
+    same_tenant = (
+        candidate for candidate in subscriptions if is_same_id(candidate.tenant, wanted.tenant)
+    )
+    return next((candidate for candidate in same_tenant if candidate.is_enabled), wanted)
 
 
-def _switched_text(chosen: CliSubscription, default: CliSubscription) -> str:
+def _describe_switch(chosen: CliSubscription, default: CliSubscription) -> str:
     select = command("az account set --subscription {}", chosen.id)
     return (
         f"Using subscription {chosen.name} in the HSM's tenant, because the Azure CLI's default"
@@ -82,7 +89,7 @@ def _switched_text(chosen: CliSubscription, default: CliSubscription) -> str:
     )
 
 
-def _unknown_text(subscription: str, default: CliSubscription) -> str:
+def _describe_unknown_subscription(subscription: str, default: CliSubscription) -> str:
     return (
         f"⚠ The Azure CLI doesn't know subscription {subscription}, so its default subscription,"
         f" {default.name} in tenant {default.tenant}, is used. If the HSM belongs to another"

@@ -42,7 +42,7 @@ class Home:
     """Where runs are stored, and who works with them.
 
     Parameters:
-        folder: has the journals and objects; it need not exist.
+        folder: the state directory, with the journals and objects; it need not exist.
         lab: the folder of the lab, or None for Azure.
         database: the URL of the database that has the journals; empty if they are in `folder`.
         user: the account name of the operating system.
@@ -64,15 +64,19 @@ class Home:
     def from_environment(cls, environ: Mapping[str, str] = os.environ) -> Home:
         """Return the home that the environment variables name."""
         lab = Path(environ[LAB]).absolute() if environ.get(LAB) else None
-        if named := environ.get(HOME_VARIABLE):
-            folder = Path(named).absolute()
+        if override := environ.get(HOME_VARIABLE):
+            folder = Path(override).absolute()
         else:
-            folder = (lab or _data_folder(environ)) / "drengine"
+            parent = lab or _data_folder(environ)
+            folder = parent / "drengine"
         auth = environ.get("DRENGINE_DATABASE_AUTH", "").strip()
         return cls(folder, lab, environ.get(DATABASE, ""), database_auth=auth)
 
     def database_token(self) -> Callable[[], str] | None:
-        """Return the source of Microsoft Entra tokens for the database, if it is to use them."""
+        """Return a function that gets Microsoft Entra tokens for the database.
+
+        The result is None if the database doesn't use Microsoft Entra authentication.
+        """
         if not self.database_auth:
             return None
         from drengine.app.database_token import database_token  # noqa: PLC0415 - loads Azure's libraries
@@ -133,7 +137,7 @@ class Home:
         return bool(self.database) or has_journal(self.folder)
 
     def lab_has_runs(self, lab: Path) -> bool:
-        """Return whether the lab in a folder may have runs; there need not be a lab."""
+        """Return whether the lab in a folder may have runs. The folder need not contain a lab."""
         return (lab / _LAB_IDENTITY).exists() if self.database else self.in_lab(lab).has_runs()
 
     def remove_lab_runs(self) -> None:
@@ -181,20 +185,20 @@ class Home:
 
 def default_lab(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the folder of the lab that the `lab` commands use without `--home`."""
-    if named := environ.get(LAB):
-        return Path(named)
-    shared = environ.get("XDG_DATA_HOME") or str(Path.home() / ".local" / "share")
-    return Path(shared) / "drengine-lab"
+    if override := environ.get(LAB):
+        return Path(override)
+    data_home = environ.get("XDG_DATA_HOME") or str(Path.home() / ".local" / "share")
+    return Path(data_home) / "drengine-lab"
 
 
 def _data_folder(environ: Mapping[str, str]) -> Path:
     # Not LOCALAPPDATA on Windows: the Store's Python redirects that into its own package folder.
-    shared = Path(environ.get("XDG_DATA_HOME", ""))
-    return shared if shared.is_absolute() else Path.home() / ".local" / "share"
+    data_home = Path(environ.get("XDG_DATA_HOME", ""))
+    return data_home if data_home.is_absolute() else Path.home() / ".local" / "share"
 
 
 def is_in_lab() -> bool:
-    """Whether this process was started for a lab."""
+    """Return whether this process was started for a lab."""
     return bool(os.environ.get(LAB))
 
 
@@ -204,5 +208,5 @@ def kit_copy_folder(home_folder: Path, kit_id: str) -> Path:
 
 
 def bundle_folder(home_folder: Path, run: str) -> Path:
-    """Return where a run of an incident is sealed, so that the incident's report finds it."""
+    """Return the folder for the sealed bundle of an incident's run, where its report looks."""
     return home_folder / BUNDLES / run

@@ -87,7 +87,7 @@ def public_key_of(path: Path) -> PublicKey:
     text = given_public(read_file(path, "the key"))
     if "PRIVATE KEY" in text:
         text = public_text(read_file(path.with_suffix(PUBLIC_SUFFIX), "the public key"))
-    return _identify(path, text)
+    return _parse_public_key(path, text)
 
 
 def read_public_key(path: Path, *, must_be_passkey: bool = False) -> PublicKey:
@@ -96,7 +96,7 @@ def read_public_key(path: Path, *, must_be_passkey: bool = False) -> PublicKey:
     Raises:
         InputError: the file contains a private key, no key, or not the required passkey.
     """
-    key = _identify(path, given_public(read_file(path, "the public key")))
+    key = _parse_public_key(path, given_public(read_file(path, "the public key")))
     if must_be_passkey and key.kind != passkeys.KIND:
         raise InputError(
             f"{path} is not a passkey's file; nothing was changed",
@@ -106,22 +106,34 @@ def read_public_key(path: Path, *, must_be_passkey: bool = False) -> PublicKey:
     return key
 
 
-def _identify(path: Path, text: str) -> PublicKey:
+def _parse_public_key(path: Path, text: str) -> PublicKey:
+    """Return the public key in a text, with its kind and id; `path` names the file in errors.
+
+    Raises:
+        InputError: the text is a private key, or no valid key.
+    """
     if "PRIVATE KEY" in text:
         raise InputError(
             f"{path} is a private key; it was not added",
             hint=f"Give its public half: {path.with_suffix('.pub.pem')}, or {path}.pub (SSH).",
         )
-    kind = "cms" if "BEGIN CERTIFICATE" in text else "p256" if "BEGIN PUBLIC" in text else "ssh"
-    kind = passkeys.KIND if passkeys.is_passkey(text) else kind
+    if passkeys.is_passkey(text):
+        kind = passkeys.KIND
+    elif "BEGIN CERTIFICATE" in text:
+        kind = "cms"
+    elif "BEGIN PUBLIC" in text:
+        kind = "p256"
+    else:
+        kind = "ssh"
     try:
         return PublicKey(kind, key_id(kind, text), text)
     except ValueError as error:
         if kind == passkeys.KIND:
             hint = "Ask its owner to send the file from the page again, as an attachment."
             raise InputError(f"{path}: {error}", hint=hint) from None
-        is_ssh = text.startswith(("ssh-", "ecdsa-", "sk-"))
-        message = error if kind != "ssh" or is_ssh else "is neither a public key nor a certificate"
+        message = str(error)
+        if kind == "ssh" and not text.startswith(("ssh-", "ecdsa-", "sk-")):
+            message = "is neither a public key nor a certificate"
         raise InputError(
             f"{path}: {message}",
             hint=command(
@@ -137,9 +149,13 @@ def existing_key(folder: Path, name: str) -> PublicKey | None:
 
     Roles and accounts belong to the person, so any of their keys serves to change them.
     """
-    people = read_trust(folder).register.people if (folder / TRUST_FILE).exists() else ()
-    keys = (person.keys[-1] for person in people if person.name == name)
-    return next((PublicKey(key.kind, key.keyid, key.public) for key in keys), None)
+    if not (folder / TRUST_FILE).exists():
+        return None
+    for person in read_trust(folder).register.people:
+        if person.name == name:
+            newest = person.keys[-1]
+            return PublicKey(newest.kind, newest.keyid, newest.public)
+    return None
 
 
 def trust_key(folder: Path, entry: Entry, reporter: Reporter = SILENT) -> TrustedKey:
@@ -149,11 +165,15 @@ def trust_key(folder: Path, entry: Entry, reporter: Reporter = SILENT) -> Truste
     register = read_trust(folder).register
     key = PublicKey(entry.kind, key_id(entry.kind, entry.public), entry.public)
     people = register.people
-    roles = () if entry.sealer else next(who.roles for who in people if who.name == entry.name)
-    users = (who.name for who in people for each in who.keys if each.keyid == key.keyid)
+    roles: tuple[str, ...] = ()
+    if not entry.sealer:
+        roles = next(person.roles for person in people if person.name == entry.name)
+    approvers = (
+        person.name for person in people for own_key in person.keys if own_key.keyid == key.keyid
+    )
     for warning in warnings:
         reporter.notice(f"⚠ {warning}")
-    return TrustedKey(key, roles, next(users, ""), tuple(register.addresses))
+    return TrustedKey(key, roles, next(approvers, ""), tuple(register.addresses))
 
 
 def _unknown_role_warnings(roles: tuple[str, ...]) -> list[str]:
@@ -161,12 +181,12 @@ def _unknown_role_warnings(roles: tuple[str, ...]) -> list[str]:
         return []
     from drengine.app.library import roles_of_gates  # noqa: PLC0415 - loads the runbook parser
 
-    known = roles_of_gates()
+    shipped_roles = roles_of_gates()
     return [
-        f"No shipped runbook asks for the role {role!r}; they ask for {', '.join(known)}. It is"
-        " right if a runbook of your own does."
+        f"No shipped runbook asks for the role {role!r}; they ask for {', '.join(shipped_roles)}."
+        " It is right if a runbook of your own does."
         for role in roles
-        if role not in known
+        if role not in shipped_roles
     ]
 
 
@@ -174,9 +194,11 @@ def remove_key(home: Home, folder: Path, name: str, keyid: str, *, sealer: bool 
     """Remove a key, given by a prefix of its id, from a trust folder; return the full id.
 
     Raises:
-        GuardError: a run of this home lists the key, so its evidence could no longer be verified.
+        GuardError: a run in this state directory lists the key, so its evidence could no longer
+            be verified.
     """
-    if not sealer and (runs := _runs_that_list(home, keyid)):
+    runs = [] if sealer else _runs_with_key(home, keyid)
+    if runs:
         raise GuardError(
             f"{keyid} is in the register of {', '.join(runs)}: what it signed there could no"
             " longer be verified with this folder; nothing was changed",
@@ -190,15 +212,16 @@ def remove_key(home: Home, folder: Path, name: str, keyid: str, *, sealer: bool 
     return remove(folder, name, keyid, sealer=sealer)
 
 
-def _runs_that_list(home: Home, keyid: str) -> list[str]:
+def _runs_with_key(home: Home, keyid: str) -> list[str]:
+    """Return the root runs whose register of approvers has a key with this id prefix."""
     if not home.has_runs():
         return []
     with home.open() as store:
         roots = [row.run for row in store.runs() if "/" not in row.run]
-        return [run for run in roots if _lists_key(store, run, keyid)]
+        return [run for run in roots if _register_has_key(store, run, keyid)]
 
 
-def _lists_key(store: JournalStore, run: RunId, keyid: str) -> bool:
+def _register_has_key(store: JournalStore, run: RunId, keyid: str) -> bool:
     if "approvers" not in store.documents(run):
         return False
     people: Any = store.get_document(run, "approvers")["people"]

@@ -36,7 +36,7 @@ class Document:
 
     @property
     def is_shipped(self) -> bool:
-        """Whether it comes with drengine."""
+        """Whether the runbook comes with drengine."""
         return Path(self.file).is_relative_to(runbook_folder())
 
 
@@ -47,67 +47,72 @@ def catalogue() -> Catalogue:
     return CATALOGUE
 
 
-def is_path(named: str) -> bool:
+def is_path(name_or_path: str) -> bool:
     """Return whether a runbook is given as a file, and not by its name."""
-    path = Path(named)
+    path = Path(name_or_path)
     return path.suffix in _SUFFIXES or len(path.parts) > 1 or path.is_file()
 
 
-def find_document(named: str, beside: Path | None = None) -> Document:
+def find_document(name_or_path: str, beside: Path | None = None) -> Document:
     """Read a runbook by its path or name; the folder `beside` is searched before the shipped ones.
 
     Raises:
         InputFileError: it doesn't exist, or cannot be read.
     """
-    if is_path(named):
-        return _read(Path(named))
-    if beside is not None and (found := _find_in(beside, named)):
-        return found
-    return find_shipped(named)
+    if is_path(name_or_path):
+        return _read_document(Path(name_or_path))
+    if beside is not None:
+        document = _find_in_folder(beside, name_or_path)
+        if document:
+            return document
+    return find_shipped(name_or_path)
 
 
-def find_shipped(named: str) -> Document:
+def find_shipped(name: str) -> Document:
     """Return a shipped runbook.
 
     Raises:
         InputFileError: there is none of that name.
     """
-    if STEP_ID.fullmatch(named) and (found := _find_in(runbook_folder(), named)):
-        return found
-    known = shipped()
+    if STEP_ID.fullmatch(name):
+        document = _find_in_folder(runbook_folder(), name)
+        if document:
+            return document
+    shipped_names = shipped()
     raise InputFileError(
-        f"there is no runbook '{named}'{did_you_mean(named, known)}",
-        hint=f"Give the path of a file, or one of: {', '.join(known)}",
+        f"there is no runbook '{name}'{did_you_mean(name, shipped_names)}",
+        hint=f"Give the path of a file, or one of: {', '.join(shipped_names)}",
     )
 
 
-def _find_in(folder: Path, named: str) -> Document | None:
-    for place in (folder / f"{named}.yaml", folder / named / "runbook.yaml"):
-        if place.is_file():
-            return _read(place)
+def _find_in_folder(folder: Path, name: str) -> Document | None:
+    for path in (folder / f"{name}.yaml", folder / name / "runbook.yaml"):
+        if path.is_file():
+            return _read_document(path)
     return None
 
 
 def shipped() -> tuple[str, ...]:
     """Return the names of the shipped runbooks."""
-    return tuple(
-        sorted({path.stem if path.stem != "runbook" else path.parent.name for path in _files()})
-    )
+    names = {path.parent.name if path.stem == "runbook" else path.stem for path in _shipped_files()}
+    return tuple(sorted(names))
 
 
-def _files() -> list[Path]:
+def _shipped_files() -> list[Path]:
     folder = runbook_folder()
     return sorted((*folder.glob("*.yaml"), *folder.glob("*/runbook.yaml")))
 
 
 def roles_of_gates() -> tuple[str, ...]:
     """Return every role that a gate of a shipped runbook asks for."""
-    known = Library(catalogue())
-    gates = [step.gate for file in _files() for step in known.load(_read(file)).steps]
+    library = Library(catalogue())
+    gates = [
+        step.gate for file in _shipped_files() for step in library.load(_read_document(file)).steps
+    ]
     return tuple(sorted({role for gate in gates if gate for role in gate.roles}))
 
 
-def _read(path: Path) -> Document:
+def _read_document(path: Path) -> Document:
     try:
         with path.open("rb") as stream:
             text = stream.read(MAX_RUNBOOK_BYTES + 1)
@@ -128,13 +133,13 @@ class Library:
 
     def __init__(
         self,
-        known: Catalogue,
+        catalogue: Catalogue,
         beside: Path | None = None,
         children: Mapping[str, Document] | None = None,
     ) -> None:
         self._children = children or {}
         self._renamed: dict[str, Runbook] = {}
-        self._catalogue = known
+        self._catalogue = catalogue
         self._beside = beside
         self._own: dict[bytes, Runbook] = {}
 
@@ -171,13 +176,22 @@ class Library:
         """
         if name in self._renamed:
             return self._renamed[name]
-        found = self.load(self._children.get(name) or self.find_child(name, self._beside))
-        if found.name != name and found.name not in shipped():
-            self._renamed[found.name] = found  # a plan knows the child by this name
-        return found
+        runbook = self.load(self._children.get(name) or self.find_child(name, self._beside))
+        if runbook.name != name and runbook.name not in shipped():
+            self._renamed[runbook.name] = runbook  # a plan knows the child by this name
+        return runbook
 
     def find_child(self, name: str, beside: Path | None) -> Document:
-        """Find a child. A file that replaces a shipped runbook and runs it isn't its own child."""
-        found = find_document(name, beside)
-        runs_itself = any(step.runbook == name for step in self.load(found).steps)
-        return find_shipped(name) if runs_itself and name in shipped() else found
+        """Return the file of a child runbook, searching `beside` before the shipped runbooks.
+
+        A file that has the name of a shipped runbook and runs that name means the shipped runbook,
+        not itself.
+
+        Raises:
+            InputFileError: there is no runbook of that name.
+        """
+        document = find_document(name, beside)
+        runs_itself = any(step.runbook == name for step in self.load(document).steps)
+        if runs_itself and name in shipped():
+            return find_shipped(name)
+        return document

@@ -28,7 +28,7 @@ from drengine.model.canonical import sha256_hex
 from drengine.system import try_lock
 
 MAX_OUTPUT: Final = 64 * 1024
-"""How many bytes are kept of the end of each output stream."""
+"""The number of bytes that are kept from the end of each output stream."""
 
 _INHERITED: Final = frozenset(
     {
@@ -46,11 +46,13 @@ _LAST_OUTPUT_SECONDS: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class LocalCommands:
-    """Runs commands.
+    """Runs the commands of runbooks as child processes.
 
     Attributes:
         folder: has the lock files; a command holds its lock as long as it runs.
-        lab, lab_variables: as in `Home`.
+        lab: the folder of the lab, or None for Azure.
+        lab_variables: returns the environment of a command in the lab.
+        secrets: the secrets that commands may get; they are masked in the output.
     """
 
     folder: Path
@@ -71,21 +73,21 @@ class LocalCommands:
                 name: self.secrets.read(variables[name]).reveal() for name in call.secrets
             }
         masker = Masker(self.secrets.available() if self.secrets else ())
-        with ExitStack() as held:
+        with ExitStack() as stack:
             try:
-                lock = held.enter_context(self._locked(call.name))
+                lock_descriptors = stack.enter_context(self._hold_lock(call.name))
                 # A failure to remove the folder says nothing about the command's result.
                 folder = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
-                empty = held.enter_context(folder)
+                empty_folder = stack.enter_context(folder)
                 process = await asyncio.create_subprocess_exec(
                     *call.arguments,
                     stdin=asyncio.subprocess.DEVNULL,
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.PIPE,
-                    env=self._environment(empty, variables),
-                    cwd=empty,
+                    env=self._environment(empty_folder, variables),
+                    cwd=empty_folder,
                     start_new_session=True,
-                    pass_fds=lock,
+                    pass_fds=lock_descriptors,
                 )
             except (OSError, ValueError) as error:
                 why = error.strerror if isinstance(error, OSError) else str(error)
@@ -97,81 +99,98 @@ class LocalCommands:
             return await _wait_for(process, call, masker)
 
     def is_running(self, name: str) -> bool:
-        """Whether a process still has the lock of that command."""
-        with suppress(FileNotFoundError), self._path(name).open("rb") as lock:
+        """Return whether a process still holds the lock of the command with this name."""
+        with suppress(FileNotFoundError), self._lock_path(name).open("rb") as lock:
             return not try_lock(lock.fileno())
         return False
 
-    def _path(self, name: str) -> Path:
+    def _lock_path(self, name: str) -> Path:
         return self.folder / f"{sha256_hex(name.encode())[:32]}.lock"
 
     @contextmanager
-    def _locked(self, name: str) -> Iterator[tuple[int, ...]]:
-        """Lock the name of a command; the command inherits the descriptor."""
+    def _hold_lock(self, name: str) -> Iterator[tuple[int, ...]]:
+        """Lock the name of a command, and yield the descriptors that the command must inherit.
+
+        A command without a name has no lock.
+
+        Raises:
+            StepFailed: the same command is still running.
+        """
         if not name:
             yield ()
             return
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        lock = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = os.open(self._lock_path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            _lock(lock)
+            if not try_lock(lock):
+                raise StepFailed("the same command still runs; it was not started again")
             yield (lock,)
         finally:
             os.close(lock)
 
-    def _environment(self, empty: str, own: Mapping[str, str]) -> Mapping[str, str]:
-        """Return all variables of a command; its `own` ones can't lead out of a lab."""
+    def _environment(self, empty_folder: str, own: Mapping[str, str]) -> Mapping[str, str]:
+        """Return a command's whole environment, given the variables that its step sets.
+
+        In a lab, the step's variables can't direct the command to anything outside the lab.
+        """
         if self.lab is None:
-            return {**{name: os.environ[name] for name in _INHERITED & os.environ.keys()}, **own}
+            inherited = {name: os.environ[name] for name in _INHERITED & os.environ.keys()}
+            return {**inherited, **own}
         if self.lab_variables is None:
             raise ValueError("the lab's environment variables are not known")
-        found = {**self.lab_variables(self.lab, own), "HOME": empty}
-        dropped = {name for name in found if _NOT_FROM_LAB.match(name)}
-        return {k: text for k, text in found.items() if k not in dropped or own.get(k) == text}
-
-
-def _lock(descriptor: int) -> None:
-    if not try_lock(descriptor):
-        raise StepFailed("the same command still runs; it was not started again")
+        in_lab = {**self.lab_variables(self.lab, own), "HOME": empty_folder}
+        return {
+            name: text
+            for name, text in in_lab.items()
+            if not _NOT_FROM_LAB.match(name) or own.get(name) == text
+        }
 
 
 async def _wait_for(process: asyncio.subprocess.Process, call: Call, masker: Masker) -> Ended:
-    """Wait for a process, and keep the end of its output."""
-    kept = (bytearray(), bytearray())
-    streams = zip((process.stdout, process.stderr), kept, strict=True)
+    """Wait until a process exits or times out; return its exit code and the end of its output.
+
+    The exit code is None after a timeout.
+    """
+    buffers = (bytearray(), bytearray())
+    streams = zip((process.stdout, process.stderr), buffers, strict=True)
     size = MAX_OUTPUT + masker.margin
-    readers = [asyncio.create_task(_read(stream, into, size)) for stream, into in streams if stream]
+    readers = [
+        asyncio.create_task(_read_tail(stream, buffer, size))
+        for stream, buffer in streams
+        if stream
+    ]
     code: int | None = None
     try:
         with suppress(TimeoutError):
             code = await asyncio.wait_for(process.wait(), call.seconds)
     finally:
         if process.returncode is None:  # it timed out, or this process is stopping
-            await _end(process, call.grace_seconds)
+            await _kill_process_group(process, call.grace_seconds)
         # A process that it left behind may keep the streams open.
         await asyncio.wait(readers, timeout=_LAST_OUTPUT_SECONDS)
         for reader in readers:
             reader.cancel()
-    output, errors = (_as_text(masker.tail(bytes(each), MAX_OUTPUT)) for each in kept)
+    output, errors = (_decode_output(masker.tail(bytes(buffer), MAX_OUTPUT)) for buffer in buffers)
     return Ended(code, output, errors)
 
 
-def _as_text(written: bytes) -> str:
+def _decode_output(written: bytes) -> str:
     """Return a command's output for the journal, without the proxy password that it was given."""
     text = written.decode("utf-8", "replace").replace("\r\n", "\n")
     return visible(without_proxy_password(text))
 
 
-async def _read(stream: asyncio.StreamReader, into: bytearray, size: int) -> None:
+async def _read_tail(stream: asyncio.StreamReader, buffer: bytearray, size: int) -> None:
+    """Read a stream to its end, keeping only the last `size` bytes in `buffer`."""
     while chunk := await stream.read(MAX_OUTPUT):
-        into += chunk
-        del into[:-size]
+        buffer += chunk
+        del buffer[:-size]
 
 
-async def _end(process: asyncio.subprocess.Process, seconds: float) -> None:
+async def _kill_process_group(process: asyncio.subprocess.Process, seconds: float) -> None:
     """End the whole process group, first with SIGTERM and then with SIGKILL."""
-    for how in (signal.SIGTERM, signal.SIGKILL):
+    for signal_number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, how)
+            os.killpg(process.pid, signal_number)
         with suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), seconds)

@@ -22,17 +22,20 @@ from drengine.runbook.yaml import parse_yaml
 
 _JSON_TYPES: Final = {str: "string", int: "integer", bool: "boolean", type(None): "null"}
 _ENUMS: Final = {
-    one.__name__: [str(value) for value in one if value]
-    for one in (RunClass, RunStatus, Severity, StepStatus, StopReason, UndoStatus, Verdict)
+    enum_type.__name__: [str(member) for member in enum_type if member]
+    for enum_type in (RunClass, RunStatus, Severity, StepStatus, StopReason, UndoStatus, Verdict)
 }
-_DATACLASSES: Final = {one.__name__: one for one in (CloudIdentity, Hold, Phase, Unreached)}
+_DATACLASSES: Final = {
+    dataclass_type.__name__: dataclass_type
+    for dataclass_type in (CloudIdentity, Hold, Phase, Unreached)
+}
 
 
 def output_schema(command: str) -> dict[str, Any]:
     """Return the schema of everything that a command prints with `-o json`, errors included."""
     path = template_folder() / "output-schemas.yaml"
     data: Any = parse_yaml(path.read_bytes(), path.name).value
-    builder = _Builder(data["objects"])
+    builder = _SchemaBuilder(data["objects"])
     formats = {"drengine/error/v1": "Error", **data["commands"][command]}
     selector = {"enum": [*formats], "description": "The format, which determines the other keys."}
     return {
@@ -51,7 +54,7 @@ def output_schema(command: str) -> dict[str, Any]:
     }
 
 
-class _Builder:
+class _SchemaBuilder:
     """Expands the notation, and collects the objects that it refers to."""
 
     def __init__(self, objects: dict[str, dict[str, str]]) -> None:
@@ -59,6 +62,7 @@ class _Builder:
         self.used: dict[str, Any] = {}
 
     def type_of(self, text: str) -> dict[str, Any]:
+        """Return the JSON Schema for a type in the notation of the file."""
         if "|" in text:
             return {"anyOf": [self.type_of(part) for part in text.split("|")]}
         if text.endswith("[]"):
@@ -68,25 +72,31 @@ class _Builder:
         if text in _ENUMS:
             return {"type": "string", "enum": _ENUMS[text]}
         if text in self._objects:
-            self.used[text] = self._object(text)
+            self.used[text] = self._object_schema(text)
             return {"$ref": f"#/$defs/{text}"}
         return {"const": text[1:]} if text.startswith("=") else {"type": text}
 
-    def _object(self, name: str) -> dict[str, Any]:
-        keys, properties = self._keys(name), {}
+    def _object_schema(self, name: str) -> dict[str, Any]:
+        """Return the JSON Schema of a named object. A key that ends in `?` is optional."""
+        keys, properties = self._key_lines(name), {}
         for key, line in keys.items():
             kind, _, text = line.partition(" - ")
             properties[key.removesuffix("?")] = {"description": text, **self.type_of(kind)}
         required = [key for key in keys if not key.endswith("?")]
         return {"type": "object", "required": required, "properties": properties}
 
-    def _keys(self, name: str) -> dict[str, str]:
-        own = dict(self._objects[name])
+    def _key_lines(self, name: str) -> dict[str, str]:
+        """Return `TYPE - description` for each key of an object, including inherited keys."""
+        own_keys = dict(self._objects[name])
         if name in _DATACLASSES:
             hints = get_type_hints(_DATACLASSES[name])
-            return {key: f"{_notation(hints[key])} - {text}" for key, text in own.items()}
-        others = own.pop("includes", "").split()
-        return {key: line for other in others for key, line in self._keys(other).items()} | own
+            return {key: f"{_notation(hints[key])} - {text}" for key, text in own_keys.items()}
+        included = own_keys.pop("includes", "").split()
+        return {
+            key: line
+            for included_name in included
+            for key, line in self._key_lines(included_name).items()
+        } | own_keys
 
 
 def _notation(hint: Any) -> str:

@@ -67,12 +67,15 @@ def recording(
 
 
 def current_listener() -> AnswerListener | None:
-    """Return what records a new session's responses; None if the command doesn't record."""
+    """Return the function that records a new session's responses; None if nothing is recorded."""
     return _listeners[-1] if _listeners else None
 
 
 class _Recorder:
-    """Creates its file at the first response, so a command that sends nothing leaves none."""
+    """Writes responses to one file.
+
+    The file is created at the first response, so a command that sends nothing leaves no file.
+    """
 
     def __init__(
         self, home: Home, folder: Path, reporter: Reporter, command: RecordedCommand
@@ -104,6 +107,7 @@ class _Recorder:
             self._stop_recording(error)
 
     def _start(self) -> Cleaner:
+        """Create the file with its header, only once, and return the cleaner for responses."""
         with self._starting:
             if self._cleaner is None:
                 self._folder.mkdir(parents=True, exist_ok=True)
@@ -134,22 +138,27 @@ class _Recorder:
 
     def _stop_recording(self, error: Exception) -> None:
         self._has_stopped = True
-        reason = (isinstance(error, OSError) and error.strerror) or type(error).__name__
+        reason = type(error).__name__
+        if isinstance(error, OSError) and error.strerror:
+            reason = error.strerror
         self._reporter.notice(
             f"⚠ Recording answers in {self._folder}: {reason}. The command continues without it."
         )
 
 
 def _pseudonym_key(home: Home) -> bytes:
-    """Return this home's key for pseudonyms, so that a name has the same one in every file.
+    """Return the state directory's key for pseudonyms, creating it if necessary.
 
-    It is never written to the folder: with the key, someone could try names until one matches.
+    With this key, a name has the same pseudonym in every recording. If it can't be stored or read,
+    a random key is used. The key is never written to the recording's folder, because someone who
+    has it could try names until one matches.
     """
     path = home.folder / _KEY_FILE
     with suppress(InputFileError):
         if not path.exists():
             write_new(path, secrets.token_bytes(_KEY_BYTES), "the key", make_folder=True)
     with suppress(InputFileError):
-        if len(key := read_file(path, "the key")) == _KEY_BYTES:
+        key = read_file(path, "the key")
+        if len(key) == _KEY_BYTES:
             return key
     return secrets.token_bytes(_KEY_BYTES)

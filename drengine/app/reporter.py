@@ -27,11 +27,11 @@ class Reporter:
             self.notice(text)
 
     def is_news(self, subject: str) -> bool:  # noqa: ARG002 - for subclasses
-        """Return whether this command has yet to report a subject; it then counts as reported."""
+        """Return whether a subject has not been reported yet, and mark it as reported."""
         return True
 
     def forget(self) -> None:
-        """Report that a problem has ended, so that it is news if it comes back."""
+        """Note that a problem has ended, so that it is reported again if it returns."""
 
     def warning(self, text: str) -> None:
         """Report a notice that must not be overlooked."""
@@ -46,7 +46,7 @@ class Reporter:
         return []
 
     def name_kit_in_plans(self, address: str) -> None:
-        """Report the kit that the `plan` commands in this command's output must name."""
+        """Set the kit address that suggested `drengine plan` commands must include."""
 
     def never_block(self) -> None:
         """From now on, keep a slow or closed output from delaying or ending the caller."""

@@ -22,10 +22,12 @@ def first_record_of(store: JournalStore, run: RunId) -> FirstRecord | None:
 
 
 def versions_of(store: JournalStore, run: RunId) -> Chain:
-    """Return a run's versions, from the one that it began with; none if it follows no kit.
+    """Return the verified versions of the kit that are stored with a run, oldest first.
+
+    The result is empty if the run doesn't exist or follows no kit.
 
     Raises:
-        JournalDamaged: a version is missing, or owners haven't signed it.
+        JournalDamaged: a version is missing, or the owners haven't signed it.
     """
     root = root_of(run)
     first_record = first_record_of(store, root)
@@ -36,9 +38,9 @@ def versions_of(store: JournalStore, run: RunId) -> Chain:
         try:
             version = read_version(canonical(stored_version(store, root, number)))
         except ValueError as error:
-            raise _damaged(root, number, str(error)) from None
+            raise _unusable_version_error(root, number, str(error)) from None
         if why := why_not_next(first_record, versions, version):
-            raise _damaged(root, number, why)
+            raise _unusable_version_error(root, number, why)
         versions = (*versions, version)
     if KIT_VERSION in first_record and not versions:
         raise JournalDamaged(f"run {root}: the version of the kit that it began with is missing")
@@ -46,19 +48,24 @@ def versions_of(store: JournalStore, run: RunId) -> Chain:
 
 
 def custodian_names(store: JournalStore, run: RunId) -> tuple[str, ...]:
-    """Return who has a share, according to the newest version of a run that follows a kit."""
+    """Return the custodians who hold a share, according to the run's newest version of its kit."""
     content = versions_of(store, run)[-1].content
     return tuple(sorted({holder.name for holder in share_holders(content.people, content.domain)}))
 
 
 def add_newer_versions(store: JournalStore, run: RunId, chain: Iterable[Version]) -> None:
-    """Store the versions of a kit that continue those of a root run, if it follows a kit."""
+    """Store each version in `chain` that is the valid successor of a root run's newest version.
+
+    Nothing is stored if the run follows no kit.
+    """
     versions = versions_of(store, run)
-    for version in chain if versions else ():
+    if not versions:
+        return
+    for version in chain:
         if not why_not_after(versions, version):
             add_version(store, run, version.number, version.envelope.to_json())
             versions = (*versions, version)
 
 
-def _damaged(run: RunId, number: int, why: str) -> JournalDamaged:
+def _unusable_version_error(run: RunId, number: int, why: str) -> JournalDamaged:
     return JournalDamaged(f"run {run}: its version {number} of the kit can't be used: {why}")

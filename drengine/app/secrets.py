@@ -41,7 +41,7 @@ class SecretResolver:
     ) -> None:
         self._environ = environ
         self._reporter = reporter
-        self._known: dict[str, Secret] = {}
+        self._cache: dict[str, Secret] = {}
 
     def __call__(self, reference: str) -> Secret:
         """Return the secret that `reference` names.
@@ -53,8 +53,12 @@ class SecretResolver:
         return Secret(_trim_sas(self.whole(reference).reveal()))
 
     def whole(self, reference: str) -> Secret:
-        """Return the secret unchanged; a Teams workflow URL would be mistaken for a SAS."""
-        if reference not in self._known:
+        """Return the secret without trimming it like a SAS.
+
+        Trimming would damage a Teams workflow URL, which looks like a SAS. The errors are the same
+        as when the resolver is called.
+        """
+        if reference not in self._cache:
             ref = SecretRef.parse(reference)
             if ref is None:
                 raise InputError(
@@ -63,19 +67,19 @@ class SecretResolver:
                 )
             text = self._read(ref).strip("\r\n")
             if not text:
-                raise Waiting(f"the secret {ref} is empty", hint=_advice(ref))
-            self._known[reference] = Secret(text)
-        return self._known[reference]
+                raise Waiting(f"the secret {ref} is empty", hint=_how_to_provide(ref))
+            self._cache[reference] = Secret(text)
+        return self._cache[reference]
 
     def has_read(self, reference: str) -> bool:
         """Return whether the secret is available without reading or asking again."""
-        return reference in self._known
+        return reference in self._cache
 
     def _read(self, ref: SecretRef) -> str:
         match ref.scheme:
             case "env":
                 if ref.name not in self._environ:
-                    raise Waiting(f"the secret {ref} is not set", hint=_advice(ref))
+                    raise Waiting(f"the secret {ref} is not set", hint=_how_to_provide(ref))
                 return self._environ[ref.name]
             case "file":
                 return _read_file(ref)
@@ -98,11 +102,11 @@ def _trim_sas(text: str) -> str:
     return unquoted(text).rpartition("?")[2] if _SAS.search(text) else text
 
 
-def _advice(ref: SecretRef) -> str:
+def _how_to_provide(ref: SecretRef) -> str:
     match ref.scheme:
         case "env" if is_in_lab():
-            passed = f'env {ref.name}="${ref.name}"'
-            return f"{ask_into(ref.name)}, and after 'lab exec --' add: {passed}"
+            env_prefix = f'env {ref.name}="${ref.name}"'
+            return f"{ask_into(ref.name)}, and after 'lab exec --' add: {env_prefix}"
         case "env":
             return ask_into(ref.name)
         case "file":
@@ -119,9 +123,9 @@ def _read_file(ref: SecretRef) -> str:
         descriptor = os.open(path, os.O_RDONLY | O_BINARY | O_NONBLOCK)
     except OSError as error:
         message = f"the secret {ref} cannot be read: {error.strerror}"
-        raise Waiting(message, hint=_advice(ref)) from None
-    found = os.fstat(descriptor)
-    if not stat.S_ISREG(found.st_mode):
+        raise Waiting(message, hint=_how_to_provide(ref)) from None
+    status = os.fstat(descriptor)
+    if not stat.S_ISREG(status.st_mode):
         os.close(descriptor)
         raise InputError(f"the secret {ref} is not a regular file")
     with os.fdopen(descriptor, "rb") as stream:
@@ -130,12 +134,12 @@ def _read_file(ref: SecretRef) -> str:
                 f"the secret {ref} can be read by other users ({exposed.reason})",
                 hint=exposed.remedy,
             )
-        if not IS_WINDOWS and found.st_uid not in (0, os.getuid()):
+        if not IS_WINDOWS and status.st_uid not in (0, os.getuid()):
             raise InputError(
-                f"the secret {ref} can be read by other users (its owner is uid {found.st_uid})",
+                f"the secret {ref} can be read by other users (its owner is uid {status.st_uid})",
                 hint="Use a file that belongs to you or to root.",
             )
-        return _decoded(stream.read(MAX_SECRET_BYTES + 1), ref)
+        return _decode_secret(stream.read(MAX_SECRET_BYTES + 1), ref)
 
 
 def _read_descriptor(ref: SecretRef) -> str:
@@ -145,13 +149,13 @@ def _read_descriptor(ref: SecretRef) -> str:
         )
     try:
         with os.fdopen(int(ref.name), "rb") as stream:
-            return _decoded(stream.read(MAX_SECRET_BYTES + 1), ref)
+            return _decode_secret(stream.read(MAX_SECRET_BYTES + 1), ref)
     except OSError as error:
         message = f"the secret {ref} cannot be read: {error.strerror}"
-        raise Waiting(message, hint=_advice(ref)) from None
+        raise Waiting(message, hint=_how_to_provide(ref)) from None
 
 
-def _decoded(content: bytes, ref: SecretRef) -> str:
+def _decode_secret(content: bytes, ref: SecretRef) -> str:
     if len(content) > MAX_SECRET_BYTES:
         raise InputError(f"the secret {ref} is larger than {MAX_SECRET_BYTES} bytes")
     try:
@@ -165,21 +169,23 @@ def _decoded(content: bytes, ref: SecretRef) -> str:
 def _ask(ref: SecretRef, reporter: Reporter) -> str:
     typed = reporter.ask_secret(ref.name or "Secret")
     if typed is None:
-        asked = ref.name or "a secret"
-        raise Waiting(f"'{asked}' must be typed, but there is no terminal", hint=_advice(ref))
+        label = ref.name or "a secret"
+        raise Waiting(
+            f"'{label}' must be typed, but there is no terminal", hint=_how_to_provide(ref)
+        )
     return typed
 
 
 def secrets_of(plan: Plan, load: Callable[[PlanPart], Runbook]) -> tuple[str, ...]:
     """Return every secret reference in a plan."""
-    return tuple(dict.fromkeys(_references(plan.root, load)))
+    return tuple(dict.fromkeys(_secret_references(plan.root, load)))
 
 
-def _references(part: PlanPart, load: Callable[[PlanPart], Runbook]) -> Iterator[str]:
+def _secret_references(part: PlanPart, load: Callable[[PlanPart], Runbook]) -> Iterator[str]:
     inputs: Mapping[str, Any] = part.inputs
     for name, spec in load(part).inputs.items():
-        value = inputs.get(name)
-        if spec.type is InputType.SECRET and isinstance(value, str):
-            yield value
+        reference = inputs.get(name)
+        if spec.type is InputType.SECRET and isinstance(reference, str):
+            yield reference
     for child in part.children.values():
-        yield from _references(child, load)
+        yield from _secret_references(child, load)

@@ -11,11 +11,14 @@ from drengine.errors import KitRefused
 from drengine.kit.chain import Chain, read_versions, verify_chain
 
 ID_FILE: Final = "id"
-"""Has the kit's id, if the copy lacks the first version."""
+"""The file that has the kit's id, for a copy that lacks the first version."""
 
 
 def seen_chain(copy: Path) -> Chain:
-    """Return the newest version that this machine has seen, after those that lead to it."""
+    """Return the verified chain up to the newest version in this machine's copy of a kit.
+
+    A version that doesn't verify is passed over. The result is empty if no version verifies.
+    """
     # A damaged file is skipped silently, because the kit has it too.
     versions = read_versions(read_files(copy / "files", "versions/*"), lambda *_: None)
     kit_id = dict(read_files(copy, ID_FILE)).get(ID_FILE, b"").decode(errors="replace")

@@ -22,8 +22,8 @@ class SignIn:
             `USUAL_AUTH` if there is no run yet.
         subscription: its id; empty for the default of the environment or of the Azure CLI.
             `estate_tenant` sets it if that default is in another tenant than the HSM.
-        view: changes what reads return, to assume a loss. Such a session can only read.
-        plans_for: with `view`, the principal that checks judge in place of the signed-in one.
+        view: changes what reads return, to simulate a loss. Such a session can only read.
+        plans_for: with `view`, the principal to check in place of the signed-in principal.
     """
 
     kind: AuthKind | None = None

@@ -23,18 +23,19 @@ _ELSEWHERE: Final = (
 
 
 def note_store(home: Home, store: JournalStore, run: RunId) -> None:
-    """Record where a new run is stored, and refuse one that this home started in the other store.
+    """Record that a new run is in the database, and refuse a run that is in the other store.
 
-    Two terminals of one person may differ in `DRENGINE_DATABASE`; a plan must still run once.
+    A state directory can use two stores: its own files, and a database. Two terminals of one person
+    may differ in `DRENGINE_DATABASE`, but a plan must still run only once.
 
     Raises:
-        InputError: the run was started there.
+        InputError: the run was already started in the other store.
     """
-    mark = store.home / _IN_DATABASE / run
+    marker = store.home / _IN_DATABASE / run
     if not home.database:
-        if mark.exists():
+        if marker.exists():
             raise InputError(
-                f"the run of this plan, {run}, is in {mark.read_text()}; nothing was sent",
+                f"the run of this plan, {run}, is in {marker.read_text()}; nothing was sent",
                 hint=f"Set {DATABASE} as it was then. Without that database: make a new plan.",
             )
         return
@@ -46,8 +47,8 @@ def note_store(home: Home, store: JournalStore, run: RunId) -> None:
                     hint=f"Continue it without {DATABASE}, or move it: 'drengine explain fleet'.",
                 )
     with suppress(OSError):  # a worker's home may be read-only
-        mark.parent.mkdir(exist_ok=True)
-        mark.write_text(store.location)
+        marker.parent.mkdir(exist_ok=True)
+        marker.write_text(store.location)
 
 
 def find_run(store: JournalStore, text: str) -> RunId:
@@ -60,16 +61,16 @@ def find_run(store: JournalStore, text: str) -> RunId:
         text = latest_run(store).run + text.removeprefix(LATEST)
     if text.isprintable() and store.exists(RunId(text)):
         return RunId(text)
-    rows = [row.run for row in store.runs()]
-    wanted = text if text.startswith("r-") else f"r-{text}"
-    depth = wanted.count("/")
-    found = [run for run in rows if run.startswith(wanted) and run.count("/") == depth]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        listed = ", ".join(found[:4])
+    runs = [row.run for row in store.runs()]
+    prefix = text if text.startswith("r-") else f"r-{text}"
+    depth = prefix.count("/")
+    matches = [run for run in runs if run.startswith(prefix) and run.count("/") == depth]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        listed = ", ".join(matches[:4])
         raise InputError(
-            f"'{text}' matches {len(found)} runs: {listed}", hint="Give more characters."
+            f"'{text}' matches {len(matches)} runs: {listed}", hint="Give more characters."
         )
     raise InputError(
         f"there is no run '{text}' in {store.location}",

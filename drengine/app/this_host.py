@@ -25,13 +25,16 @@ def user_name() -> str:
 
 
 def host_name() -> str:
-    """Return what identifies a machine in evidence: its name and a digest of its machine id."""
+    """Return `USER@HOST DIGEST`, which identifies this machine in evidence.
+
+    The digest is made from the machine id or, if there is none, from the host name.
+    """
     try:
         identity = Path(_MACHINE_ID).read_bytes()
     except OSError:
         identity = b""
     if identity.strip() in _NO_IDENTITY:
         identity = platform.node().encode()
-    mark = hashlib.sha256(b"drengine ceremony host\n" + identity).hexdigest()[:12]
+    digest = hashlib.sha256(b"drengine ceremony host\n" + identity).hexdigest()[:12]
     user = os.environ.get("USERNAME" if IS_WINDOWS else "USER") or user_id()
-    return f"{user}@{platform.node() or 'unnamed'} {mark}"
+    return f"{user}@{platform.node() or 'unnamed'} {digest}"

@@ -23,9 +23,9 @@ def test_a_database_token_is_reused_until_it_is_about_to_expire(monkeypatch):
     lifetimes = [60, 3600]
 
     async def token(*_):
-        return database_token._Token(str(lifetimes[0]), time.time() + lifetimes.pop(0))
+        return database_token._DatabaseToken(str(lifetimes[0]), time.time() + lifetimes.pop(0))
 
-    monkeypatch.setattr(database_token, "_token", token)
+    monkeypatch.setattr(database_token, "_fetch_token", token)
     monkeypatch.setattr(database_token, "_TOKENS", {})
     found = [database_token.database_token("environment", lab=False) for _ in range(3)]
     assert found == ["60", "3600", "3600"]

@@ -1,1 +1,1 @@
-"""Hold the ceremony that a run calls for, through the kit or with carried files."""
+"""Hold the ceremony that a run requests, through the kit or by offline transfer of files."""

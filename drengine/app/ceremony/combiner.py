@@ -1,4 +1,4 @@
-"""Open a session for a run's call, take shares as they arrive, and combine them at the quorum."""
+"""The combiner's side of a ceremony: open a session, collect shares and combine a quorum."""
 
 from __future__ import annotations
 
@@ -39,21 +39,30 @@ _VALID_MS: Final = 8 * HOUR_MS
 
 
 def purpose_of(need: Need, channel: str) -> str:
-    """Return a request's purpose. The spoken code covers it, and so the kind of ceremony."""
+    """Return the `purpose` text of a ceremony request.
+
+    It names the channel, so the code that the combiner reads aloud also confirms the channel.
+    """
     return f"{channel} ceremony for run {need.root}"
 
 
-def check_witness(box: Mailbox, combiner: str, witness: str) -> None:
-    """Refuse a witness who has another part, long before the request would."""
+def check_witness(mailbox: Mailbox, combiner: str, witness: str) -> None:
+    """Refuse a missing witness, or one who is also the combiner or a custodian.
+
+    Creating the request checks this too, but much later in the ceremony.
+    """
     if not witness:
         raise CeremonyError("an incident needs a witness", hint="Name anyone but a custodian.")
-    others = [combiner, *(one.name for one in custodians(box.kit.content.people).values())]
-    if comparable(require_text(witness, "the witness's name")) in map(comparable, others):
+    participants = [
+        combiner,
+        *(custodian.name for custodian in custodians(mailbox.kit.content.people).values()),
+    ]
+    if comparable(require_text(witness, "the witness's name")) in map(comparable, participants):
         raise CeremonyError(f"{witness} is the combiner or a custodian", hint="Name someone else.")
 
 
 def open_session(
-    box: Mailbox,
+    mailbox: Mailbox,
     need: Need,
     key_process: KeyProcess,
     domain: bytes,
@@ -62,12 +71,14 @@ def open_session(
     witness: str,
     swap_accepted: bool,
 ) -> Session:
-    """Open a session for a certificate whose words the combiner has typed."""
-    kit, certificate = box.kit, need.certificate.encode()
-    clock, register = kit.home.clock(), register_folder(kit)
+    """Open a session for the exchange certificate, after the combiner has typed its words."""
+    kit = mailbox.kit
+    certificate = need.certificate.encode()
+    clock = kit.home.clock()
+    register = register_folder(kit)
     occasion = Occasion(
         run_class="incident" if need.run_class == "incident" else "drill",
-        purpose=purpose_of(need, box.channel),
+        purpose=purpose_of(need, mailbox.channel),
         target=need.target,
         combiner=name,
         witnesses=(witness,) if witness else (),
@@ -92,7 +103,8 @@ def open_session(
         if kind in ("deviation", "warning", "dropped"):
             kit.reporter.notice(f"⚠ {text.removeprefix('drengine: ')}")
 
-    take_folder(folder := _sessions(box, need) / f"{request.opened_ms}-{secrets.token_hex(2)}")
+    folder = _sessions_folder(mailbox, need) / f"{request.opened_ms}-{secrets.token_hex(2)}"
+    take_folder(folder)
     return Session(
         folder,
         request,
@@ -103,37 +115,47 @@ def open_session(
         listener=listen,
         shown_ms=clock.wall_ms if kit.home.lab is None else lambda: None,
         swap_accepted=swap_accepted,
-        channel=box.channel,
+        channel=mailbox.channel,
     )
 
 
-def finished_result(box: Mailbox, need: Need) -> CeremonyResult | None:
-    """Return the newest result that this machine has created for exactly this call."""
-    found = next((result for result, _ in _results(_sessions(box, need).glob("*"))), None)
-    return None if found is None or sha256_hex(found.blob) == need.rejected else found
+def finished_result(mailbox: Mailbox, need: Need) -> CeremonyResult | None:
+    """Return the newest result that this machine has created for exactly this ceremony.
+
+    The result is None if there is none, or if the run has rejected its blob.
+    """
+    results = (result for result, _ in _read_results(_sessions_folder(mailbox, need).glob("*")))
+    newest = next(results, None)
+    if newest is None or sha256_hex(newest.blob) == need.rejected:
+        return None
+    return newest
 
 
-def words_to_approve(box: Mailbox) -> dict[str, str]:
+def words_to_approve(mailbox: Mailbox) -> dict[str, str]:
     """Return, by HSM, the words of this machine's newest blob for each run that waits at a gate."""
-    runs = {call.run for call in open_calls(box.kit) if call.gates}
+    runs = {call.run for call in open_calls(mailbox.kit) if call.gates}
     words: dict[str, str] = {}
-    for result, request in _results(box.folder.glob("sessions/*/*")):
+    for result, request in _read_results(mailbox.folder.glob("sessions/*/*")):
         if request and root_of(RunId(request.run)) in runs:
             words.setdefault(request.target, blob_words(sha256_hex(result.blob)))
     return words
 
 
-def _results(sessions: Iterable[Path]) -> Iterator[tuple[CeremonyResult, CeremonyRequest | None]]:
-    for folder in sorted(sessions, key=lambda one: one.name, reverse=True):
+def _read_results(
+    sessions: Iterable[Path],
+) -> Iterator[tuple[CeremonyResult, CeremonyRequest | None]]:
+    """Yield the result and request of each session that has a valid result, newest first."""
+    for folder in sorted(sessions, key=lambda session: session.name, reverse=True):
         with suppress(DrError):
             blob = read_file(folder / BLOB_NAME, "the restore blob")
             transcript = read_file(folder / TRANSCRIPT_NAME, "the transcript")
             yield CeremonyResult(blob, transcript), prove(transcript, blob=blob).request
 
 
-def _sessions(box: Mailbox, need: Need) -> Path:
-    about = f"{need.run} {need.target} {need.domain} {need.exchange}"
-    return box.folder / "sessions" / sha256_hex(about.encode())[:12]
+def _sessions_folder(mailbox: Mailbox, need: Need) -> Path:
+    """Return the folder that has this machine's sessions for one ceremony."""
+    identity = f"{need.run} {need.target} {need.domain} {need.exchange}"
+    return mailbox.folder / "sessions" / sha256_hex(identity.encode())[:12]
 
 
 @dataclass(slots=True)
@@ -141,9 +163,10 @@ class Collector:
     """Passes shares to an open session.
 
     Attributes:
-        accepts_unenrolled: asks the combiner about the carried share of a named person.
+        accepts_unenrolled: asks the combiner whether to accept the share of a named person who is
+            not enrolled. It is called only for shares from an offline transfer.
         is_sent: the request is in the kit.
-        is_outdated: the session was cancelled, because the call has changed.
+        is_outdated: the session was cancelled, because the run now needs another ceremony.
     """
 
     box: Mailbox
@@ -151,35 +174,40 @@ class Collector:
     accepts_unenrolled: Callable[[str], bool]
     is_sent: bool = False
     is_outdated: bool = False
-    _failed_at: str = ""
+    _failed_at: str = ""  # the transcript's head after a failed combine; retried when it changes
 
     def poll(self) -> None:
-        """Take the new shares, and combine if there are enough."""
-        box, session, request = self.box, self.session, self.session.request
-        need = box.refresh()
+        """Publish the request, add the new shares, and combine them if there are enough."""
+        mailbox = self.box
+        session = self.session
+        request = session.request
+        need = mailbox.refresh()
         if need is None or (need.run, need.exchange) != (request.run, request.exchange_x5t_256):
             self.is_outdated = True
             session.answer(
                 {"do": "cancel", "by": request.combiner, "reason": "the exchange key changed"}
             )
             return
-        self.is_sent = self.is_sent or box.send(Reply.CEREMONY_REQUEST, request.to_bytes())
+        self.is_sent = self.is_sent or mailbox.send(Reply.CEREMONY_REQUEST, request.to_bytes())
         self._warn_of_other_combiners()
-        for message in box.receive(Reply.SHARE, from_kit=box.channel == CONNECTED):
+        for message in mailbox.receive(Reply.SHARE, from_kit=mailbox.channel == CONNECTED):
             try:
-                self._add(message)
+                self._add_share(message)
             except DrError as error:
-                box.skip(message.name, error.message)
+                mailbox.skip(message.name, error.message)
         status = session.answer({"do": "status"})
         if len(status["contributed"]) >= request.required and status["head"] != self._failed_at:
             try:
                 session.answer({"do": "combine"})
             except DrError as error:
-                box.kit.reporter.warning(f"✗ {error.message}\n  {error.hint}")
+                mailbox.kit.reporter.warning(f"✗ {error.message}\n  {error.hint}")
                 self._failed_at = session.answer({"do": "status"})["head"]
 
     def _warn_of_other_combiners(self) -> None:
-        """Only warn, because anyone who can write to the kit can add a request."""
+        """Warn if another combiner has opened the same ceremony.
+
+        This is no error, because anyone who can write to the kit can add a request.
+        """
         own = self.session.request
         for message in self.box.receive(Reply.CEREMONY_REQUEST):
             with suppress(DrError):
@@ -191,14 +219,18 @@ class Collector:
                         " Agree on one combiner: all custodians must type that person's words."
                     )
 
-    def _add(self, message: Message) -> None:
+    def _add_share(self, message: Message) -> None:
         # Checked here first: the session records each refusal, so junk could fill its transcript.
-        share, request = parse_contribution(message.data), self.session.request
+        share = parse_contribution(message.data)
+        request = self.session.request
         check_contribution(share, request, now_ms=self.box.kit.home.clock().now_ms())
-        name, is_unknown = share.statement.custodian, share.statement.x5t_256 in request.unenrolled
-        if is_unknown and not (message.is_carried and self.accepts_unenrolled(name)):
-            raise CeremonyError(f"{name} isn't enrolled, so you must confirm the share as a file")
-        found = self.session.answer({"do": "add", "contribution": encode_base64(message.data)})
-        if "again" not in found:
-            count = f"{len(found['contributed'])} so far, {request.required} needed"
+        name = share.statement.custodian
+        if share.statement.x5t_256 in request.unenrolled:
+            is_confirmed = message.is_carried and self.accepts_unenrolled(name)
+            if not is_confirmed:
+                text = f"{name} isn't enrolled, so you must confirm the share as a file"
+                raise CeremonyError(text)
+        response = self.session.answer({"do": "add", "contribution": encode_base64(message.data)})
+        if "again" not in response:
+            count = f"{len(response['contributed'])} so far, {request.required} needed"
             self.box.kit.reporter.notice(f"✓ Received the share of {name} ({count}).")

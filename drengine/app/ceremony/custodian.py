@@ -1,4 +1,4 @@
-"""Find the request whose code a custodian heard, and send their sealed share."""
+"""The custodian's side of a ceremony: find the combiner's request, and send a sealed share."""
 
 from __future__ import annotations
 
@@ -22,51 +22,64 @@ from drengine.kit.config import CONNECTED
 from drengine.kit.people import share_holders
 
 
-def enrolment_of(box: Mailbox, name: str) -> Enrolment | None:
+def enrolment_of(mailbox: Mailbox, name: str) -> Enrolment | None:
     """Return a person's register entry, if they hold a share of the estate's security domain."""
-    content = box.kit.content
+    content = mailbox.kit.content
     holders = share_holders(content.people, content.domain)
-    return next((entry for entry in holders if comparable(entry.name) == comparable(name)), None)
+    return next((holder for holder in holders if comparable(holder.name) == comparable(name)), None)
 
 
-def is_custodian(box: Mailbox, name: str) -> bool:
-    """Return a person's part. This machine's copy of the kit may predate their admission."""
-    files = own_files(box.kit.home)
-    may_be_new = box.kit.problem or not box.kit.content.people.named(name)
-    return bool(enrolment_of(box, name) or (may_be_new and (files.custodian_key or files.module)))
+def is_custodian(mailbox: Mailbox, name: str) -> bool:
+    """Return whether a person takes part in the ceremony as a custodian."""
+    files = own_files(mailbox.kit.home)
+    if enrolment_of(mailbox, name):
+        return True
+    # This machine's copy of the kit may be older than the person's admission.
+    may_be_new = mailbox.kit.problem or not mailbox.kit.content.people.named(name)
+    if not may_be_new:
+        return False
+    return bool(files.custodian_key or files.module)
 
 
 @dataclass(slots=True)
 class Requests:
-    """The requests that claim to be the combiner's. Only the spoken code shows which one is."""
+    """Collects the requests that claim to be from the combiner.
+
+    Only the code that the combiner reads aloud shows which one is real.
+    """
 
     box: Mailbox
     domain: bytes
-    _found: list[tuple[CeremonyRequest, bool]] = field(default_factory=list)
+    _received: list[tuple[CeremonyRequest, bool]] = field(default_factory=list)
 
     def current(self) -> list[CeremonyRequest]:
-        """Return the carried requests, and those in the kit that match the operator's call."""
-        box = self.box
-        need, now_ms = box.refresh(), box.kit.home.clock().now_ms()
-        called = need and (need.exchange, need.target)
-        for message in box.receive(Reply.CEREMONY_REQUEST):
+        """Read new requests, and return all that are still candidates.
+
+        A request from an offline transfer always is. A request from the kit must be for the run's
+        current HSM and exchange certificate.
+        """
+        mailbox = self.box
+        need = mailbox.refresh()
+        now_ms = mailbox.kit.home.clock().now_ms()
+        expected = (need.exchange, need.target) if need else None
+        for message in mailbox.receive(Reply.CEREMONY_REQUEST):
             try:
                 request = check_request_and_domain(message.data, self.domain, now_ms=now_ms)
             except DrError as error:
-                box.skip(message.name, error.message)
+                mailbox.skip(message.name, error.message)
                 continue
-            self._found.append((request, message.is_carried))
-            if not message.is_carried and (request.exchange_x5t_256, request.target) != called:
-                box.skip(message.name, "it isn't for the run's current HSM and certificate")
+            self._received.append((request, message.is_carried))
+            if not message.is_carried and (request.exchange_x5t_256, request.target) != expected:
+                mailbox.skip(message.name, "it isn't for the run's current HSM and certificate")
         return [
-            one
-            for one, is_carried in self._found
-            if is_carried or (one.exchange_x5t_256, one.target) == called
+            request
+            for request, is_carried in self._received
+            if is_carried or (request.exchange_x5t_256, request.target) == expected
         ]
 
 
 def send_share(
-    box: Mailbox,
+    mailbox: Mailbox,
     request: CeremonyRequest,
     domain: bytes,
     keys: Keys,
@@ -74,9 +87,14 @@ def send_share(
     *,
     accept_plain_key: bool,
 ) -> dict[str, Any]:
-    """Open the share in a separate process, and seal it for a request whose code was typed."""
+    """Open a custodian's share in a separate process, and seal it for the combiner.
+
+    The caller has checked the request's code. The sealed share is always saved as a file, and is
+    also sent through the kit in a connected ceremony. The result has the file's path, whether the
+    share was sent, and how well the process could protect it.
+    """
     tool = tool_facts()
-    made = contribute(
+    outcome = contribute(
         ContributeOrder(
             request=request.to_bytes(),
             domain=domain,
@@ -84,24 +102,24 @@ def send_share(
             signing=keys.signing,
             custodian=name,
             host=host_name(),
-            at_ms=box.kit.home.clock().now_ms(),
+            at_ms=mailbox.kit.home.clock().now_ms(),
             tool_version=tool["version"],
             tool_sha256=tool["files_sha256"],
             accept_plain_key=accept_plain_key,
         )
     )
-    data = made.contribution.to_bytes()
-    file = box.save(f"share-{name}.json", data)
+    data = outcome.contribution.to_bytes()
+    file = mailbox.save(f"share-{name}.json", data)
     # Both machines must agree, or the transcript could say "offline" about a share in the kit.
     is_connected = (
-        box.channel == CONNECTED
-        and box.need is not None
-        and request.purpose == purpose_of(box.need, CONNECTED)
+        mailbox.channel == CONNECTED
+        and mailbox.need is not None
+        and request.purpose == purpose_of(mailbox.need, CONNECTED)
     )
     return {
         "file": str(file),
-        "sent": is_connected and box.send(Reply.SHARE, data),
-        "memory_locked": made.memory_locked,
-        "swap_active": made.swap_active,
-        "gaps": made.contribution.statement.gaps,
+        "sent": is_connected and mailbox.send(Reply.SHARE, data),
+        "memory_locked": outcome.memory_locked,
+        "swap_active": outcome.swap_active,
+        "gaps": outcome.contribution.statement.gaps,
     }

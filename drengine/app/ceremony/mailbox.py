@@ -1,4 +1,4 @@
-"""Receive and send one person's ceremony messages, through the kit or as carried files."""
+"""Receive and send one person's ceremony messages, through the kit or by offline transfer."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _POLLS_PER_RETRY: Final = 10
 
 
 class Need(NamedTuple):
-    """A `CeremonyCall`, with what its `Call` says about the root run."""
+    """A ceremony that a run waits for: a `CeremonyCall`, with facts about its root run."""
 
     root: str
     run_class: str
@@ -53,7 +53,7 @@ class Need(NamedTuple):
 
     @property
     def exchange(self) -> str:
-        """The thumbprint, computed from the certificate itself; empty until there is one."""
+        """The thumbprint, computed from the exchange certificate; empty if there is none yet."""
         pem = self.certificate.encode()
         return thumbprint_of(load_exchange_certificate(pem)) if pem else ""
 
@@ -68,7 +68,7 @@ class Message(NamedTuple):
 
 @dataclass(slots=True)
 class Mailbox:
-    """Follows the call for one ceremony; `need` is None until one is known."""
+    """One person's messages for one ceremony; `need` is None until the ceremony is known."""
 
     kit: Kit
     need: Need | None = None
@@ -85,7 +85,7 @@ class Mailbox:
             except OSError as error:
                 hint = "Check the permissions and the free space there."
                 raise InputFileError(f"creating {folder}: {error.strerror}", hint=hint) from None
-        self._new_files()  # those of earlier ceremonies must not choose the run
+        self._new_files()  # marks the files of earlier ceremonies, which must not choose the run
 
     @property
     def folder(self) -> Path:
@@ -94,12 +94,12 @@ class Mailbox:
 
     @property
     def inbox(self) -> Path:
-        """Where carried files can be saved while the command runs."""
+        """The folder in which people can save transferred files while the command runs."""
         return self.folder / "in"
 
     @property
     def channel(self) -> str:
-        """The kind of ceremony that the owner signed."""
+        """The kind of ceremony in the signed configuration: connected or offline."""
         return self.kit.content.config.ceremony or OFFLINE
 
     @property
@@ -108,62 +108,88 @@ class Mailbox:
         return self.need.domain if self.need else str(self.kit.content.domain["sha256"])
 
     def needs(self) -> list[Need]:
-        """Return the ceremonies that runs call for, the newest first."""
-        kit, own = self.kit, self.kit.content.domain["sha256"]
-        # Without the kit, this machine may never have seen the end of an earlier run.
+        """Return the ceremonies that runs wait for, the newest first.
+
+        Once a run is chosen, by `refresh` or a transferred file, only its ceremonies are returned.
+        """
+        kit = self.kit
+        own_domain = kit.content.domain["sha256"]
         since_ms = kit.home.clock().now_ms() - _OUTDATED_MS
-        known = self._carried_run or (self.need and self.need.root)
-        calls = [newest_call(kit, known)] if known else open_calls(kit)
-        return [
-            Need(
-                call.run,
-                call.run_class,
-                call.operator,
-                one.run,
-                one.step,
-                one.target,
-                one.domain or own,
-                one.certificate,
-                one.rejected,
-                call.at_ms,
+        chosen_run = self._carried_run
+        if not chosen_run and self.need:
+            chosen_run = self.need.root
+        calls = [newest_call(kit, chosen_run)] if chosen_run else open_calls(kit)
+        needs: list[Need] = []
+        for call in calls:
+            if not call:
+                continue
+            # Without the kit, this machine may never have seen the end of an earlier run.
+            if kit.problem is not None and call.at_ms <= since_ms and not chosen_run:
+                continue
+            needs += (
+                Need(
+                    call.run,
+                    call.run_class,
+                    call.operator,
+                    ceremony.run,
+                    ceremony.step,
+                    ceremony.target,
+                    ceremony.domain or own_domain,
+                    ceremony.certificate,
+                    ceremony.rejected,
+                    call.at_ms,
+                )
+                for ceremony in call.ceremonies
             )
-            for call in calls
-            if call and (kit.problem is None or call.at_ms > since_ms or known)
-            for one in call.ceremonies
-        ]
+        return needs
 
     def refresh(self) -> Need | None:
-        """Read new files and the current call.
+        """Read the new files in the inbox, and return the ceremony that is needed now, if any.
 
         Raises:
-            CeremonyError: the run no longer calls for this ceremony.
+            CeremonyError: the run no longer needs the ceremony that this mailbox was following.
         """
+        self._retry_kit()
+        for path in self._new_files():
+            self.carry(path)
+        previous = self.need
+        needs = self.needs()
+        # Stay with the same ceremony, unless a transferred file has chosen another run.
+        if previous and self._carried_run in ("", previous.root):
+            needs = [
+                need
+                for need in needs
+                if (need.root, need.target) == (previous.root, previous.target)
+            ]
+            if not needs:
+                raise CeremonyError(
+                    f"the recovery of {previous.target} no longer needs this ceremony",
+                    hint=f"It has its restore blob, or it has ended. Ask {previous.operator}.",
+                )
+        self.need = needs[0] if needs else None
+        return self.need
+
+    def _retry_kit(self) -> None:
+        """While the kit can't be read, try to reach it again every few polls."""
         self._failed_polls = self._failed_polls + 1 if self.kit.problem else 0
         is_due = self._failed_polls % _POLLS_PER_RETRY == 1
-        # In the background, because a kit that hangs must not delay carried files.
+        # In the background, because a kit that hangs must not delay transferred files.
         if is_due and not (self._retry and self._retry.is_alive()):
             self._retry = Thread(target=self.kit.is_reachable, daemon=True)
             self._retry.start()
-        for path in self._new_files():
-            self.carry(path)
-        before, found = self.need, self.needs()
-        if before and self._carried_run in ("", before.root):
-            found = [one for one in found if (one.root, one.target) == (before.root, before.target)]
-            if not found:
-                raise CeremonyError(
-                    f"the recovery of {before.target} no longer needs this ceremony",
-                    hint=f"It has its restore blob, or it has ended. Ask {before.operator}.",
-                )
-        self.need = next(iter(found), None)
-        return self.need
 
     def carry(self, path: Path) -> None:
-        """Take a carried call, request or share. Any other file is named and skipped."""
+        """Read a transferred file: an operator's request, a ceremony request or a share.
+
+        Any other file is reported and skipped.
+        """
         try:
             data = utf8_bytes(read_file(path, "the file", max_bytes=MAX_CALL_FILE_BYTES)).strip()
             if kind := _KINDS.get(type_of(data)):
                 self._carried.setdefault(kind, []).append(Message(str(path), data, is_carried=True))
-            elif (call := read_call_file(self.kit, path)).ceremonies:
+                return
+            call = read_call_file(self.kit, path)
+            if call.ceremonies:
                 self._carried_run = call.run
             elif call.needs_code:
                 why = (
@@ -184,34 +210,36 @@ class Mailbox:
                 yield Message(f"{name} in the kit", data, is_carried=False)
 
     def send(self, kind: Reply, data: bytes) -> bool:
-        """Write a message to the kit; return False if it must be carried."""
-        need = None if self.kit.problem else self.need
-        return need is not None and send_reply(self.kit, need.root, kind, data)
+        """Write a message to the kit; return False if it needs an offline transfer instead."""
+        if self.kit.problem or self.need is None:
+            return False
+        return send_reply(self.kit, self.need.root, kind, data)
 
     def save(self, name: str, data: bytes) -> Path:
-        """Write a message as a file to carry."""
-        replace_file(
-            path := self.folder / "out" / name, data, "the file to carry", mode=CARRIED_MODE
-        )
+        """Write a message to a file for an offline transfer, and return its path."""
+        path = self.folder / "out" / name
+        replace_file(path, data, "the file to carry", mode=CARRIED_MODE)
         return path
 
     def skip(self, name: str, why: str) -> None:
-        """Name a bad message. Unlike `Kit.skip`, many of them don't disable the kit."""
+        """Report a bad message. Unlike with `Kit.skip`, many of them don't disable the kit."""
         self.kit.reporter.notice(f"⚠ Skipped {name}: {why}.")
 
     def _new_files(self) -> list[Path]:
-        found = []
+        """Return the files in the inbox that are new or have changed since the last call."""
+        new_files = []
         for path in sorted(self.inbox.glob("*")):
             with suppress(OSError):
                 # A file that was still being copied is read again. Windows sets the size first, its
                 # ctime is the time of creation, and the file can't be opened until it is complete.
                 status = path.stat()
-                mark = f"{path} {status.st_size} {status.st_ctime_ns} {status.st_mtime_ns}"
-                mark += f" {_can_open(path)}"
-                if not (mark in self._seen or is_litter(path) or path.name.startswith(UNFINISHED)):
-                    self._seen.add(mark)
-                    found.append(path)
-        return found
+                version = f"{path} {status.st_size} {status.st_ctime_ns} {status.st_mtime_ns}"
+                version += f" {_can_open(path)}"
+                if version in self._seen or is_litter(path) or path.name.startswith(UNFINISHED):
+                    continue
+                self._seen.add(version)
+                new_files.append(path)
+        return new_files
 
 
 def _can_open(path: Path) -> bool:

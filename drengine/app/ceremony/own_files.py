@@ -1,4 +1,7 @@
-"""Remember where a person keeps their custodian key and security domain file; never a secret."""
+"""Remember where a person keeps their custodian key and security domain file.
+
+Only paths and labels are stored, never a secret.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class OwnFiles:
 
 
 def own_files(home: Home) -> OwnFiles:
-    """Return what this home remembers. If that is damaged, the person is asked again."""
+    """Return the remembered paths. If the file is missing or damaged, all of them are empty."""
     try:
         return OwnFiles(**parse_strict(read_text(own_folder(home) / _NAME, "your files' paths")))
     except (InputFileError, ValueError, TypeError):
@@ -48,16 +51,22 @@ def own_files(home: Home) -> OwnFiles:
 
 def remember(home: Home, **changed: Path | str | None) -> None:
     """Change some of the remembered values."""
-    texts = {
-        name: str(value.absolute()) if isinstance(value, Path) else str(value or "")
-        for name, value in changed.items()
-    }
+    texts = {}
+    for name, setting in changed.items():
+        if isinstance(setting, Path):
+            texts[name] = str(setting.absolute())
+        else:
+            texts[name] = str(setting or "")
     files = replace(own_files(home), **texts)
     replace_file(own_folder(home) / _NAME, canonical(asdict(files)), "your files' paths")
 
 
 def checked_domain(path: Path, sha256: str) -> bytes:
-    """Return the security domain in a file, which must have this digest."""
+    """Return the security domain in a file.
+
+    Raises:
+        DomainError: the file doesn't have the digest `sha256`.
+    """
     data = with_digest(read_domain_file(path, sha256=sha256), sha256)
     if sha256_hex(data) != sha256:
         raise DomainError(

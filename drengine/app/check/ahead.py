@@ -21,7 +21,10 @@ from drengine.trust.signatures import Signer
 
 @dataclass(slots=True)
 class Ahead:
-    """What a check finds by planning ahead."""
+    """The results of planning each loss in advance, and of checking the recovery plan.
+
+    An error in this work becomes a finding, so it never fails the check.
+    """
 
     kit: Kit
     findings: list[Todo] = field(default_factory=list)
@@ -33,11 +36,13 @@ class Ahead:
         """Plan each loss, and compare the signed recovery plan with today's."""
         self.kit.flush()  # the inventory is safe even if the job is killed from here on
         self.kit.reporter.notice("Planning each loss in advance; this only reads.")
-        with self._reporting("what-if", "the losses weren't planned", "drengine recover --what-if"):
+        with self._errors_as_findings(
+            "what-if", "the losses weren't planned", "drengine recover --what-if"
+        ):
             self.forecast = daily_forecast(self.kit, history.hsm, sign_in, signer)
             self.findings += forecast_findings(self.forecast)
             self.remarks += forecast_remarks(self.forecast)
-        with self._for_the_plan():
+        with self._plan_errors_as_findings():
             plan = self.plan = read_plan(self.kit, history.hsm)
             if plan.approval:
                 self.findings += plan.approval.findings(plan.substance, plan.at_ms)
@@ -45,19 +50,22 @@ class Ahead:
                 self.remarks.append(f"the recovery plan has no valid signature of an owner: {SIGN}")
 
     def publish(self, readiness: HsmReadiness) -> None:
-        """Queue the recovery plan, with all of today's findings."""
-        with self._for_the_plan():
+        """Queue the recovery plan for the kit, with all of today's findings."""
+        with self._plan_errors_as_findings():
             if self.plan:
                 keep_current(self.kit, self.plan.with_readiness(readiness))
 
-    def _for_the_plan(self) -> AbstractContextManager[None]:
+    def _plan_errors_as_findings(self) -> AbstractContextManager[None]:
         text = "the recovery plan wasn't updated"
-        return self._reporting("recovery-plan", text, "drengine recovery-plan")
+        return self._errors_as_findings("recovery-plan", text, "drengine recovery-plan")
 
     @contextmanager
-    def _reporting(self, rule: str, text: str, again: str) -> Iterator[None]:
+    def _errors_as_findings(self, rule: str, failure: str, retry_command: str) -> Iterator[None]:
+        """Turn any error in the block into a finding."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - not even a bug may lose the check's result
             why = error.message if isinstance(error, DrError) else f"a bug: {type(error).__name__}"
-            self.findings.append(Todo(rule, f"{text}: {why}", f"For details, run: {again}"))
+            self.findings.append(
+                Todo(rule, f"{failure}: {why}", f"For details, run: {retry_command}")
+            )

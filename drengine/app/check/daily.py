@@ -1,4 +1,7 @@
-"""Do the daily job: back up, take the inventory, collect the findings and store the result."""
+"""Run the daily check: back up, take the inventory, collect the findings and store the result.
+
+`check_estate` has all the steps, in order.
+"""
 
 from __future__ import annotations
 
@@ -52,111 +55,151 @@ from drengine.trust.signatures import Signer
 def check_estate(
     job: Job, options: KitOptions, job_key_ref: str = "", heartbeat: str = ""
 ) -> tuple[HsmReadiness, list[IncidentSummary]]:
-    """Check the HSM that serves now, and return the current incidents, too.
+    """Check the production HSM; return its readiness and the current incidents.
 
-    What fails on the way is a finding.
+    A step that fails becomes a finding, and the check continues.
+
+    Parameters:
+        job_key_ref: the reference to the key that signs results; empty for this machine's.
+        heartbeat: the reference to a monitor's URL; empty for the one in `drengine.yaml`.
 
     Raises:
-        DrError: nothing says which HSM to back up, or this home can't be written.
+        DrError: nothing says which HSM to back up, or the state directory can't be written.
     """
     with ExitStack() as stack:
+        # 1. Open the kit. Without it, `drengine.yaml` is still enough for a backup.
         try:
-            opening = open_kit(job.home, options, job.sign_in, Use.UNATTENDED, job.reporter)
-            kit = stack.enter_context(opening)
+            kit = stack.enter_context(
+                open_kit(job.home, options, job.sign_in, Use.UNATTENDED, job.reporter)
+            )
         except (KitRefused, KitUnavailable) as error:
             if options.config_path is None:
                 raise
             file = load_config(options.config_path)
-            return _without_kit(_in_tenant_of(job, file.config.hsm), file, error), []
-        found = _with_kit(_in_tenant_of(job, kit.config.hsm), kit, job_key_ref, options)
-        notify_findings(kit, found.hsm, found.headline, found.todo)
-        heartbeat = heartbeat or absolute_reference(kit, kit.config.heartbeat)
-        # A warning can last for weeks, and a monitor that is already down can't report a dead job.
-        if heartbeat and any(one.stops for one in found.todo):
-            job.reporter.notice("No heartbeat is sent while there is a finding marked ✗.")
-        elif heartbeat and (why := send_heartbeat(job.home, heartbeat)):
-            job.reporter.warning(f"⚠ The heartbeat failed: {why}")
-        with suppress(DrError, OSError), open_index(job.home, kit) as index:
-            for line in index.copies.describe_unreadable():
-                job.reporter.warning(f"⚠ {line}")
-            return found, current(summarize_incidents(index), job.home.clock().now_ms())
-        return found, []
+            return _back_up_without_kit(_in_tenant_of(job, file.config.hsm), file, error), []
+        job = _in_tenant_of(job, kit.config.hsm)
+        notice_take_overs(kit)
+        production = serving(kit)
+        history = History.read(kit, production.hsm)
+
+        # 2. Run the runbook that backs up the HSM, takes its inventory and checks it.
+        check = _back_up_and_check(job, kit, production)
+        check = _point_to_open_tasks(kit, check)
+
+        # 3. Check the people, the configuration, the runbooks and the job's key.
+        estate_findings = [
+            *findings.people_findings(kit),
+            *findings.restore_domain_file(kit),
+            *_other_kit_findings(kit, options),
+            *runbook_findings(kit),
+            *standing_findings(kit, production.hsm),
+        ]
+        signer: Signer | None = None
+        try:
+            signer = job_signer(job.home, kit.content.people, job_key_ref)
+        except DrError as error:
+            text = f"the inventory and this result aren't stored in the kit: {error.message}"
+            estate_findings.append(Todo("job-key", text, error.hint or "Correct --job-key."))
+
+        # 4. Compare the resources with those of earlier checks, and store the inventory.
+        with job.home.open() as store:
+            journal = b"".join(store.lines(RunId(check.run))) if check.run else b""
+            if check.protected:
+                document = parse_strict(store.get_object(check.protected).decode())
+                protected = Protected.from_json(document)
+                history.follow(check, protected)
+                estate_findings += findings.standby_findings(kit, history)
+                check = with_fleet_database(job, kit.config.fleet_database, check, protected)
+            remarks = _administrator_remarks(store, check)
+            if signer and check.inventory:
+                put_inventory(kit, production.hsm, store.get_object(check.inventory), signer)
+
+        # 5. Plan each loss in advance, and check the signed recovery plan.
+        planning = Ahead(kit)
+        if signer and check.inventory:
+            planning.look(history, job.sign_in, signer)
+        if planning.forecast:
+            check = replace(check, exceptions=planning.forecast.exceptions)
+        remarks += [*planning.remarks, *advice(kit.content), *unchanged_gates(kit)]
+
+        # 6. Store the recovery plan and the result in the kit. Each write may add a finding
+        # about the kit, so the findings are collected again after it.
+        def history_so_far() -> History:
+            todo = (*check.todo, *estate_findings, *planning.findings, *findings.kit_findings(kit))
+            return history.with_check(replace(check, todo=todo, known=(*check.known, *remarks)))
+
+        planning.publish(history_so_far().assess())
+        if signer:
+            history_so_far().put_result(kit, journal, signer)
+        queue_missing_closures(kit)
+        kit.flush()
+        readiness = history_so_far().assess()
+        what_if = with_findings(planning.forecast, readiness.todo) if planning.forecast else None
+        readiness = replace(readiness, what_if=what_if)
+
+        # 7. Notify people and the monitor, and list the incidents.
+        notify_findings(kit, readiness.hsm, readiness.headline, readiness.todo)
+        _notify_monitor(job, heartbeat or absolute_reference(kit, kit.config.heartbeat), readiness)
+        return readiness, _current_incidents(job, kit)
 
 
 def _in_tenant_of(job: Job, hsm: str) -> Job:
+    """Return the job with a sign-in for the tenant of an HSM."""
     return replace(job, sign_in=follow_hsm(job.sign_in, hsm, job.reporter))
 
 
-def _without_kit(job: Job, file: ConfigFile, why: DrError) -> HsmReadiness:
+def _back_up_without_kit(job: Job, file: ConfigFile, kit_error: DrError) -> HsmReadiness:
+    """Take only the backup, with the settings in `drengine.yaml`, and notify people.
+
+    The secrets that the file names aren't used, because only the kit shows that it is signed.
+    """
     config = without_secrets(file.config)
-    inputs = {"source_hsm": config.hsm_name, "container_url": config.container_url}
-    inputs |= {"storage_identity": config.storage_identity, "storage_sas": config.storage_sas}
-    more = []
+    inputs = {
+        "source_hsm": config.hsm_name,
+        "container_url": config.container_url,
+        "storage_identity": config.storage_identity,
+        "storage_sas": config.storage_sas,
+    }
+    file_findings = []
     if withheld := config.changes_from(file.config):
         text = (
             f"the secrets of {', '.join(withheld)} aren't used: without the kit, this machine can't"
             f" tell whether an owner has signed {file.path.name}"
         )
         advice = "An owner runs 'drengine init', and commits drengine.lock with that file."
-        more.append(Todo("unsigned", text, advice))
-    check = job.back_up(inputs, why)
-    check = compared(replace(check, todo=(*check.todo, *more)), None)
-    found = HsmReadiness(check.hsm, (check,), check.todo)
-    notify_without_kit(job.home, replace(file, config=config), found, job.reporter)
-    return found
+        file_findings.append(Todo("unsigned", text, advice))
+    check = job.back_up(inputs, kit_error)
+    check = compared(replace(check, todo=(*check.todo, *file_findings)), None)
+    readiness = HsmReadiness(check.hsm, (check,), check.todo)
+    notify_without_kit(job.home, replace(file, config=config), readiness, job.reporter)
+    return readiness
 
 
-def _with_kit(job: Job, kit: Kit, job_key_ref: str, options: KitOptions) -> HsmReadiness:
-    notice_take_overs(kit)
-    now = serving(kit)
-    history = History.read(kit, now.hsm)
-    check = _with_tasks(kit, _run(job, kit, now))
-    more = [
-        *findings.people_findings(kit),
-        *findings.restore_domain_file(kit),
-        *_ignored_file(kit, options),
-        *runbook_findings(kit),
-        *standing_findings(kit, now.hsm),
-    ]
-    signer: Signer | None = None
-    try:
-        signer = job_signer(job.home, kit.content.people, job_key_ref)
-    except DrError as error:
-        text = f"the inventory and this result aren't stored in the kit: {error.message}"
-        more.append(Todo("job-key", text, error.hint or "Correct --job-key."))
-    with job.home.open() as store:
-        journal = b"".join(store.lines(RunId(check.run))) if check.run else b""
-        if check.protected:
-            seen = Protected.from_json(parse_strict(store.get_object(check.protected).decode()))
-            history.follow(check, seen)
-            more += findings.standby_findings(kit, history)
-            check = with_fleet_database(job, kit.config.fleet_database, check, seen)
-        remarks = _administrator_remarks(store, check)
-        if signer and check.inventory:
-            put_inventory(kit, now.hsm, store.get_object(check.inventory), signer)
-    ahead = Ahead(kit)
-    if signer and check.inventory:
-        ahead.look(history, job.sign_in, signer)
-    if ahead.forecast:
-        check = replace(check, exceptions=ahead.forecast.exceptions)
-    remarks += [*ahead.remarks, *advice(kit.content), *unchanged_gates(kit)]
+def _back_up_and_check(job: Job, kit: Kit, production: Serving) -> Check:
+    """Run the check's runbook, and check that the kit would survive the loss of the HSM.
 
-    def with_findings_so_far() -> History:
-        """Each write to the kit may add a finding about the kit."""
-        todo = (*check.todo, *more, *ahead.findings, *findings.kit_findings(kit))
-        return history.with_check(replace(check, todo=todo, known=(*check.known, *remarks)))
-
-    ahead.publish(with_findings_so_far().assess())
-    if signer:
-        with_findings_so_far().put_result(kit, journal, signer)
-    queue_missing_closures(kit)
-    kit.flush()
-    readiness = with_findings_so_far().assess()
-    table = ahead.forecast and with_findings(ahead.forecast, readiness.todo)
-    return replace(readiness, what_if=table)
+    Nothing is run while a recovery of the HSM that began in the last day is open.
+    """
+    # A backup would delay the restore of a recovery on another machine. That machine may be gone,
+    # so it pauses the backups only for a day.
+    since_ms = job.home.clock().now_ms() - DAY_MS
+    if any(began_ms > since_ms for began_ms in open_recovery_times(kit, production.hsm)):
+        why = f"a recovery of {production.hsm} was open, so no backup was taken"
+        return job.not_run(production.hsm, why, "Check again after the recovery.")
+    job.reporter.notice(f"Backing up and checking {production.hsm}; this takes a few minutes.")
+    check = job.check(kit, production)
+    todo = [findings.in_kit_terms(kit, finding) for finding in check.todo]
+    remarks = list(check.known)
+    if check.protected and is_container(kit.address):
+        for finding in run_in_loop(findings.survival_findings(kit, production, job.sign_in)):
+            if finding.severity is Severity.INFO:
+                remarks.append(f"{finding.message}. {finding.advice}")
+            else:
+                todo.append(Todo(finding.rule, finding.message, finding.advice))
+    return replace(check, todo=tuple(todo), known=tuple(remarks))
 
 
-def _with_tasks(kit: Kit, check: Check) -> Check:
+def _point_to_open_tasks(kit: Kit, check: Check) -> Check:
     """Return a check in which each consumer that a run couldn't switch points to its task."""
     if any(todo.rule == CONSUMER_KEY for todo in check.todo):
         with suppress(DrError, OSError), open_index(kit.home, kit) as index:
@@ -164,16 +207,8 @@ def _with_tasks(kit: Kit, check: Check) -> Check:
     return check
 
 
-def _administrator_remarks(store: JournalStore, check: Check) -> list[str]:
-    if not check.inventory:
-        return []
-    first_record = as_first_record(next(store.read(RunId(check.run))))
-    inventory = parse_inventory(store.get_object(check.inventory), check.inventory)
-    return list(findings.administrator_remarks(inventory, first_record["cloud"]["principal"]))
-
-
-def _ignored_file(kit: Kit, options: KitOptions) -> list[Todo]:
-    """Return a finding if the file names another kit, to which this machine hasn't moved."""
+def _other_kit_findings(kit: Kit, options: KitOptions) -> list[Todo]:
+    """Return a finding if `drengine.yaml` names another kit than the one this machine uses."""
     if kit.file or options.config_path is None:
         return []
     text = f"{options.config_path.name} names another kit; this machine still uses {kit.address}"
@@ -184,20 +219,32 @@ def _ignored_file(kit: Kit, options: KitOptions) -> list[Todo]:
     return [Todo("other-kit", text, advice)]
 
 
-def _run(job: Job, kit: Kit, now: Serving) -> Check:
-    # A backup would delay the restore of a recovery on another machine. That machine may be gone,
-    # so it pauses the backups only for a day.
-    since_ms = job.home.clock().now_ms() - DAY_MS
-    if any(began_ms > since_ms for began_ms in open_recovery_times(kit, now.hsm)):
-        why = f"a recovery of {now.hsm} was open, so no backup was taken"
-        return job.not_run(now.hsm, why, "Check again after the recovery.")
-    job.reporter.notice(f"Backing up and checking {now.hsm}; this takes a few minutes.")
-    check = job.check(kit, now)
-    todo, known = [findings.in_kit_terms(kit, one) for one in check.todo], list(check.known)
-    if check.protected and is_container(kit.address):
-        for one in run_in_loop(findings.survival_findings(kit, now, job.sign_in)):
-            if one.severity is Severity.INFO:
-                known.append(f"{one.message}. {one.advice}")
-            else:
-                todo.append(Todo(one.rule, one.message, one.advice))
-    return replace(check, todo=tuple(todo), known=tuple(known))
+def _administrator_remarks(store: JournalStore, check: Check) -> list[str]:
+    """Return a remark if the check's inventory shows that it ran as an administrator."""
+    if not check.inventory:
+        return []
+    first_record = as_first_record(next(store.read(RunId(check.run))))
+    inventory = parse_inventory(store.get_object(check.inventory), check.inventory)
+    return list(findings.administrator_remarks(inventory, first_record["cloud"]["principal"]))
+
+
+def _notify_monitor(job: Job, heartbeat: str, readiness: HsmReadiness) -> None:
+    """Send the heartbeat, if one is configured and no finding would block a recovery."""
+    if not heartbeat:
+        return
+    # Warnings don't withhold it: they can last for weeks, and a monitor that is already down
+    # can't report a dead job.
+    if any(finding.stops for finding in readiness.todo):
+        job.reporter.notice("No heartbeat is sent while there is a finding marked ✗.")
+        return
+    if failure := send_heartbeat(job.home, heartbeat):
+        job.reporter.warning(f"⚠ The heartbeat failed: {failure}")
+
+
+def _current_incidents(job: Job, kit: Kit) -> list[IncidentSummary]:
+    """Return the current incidents; none if their index can't be read."""
+    with suppress(DrError, OSError), open_index(job.home, kit) as index:
+        for line in index.copies.describe_unreadable():
+            job.reporter.warning(f"⚠ {line}")
+        return current(summarize_incidents(index), job.home.clock().now_ms())
+    return []

@@ -1,4 +1,4 @@
-"""Tell `status` what the kit knows: the last check, and the recoveries of other machines."""
+"""Read from the kit what `status` shows: the last check, and recoveries on other machines."""
 
 from __future__ import annotations
 
@@ -31,15 +31,16 @@ _THERE_IS_AN_INCIDENT: Final = "there is an incident, or what has changed on oth
 
 @dataclass(frozen=True, slots=True)
 class EstateStatus:
-    """What the kits know, mostly as sentences for people.
+    """The status of the estates, from their kits, mostly as sentences for people.
 
     Attributes:
-        last_check: its result, followed by its most severe finding.
+        last_check: the last check's headline, followed by its most severe finding.
         overdue_checks: says that the check is overdue, or that this is not known.
-        open_elsewhere: the open and unprotected recoveries that this home doesn't have.
-        without_copy: those of these sentences that the index of incidents can't replace.
+        open_elsewhere: the open and unprotected recoveries that this state directory doesn't have.
+        without_copy: the sentences of `open_elsewhere` about runs without a journal copy in the
+            kit. The index of incidents can't describe these runs.
         unknown: says that a kit can't be read, so that all of this may be incomplete or outdated.
-        copies: for the index of incidents.
+        copies: the journal copies in the kits, for the index of incidents.
     """
 
     last_check: list[str] = field(default_factory=list)
@@ -51,20 +52,24 @@ class EstateStatus:
 
 
 def estate_status(home: Home, options: KitOptions, *, only_queues: bool = False) -> EstateStatus:
-    """Read the kit or, on a machine that has joined several, each of them. No one is asked.
+    """Read the kit or, on a machine that has joined several, each of them. This never prompts.
 
     The first call that finds a check overdue notifies the addresses in `drengine.yaml`.
+
+    Parameters:
+        only_queues: queue that notification without sending it, and skip the journal copies.
     """
-    status, candidates = EstateStatus(), candidate_kits(home, options)
-    for name, named in candidates.items():
-        of_kit = _status_of_kit(home, named, only_queues=only_queues)
-        which = f"{name}: " if len(candidates) > 1 else ""
-        status.last_check.extend(of_kit.last_check)
-        status.overdue_checks.extend(f"{which}{line}" for line in of_kit.overdue_checks)
-        status.open_elsewhere.extend(f"{which}{line}" for line in of_kit.open_elsewhere)
-        status.without_copy.extend(f"{which}{line}" for line in of_kit.without_copy)
-        status.unknown.extend(f"{which}{line}" for line in of_kit.unknown)
-        status.copies.add(of_kit.copies)
+    status = EstateStatus()
+    candidates = candidate_kits(home, options)
+    for name, kit_options in candidates.items():
+        kit_status = _status_of_kit(home, kit_options, only_queues=only_queues)
+        prefix = f"{name}: " if len(candidates) > 1 else ""
+        status.last_check.extend(kit_status.last_check)
+        status.overdue_checks.extend(f"{prefix}{line}" for line in kit_status.overdue_checks)
+        status.open_elsewhere.extend(f"{prefix}{line}" for line in kit_status.open_elsewhere)
+        status.without_copy.extend(f"{prefix}{line}" for line in kit_status.without_copy)
+        status.unknown.extend(f"{prefix}{line}" for line in kit_status.unknown)
+        status.copies.add(kit_status.copies)
     return status
 
 
@@ -73,28 +78,30 @@ def _status_of_kit(home: Home, options: KitOptions, *, only_queues: bool) -> Est
         error = reading.error
         try:
             if reading.kit:
-                return _read(reading, reading.kit, only_queues=only_queues)
+                return _read_status(reading, reading.kit, only_queues=only_queues)
         except Exception as damage:  # noqa: BLE001 - no damage in the kit may hide an incident
             error = damage if isinstance(damage, DrError) else KitRefused(str(damage))
     unknown = KitReading(error=error).cannot_tell(_THERE_IS_AN_INCIDENT)
-    return EstateStatus([], _cannot_tell_of_check(error), open_elsewhere=unknown, unknown=unknown)
+    return EstateStatus([], _describe_unknown_check(error), open_elsewhere=unknown, unknown=unknown)
 
 
-def _cannot_tell_of_check(problem: DrError | None) -> list[str]:
+def _describe_unknown_check(problem: DrError | None) -> list[str]:
     why = f": {problem.message.rstrip('.')}" if problem else ""
     return [f"Can't tell whether the daily check is running{why}."]
 
 
-def _read(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateStatus:
+def _read_status(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateStatus:
     # On a slow link, the incidents matter more than the daily check.
     copies = KitCopies() if only_queues else read_copies(kit)
     hsm = serving_hsm(kit)
     history = History.read(kit, hsm)
-    last, elsewhere = history.last, _elsewhere(kit, hsm, history.work)
+    last = history.last
+    elsewhere = _recoveries_elsewhere(kit, hsm, history.work)
     without_copy = [text for text, runs in elsewhere.items() if not runs <= copies.files.keys()]
-    last_check, overdue = _result(history.assess()) if last else [], _overdue(kit, last)
+    last_check = _describe_result(history.assess()) if last else []
+    overdue = _describe_overdue(kit, last)
     if overdue and not kit.problem:
-        with suppress(DrError):  # the home may be read-only
+        with suppress(DrError):  # the state directory may be read-only
             has_queued = queue_overdue(kit, hsm, (last or kit.chain[0]).at_ms, overdue)
             if has_queued and not only_queues:
                 with kit.home.open() as store:
@@ -103,24 +110,30 @@ def _read(reading: KitReading, kit: Kit, *, only_queues: bool) -> EstateStatus:
     return EstateStatus(last_check, overdue, [*elsewhere, *unknown], without_copy, unknown, copies)
 
 
-def _result(readiness: HsmReadiness) -> list[str]:
-    worst = [f"{one.message}. {one.advice}" for one in readiness.todo if one.stops]
-    return [readiness.headline, *worst[:1]]
+def _describe_result(readiness: HsmReadiness) -> list[str]:
+    blocking = [
+        f"{finding.message}. {finding.advice}" for finding in readiness.todo if finding.stops
+    ]
+    return [readiness.headline, *blocking[:1]]
 
 
-def _overdue(kit: Kit, last: Check | None) -> list[str]:
+def _describe_overdue(kit: Kit, last: Check | None) -> list[str]:
+    """Return a sentence if the daily check is overdue; before the first, count from version 1."""
     if kit.home.clock().now_ms() - (last or kit.chain[0]).at_ms <= CHECK_EVERY_MS:
         return []
     if kit.problem:
-        return _cannot_tell_of_check(kit.problem)
+        return _describe_unknown_check(kit.problem)
     if last is None:
         return ["The daily check is overdue: it has never run. See: drengine check --help"]
     remedy = "See the output of its job, or run: drengine check"
     return [f"The daily check is overdue: the last one ran on {minute(last.at_ms)}. {remedy}"]
 
 
-def _elsewhere(kit: Kit, hsm: str, work: OpenWork) -> dict[str, set[str]]:
-    """Return the warnings from signed outcomes, each with its runs that this home lacks."""
+def _recoveries_elsewhere(kit: Kit, hsm: str, work: OpenWork) -> dict[str, set[str]]:
+    """Return warnings about open or unprotected recoveries, each with the runs that it is about.
+
+    Runs that this state directory has are left out, and so are warnings without any other run.
+    """
     warnings: dict[str, set[str]] = {}
     for outcome in work.unprotected(hsm):
         state = "not protected" if outcome.unprotected else "not known to be protected"

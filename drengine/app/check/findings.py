@@ -39,7 +39,10 @@ _WHO_DELETES: Final = "Find out who or what deletes the kit's files."
 
 
 def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
-    """Return a finding of the runbook, which knows only its inputs, with the kit's remedy."""
+    """Return a finding of the runbook with a remedy for an estate that has a kit.
+
+    The runbook knows only its inputs, so its own remedies don't mention the kit.
+    """
     if todo.rule != _CUSTODIANS:
         advice = todo.advice.replace("the input expires", "drengine.yaml, under check.expires")
         return replace(todo, advice=advice)
@@ -54,9 +57,10 @@ def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
 
 
 def point_to_tasks(check: Check, tasks: Sequence[Task]) -> Check:
-    """Return a check whose findings have the open task of their consumer as their remedy.
+    """Return a check in which a consumer's finding refers to the consumer's open manual task.
 
-    Only the task has Azure's response to the switch that the check would otherwise advise.
+    The check would otherwise advise a switch that has already failed. Only the task has Azure's
+    response to that switch.
     """
 
     def with_task(todo: Todo) -> Todo:
@@ -86,26 +90,35 @@ def administrator_remarks(inventory: Inventory, principal: str) -> Iterator[str]
 
 
 def people_findings(kit: Kit) -> Iterator[Todo]:
-    """Yield what people have left undone: unfilled roles, and a domain file that no one showed."""
+    """Yield a finding for each unfilled role, and one if the domain file wasn't shown lately.
+
+    A custodian must prove at least once a year that they still have the security domain file.
+    """
     for role, text, blocks in unfilled_roles(kit, gates_of(kit)):
-        give = command("drengine people --role NAME={}", role)
-        advice = f"A person runs 'drengine join'; then an owner runs: {give}"
+        give_role = command("drengine people --role NAME={}", role)
+        advice = f"A person runs 'drengine join'; then an owner runs: {give_role}"
         yield Todo("roles", text, advice, stops=blocks)
     sha256 = kit.content.domain.get("sha256")
-    shown = [one.proof.at_ms for one in custody_proofs(kit) if one.domain == sha256]
-    if not shown or kit.home.clock().now_ms() - shown[-1] > YEAR_MS:
-        when = f"since {utc(shown[-1])[:10]}" if shown else "yet"
+    shown_at_ms = [
+        custody.proof.at_ms for custody in custody_proofs(kit) if custody.domain == sha256
+    ]
+    if not shown_at_ms or kit.home.clock().now_ms() - shown_at_ms[-1] > YEAR_MS:
+        when = f"since {utc(shown_at_ms[-1])[:10]}" if shown_at_ms else "yet"
         text = f"no custodian has shown the security domain file {when}"
         yield Todo("domain-file", text, f"A rebuild needs it. A custodian runs: {_JOIN}")
 
 
 def restore_domain_file(kit: Kit) -> list[Todo]:
-    """Put a stored security domain file back if the kit itself has lost it; return the finding."""
+    """Put the stored security domain file back into the kit if the kit has lost it.
+
+    The result has one finding if the file was lost, whether or not it could be put back.
+    """
     sha256 = kit.content.domain["sha256"] if kit.content.has_domain_file else ""
     if not sha256 or not kit.lacks_object(sha256):
         return []
     text = "the stored security domain file was deleted from the kit, or changed"
-    if (data := kit.get_object(sha256)) is None:
+    data = kit.get_object(sha256)
+    if data is None:
         advice = "An owner stores it again: drengine init --store-domain --sd-file FILE"
         return [Todo("kit-domain", text, f"{_WHO_DELETES} {advice}")]
     kit.put_object(data)
@@ -135,21 +148,28 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         if any(version_name(version) in kit.skipped for version in kit.deleted):
             advice = "Remove the files that have their names; the next write then puts them back."
         yield Todo("kit-versions", text, f"{advice} {_WHO_DELETES}")
+    yield from _config_file_findings(kit)
+
+
+def _config_file_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield how `drengine.yaml` and its lock file differ from the kit."""
     if kit.file is None or kit.is_held_back:  # the file may be newer than this machine's version
         return
     name = kit.file.path.name
-    if kit.lock and kit.lock.problem:
-        yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
-    elif kit.lock and (unusable := _secrets_without_lock(kit)):
-        text = (
-            f"{kit.lock.path.name} is missing, or lacks the version that {name} names: while the"
-            f" kit is down, a job on an empty runner can't use the secrets of {', '.join(unusable)}"
-        )
-        advice = (
-            "An owner runs 'drengine people' in its folder, and commits the lock. Check that"
-            " .gitignore doesn't exclude it, as *.lock does."
-        )
-        yield Todo("kit-lock", text, advice)
+    if kit.lock:
+        if kit.lock.problem:
+            yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
+        elif unusable := _secrets_without_lock(kit):
+            text = (
+                f"{kit.lock.path.name} is missing, or lacks the version that {name} names: while"
+                " the kit is down, a job on an empty runner can't use the secrets of"
+                f" {', '.join(unusable)}"
+            )
+            advice = (
+                "An owner runs 'drengine people' in its folder, and commits the lock. Check that"
+                " .gitignore doesn't exclude it, as *.lock does."
+            )
+            yield Todo("kit-lock", text, advice)
     if why := _why_checkout_outdated(kit, kit.file.config.fingerprint):
         advice = "An owner runs 'drengine people' in its folder, and commits the updated files."
         yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
@@ -174,7 +194,10 @@ def _secrets_without_lock(kit: Kit) -> list[str]:
 
 
 def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
-    """Return why the files in git need a commit. An admission or a setting is no reason."""
+    """Return why the files in git must be updated; empty if they needn't be.
+
+    A version that only admits a person or changes a setting is no reason.
+    """
     if kit.unconfirmed:
         return f"in version {kit.version.number + 1}, the owners or their keys changed"
     if why := why_words_outdated(kit.chain, fingerprint):
@@ -185,12 +208,22 @@ def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
 
 
 def standby_findings(kit: Kit, history: History) -> Iterator[Todo]:
-    """Yield a configured standby that a complete check didn't find, unless it is listed as lost."""
-    name, followed = kit.config.standby.lower(), history.followed
-    lost = (one for one, loss in followed.missing.items() if loss.key not in history.work.accepted)
+    """Yield a finding if a complete check didn't find the configured standby.
+
+    A standby that was seen before and is now missing already has the finding of a lost resource,
+    unless an operator has accepted that loss.
+    """
+    name = kit.config.standby.lower()
     if name in ("", history.hsm):  # after a takeover, `standing_findings` asks for a new one
         return
-    if all((one.kind, one.name) != (STANDBY, name) for one in (*followed.present, *lost)):
+    followed = history.followed
+    lost = [
+        resource
+        for resource, loss in followed.missing.items()
+        if loss.key not in history.work.accepted
+    ]
+    resources = (*followed.present, *lost)
+    if not any((resource.kind, resource.name) == (STANDBY, name) for resource in resources):
         advice = (
             "Build one: drengine explain mhsm-standby-build. An owner changes or removes 'standby'"
             " in drengine.yaml, and runs: drengine init"
@@ -198,15 +231,15 @@ def standby_findings(kit: Kit, history: History) -> Iterator[Todo]:
         yield Todo("no-standby", f"the configured standby {name} was not found", advice)
 
 
-async def survival_findings(kit: Kit, now: Serving, sign_in: SignIn) -> list[Finding]:
-    """Return why the kit would be lost with the HSM that serves now."""
-    container = now.storage.get("container_url", kit.config.container_url)
+async def survival_findings(kit: Kit, production: Serving, sign_in: SignIn) -> list[Finding]:
+    """Return the reasons why the kit would be lost together with the production HSM."""
+    container = production.storage.get("container_url", kit.config.container_url)
     try:
-        async with signed_in(kit.home, sign_in, only_reads=True, hsms=[now.hsm]) as session:
-            hsm = find_named(await session.cloud.hsms.all(), now.hsm)
-            return (
-                await why_lost_with_hsm(session.cloud, kit.address, hsm, container) if hsm else []
-            )
+        async with signed_in(kit.home, sign_in, only_reads=True, hsms=[production.hsm]) as session:
+            hsm = find_named(await session.cloud.hsms.all(), production.hsm)
+            if not hsm:
+                return []
+            return await why_lost_with_hsm(session.cloud, kit.address, hsm, container)
     except DrError as error:
         text = f"the kit's storage account was not checked: {error.message}"
         return [warn("kit-storage", text, error.hint)]

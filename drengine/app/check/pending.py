@@ -1,4 +1,4 @@
-"""List or send the unsent notifications of a home."""
+"""List or send the unsent notifications of a state directory."""
 
 from __future__ import annotations
 

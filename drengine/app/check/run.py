@@ -32,7 +32,9 @@ from drengine.model.runbook import RunClass
 from drengine.model.times import MINUTE_MS
 
 _RUNBOOK: Final = "mhsm-backup-readiness"
-_AGAIN: Final = "If the HSM is lost: drengine recover. Otherwise correct this, and check again."
+_CHECK_AGAIN: Final = (
+    "If the HSM is lost: drengine recover. Otherwise correct this, and check again."
+)
 _BACKUP_ONLY: Final = b"""\
 apiVersion: drengine/v1
 kind: Runbook
@@ -53,67 +55,77 @@ steps:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """Where a check runs, and as whom."""
+    """Runs the runbook of the daily check in a state directory, with one sign-in."""
 
     home: Home
     sign_in: SignIn
     reporter: Reporter
 
-    def check(self, kit: Kit, now: Serving) -> Check:
+    def check(self, kit: Kit, production: Serving) -> Check:
         """Run the whole check; if its runbook or inputs are invalid, at least take the backup."""
-        request = PlanRequest(_RUNBOOK, RunClass.ROUTINE, {"source_hsm": now.hsm, **now.storage})
+        request = PlanRequest(
+            _RUNBOOK, RunClass.ROUTINE, {"source_hsm": production.hsm, **production.storage}
+        )
         try:
-            return self._run(with_kit(kit, request))
+            return self._plan_and_drive(with_kit(kit, request))
         except InputError as error:
             error.hint = error.hint.removesuffix(USE_SHIPPED).strip()  # `check` has no such option
-            container = now.storage.get("container_url", kit.config.container_url)
-            storage = {"container_url": container, **storage_inputs(kit, now.hsm, container)}
+            container = production.storage.get("container_url", kit.config.container_url)
+            storage = {"container_url": container, **storage_inputs(kit, production.hsm, container)}
             return self.back_up({**storage, **request.inputs}, error)
         except DrError as error:
-            return self.not_run(now.hsm, error.message, error.hint)
+            return self.not_run(production.hsm, error.message, error.hint)
 
     def back_up(self, inputs: JsonObject, why: DrError) -> Check:
-        """Take only the backup, which needs nothing from the kit, and report why."""
-        given = {name: value for name, value in inputs.items() if value}
+        """Take only the backup, which needs nothing from the kit.
+
+        The result's first finding reports `why`, the error that prevented the whole check.
+        """
+        set_inputs = {name: argument for name, argument in inputs.items() if argument}
         runbook = Document("backup-only.yaml", _BACKUP_ONLY)
         try:
-            found = self._run(PlanRequest(runbook, RunClass.ROUTINE, given))
+            check = self._plan_and_drive(PlanRequest(runbook, RunClass.ROUTINE, set_inputs))
         except DrError as error:
-            found = self.not_run(str(inputs["source_hsm"]), error.message, error.hint)
-        taken = "" if found.todo else "; only the backup was taken"
-        todo = stopped_check(f"{why.message.rstrip('.')}{taken}", why.hint or _AGAIN)
-        return replace(found, todo=tuple(dict.fromkeys((todo, *found.todo))), gaps=None)
+            check = self.not_run(str(inputs["source_hsm"]), error.message, error.hint)
+        taken = "" if check.todo else "; only the backup was taken"
+        todo = stopped_check(f"{why.message.rstrip('.')}{taken}", why.hint or _CHECK_AGAIN)
+        return replace(check, todo=tuple(dict.fromkeys((todo, *check.todo))), gaps=None)
 
     def not_run(self, hsm: str, why: str, advice: str) -> Check:
-        """Return the result of a check that has no run."""
-        todo = (stopped_check(why, advice or _AGAIN),)
+        """Return the result of a check that didn't run, with the reason as its only finding."""
+        todo = (stopped_check(why, advice or _CHECK_AGAIN),)
         return Check("", hsm, self.home.lab is not None, self.home.clock().now_ms(), todo)
 
-    def _run(self, request: PlanRequest) -> Check:
+    def _plan_and_drive(self, request: PlanRequest) -> Check:
+        """Plan and drive a run, and return its findings. A run that doesn't finish is cancelled."""
         home, reporter = self.home, self.reporter
         plan = make_plan(home, request, self.sign_in, reporter).plan
-        outputs, start = Outputs(no_copy=True), Start(f"{DAILY_CHECK}:{home.user}")
+        start = Start(f"{DAILY_CHECK}:{home.user}")
+        outputs = Outputs(no_copy=True)
         result = drive(home, plan, self.sign_in, outputs, start=start, reporter=reporter)
         with home.open() as store:
-            found = read_check(store.read(plan.run_id))
+            check = read_check(store.read(plan.run_id))
             self._cancel_stopped(store, plan.run_id)
         if result.view.root.status is RunStatus.FINISHED:
-            return found
-        *todo, stopped = found.todo
-        advice = _AGAIN if needs_same_home(stopped.advice, found.run) else stopped.advice
+            return check
+        *todo, stopped = check.todo  # the last finding says why the run stopped
+        advice = _CHECK_AGAIN if needs_same_home(stopped.advice, check.run) else stopped.advice
         if result.reasons:
             stopped = stopped_check("; ".join(result.reasons), advice)
-        return replace(found, todo=(*todo, replace(stopped, advice=advice)))
+        return replace(check, todo=(*todo, replace(stopped, advice=advice)))
 
-    def _cancel_stopped(self, store: JournalStore, own: RunId) -> None:
-        """End this check if it failed, and earlier ones that were killed: no one resumes them."""
-        # Another check has no owner for a moment after it was created.
+    def _cancel_stopped(self, store: JournalStore, own_run: RunId) -> None:
+        """Cancel this check's run if it is still open, and those of earlier, killed checks.
+
+        No one resumes the run of a check.
+        """
         before_ms = self.home.clock().now_ms() - MINUTE_MS
         for row in store.roots(routine=True, only_open=True):
-            if row.run == own or row.created_at_ms < before_ms:
-                with suppress(DrError):  # a damaged run must not fail every later check
-                    view = read_run(store, row.run, self.home.clock())
-                    is_ours = view.root.first_record["initiator"].startswith(f"{DAILY_CHECK}:")
-                    if is_ours and view.owner is None:
-                        why = "the check stopped; the next one starts from the beginning"
-                        cancel_run(self.home, store, row.run, Person(self.home.user), why)
+            if row.run != own_run and row.created_at_ms >= before_ms:
+                continue  # another check has no owner for a moment after it was created
+            with suppress(DrError):  # a damaged run must not fail every later check
+                view = read_run(store, row.run, self.home.clock())
+                is_check = view.root.first_record["initiator"].startswith(f"{DAILY_CHECK}:")
+                if is_check and view.owner is None:
+                    why = "the check stopped; the next one starts from the beginning"
+                    cancel_run(self.home, store, row.run, Person(self.home.user), why)

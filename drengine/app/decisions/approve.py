@@ -1,7 +1,11 @@
 """Approve or reject the request of a gate, and withdraw an approval.
 
+`decide` is the main path. A command first calls `check_answer`, so that a person is not asked
+to confirm an answer, or to type a passphrase, if the run would not accept it.
+
 A decision is bound to the request that was shown, so it can't approve anything that has changed
-since. The docstring of this package lists where it is checked.
+since. A run that was started with a register of approvers accepts only signed decisions. The
+docstring of this package lists where a decision is checked.
 """
 
 from __future__ import annotations
@@ -46,6 +50,38 @@ class Answer:
     break_glass: bool = False
 
 
+def decide(
+    home: Home,
+    store: JournalStore,
+    question: Question,
+    answer: Answer,
+    signer: Signer | None = None,
+    valid_ms: int = VALID_MS,
+) -> Sent:
+    """Sign an approval or rejection, check it against the current state, and submit it.
+
+    Parameters:
+        question: the request as the person saw it.
+        signer: None for an unsigned decision.
+
+    Raises:
+        InputError: the step is not waiting for a decision.
+        GuardError: the person may not decide this, the request has changed, or the signature
+            would not be accepted.
+    """
+    # 1. Bind the answer to the record number and digest of the request that was shown.
+    signal = decision_signal(home, question, answer)
+
+    # 2. Sign it. The statement covers the request's facts, the role, the reason and an expiry.
+    require_signer(question.state, has_signer=signer is not None)
+    if signer is not None:
+        signal = signed_decision(signal, question.asked(), signer, valid_ms)
+
+    # 3. Read the run again, apply the engine's checks, and put the signal into the run's inbox.
+    # The process that drives the run checks it once more, and records it.
+    return submit(home, store, signal)
+
+
 def check_answer(
     home: Home, store: JournalStore, question: Question, answer: Answer, *, has_signer: bool
 ) -> Sent | None:
@@ -63,34 +99,9 @@ def check_answer(
     if ignored is None:
         require_signer(question.state, has_signer=has_signer)
         return None
-    if ignored.reason is not Reason.NO_CHANGE:
-        raise refusal(signal, ignored)
-    return Sent(signal, question.view, ignored)
-
-
-def decide(
-    home: Home,
-    store: JournalStore,
-    question: Question,
-    answer: Answer,
-    signer: Signer | None = None,
-    valid_ms: int = VALID_MS,
-) -> Sent:
-    """Sign an approval or rejection, check it against the current state, and submit it.
-
-    Parameters:
-        signer: None for an unsigned decision.
-
-    Raises:
-        InputError: the step is not waiting for a decision.
-        GuardError: the person may not decide this, the request has changed, or the signature
-            would not be accepted.
-    """
-    signal = decision_signal(home, question, answer)
-    require_signer(question.state, has_signer=signer is not None)
-    if signer is not None:
-        signal = signed_decision(signal, question.asked(), signer, valid_ms)
-    return submit(home, store, signal)
+    if ignored.reason is Reason.NO_CHANGE:
+        return Sent(signal, question.view, ignored)
+    raise refusal(signal, ignored)
 
 
 def decision_signal(home: Home, question: Question, answer: Answer) -> Signal:

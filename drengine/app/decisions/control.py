@@ -26,20 +26,20 @@ from drengine.shell import command
 
 def pause_run(home: Home, store: JournalStore, run: RunId, by: Person, reason: str) -> Sent:
     """Pause a run: it sends no new requests."""
-    return _submit(home, store, run, "pause", by, reason)
+    return _submit_as_operator(home, store, run, "pause", by, reason)
 
 
 def continue_run(home: Home, store: JournalStore, run: RunId, by: Person, reason: str) -> Sent:
     """End the pause of a run."""
-    return _submit(home, store, run, "continue", by, reason)
+    return _submit_as_operator(home, store, run, "continue", by, reason)
 
 
 def roll_back(
     home: Home, store: JournalStore, run: RunId, by: Person, reason: str
 ) -> tuple[Sent, list[Left]]:
-    """Ask a run to undo its changes; also return these changes, in the order of undoing."""
+    """Ask a run to undo its changes; return the result, and the changes in the order of undoing."""
     changes = left_by(read_run(store, run, home.clock()), run)
-    return _submit(home, store, run, "rollback", by, reason), changes[::-1]
+    return _submit_as_operator(home, store, run, "rollback", by, reason), changes[::-1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,16 +76,19 @@ def cancel_run(
         InputError: the run is already over.
     """
     view = read_run(store, run, home.clock())
-    left = left_by(view, run)
-    if view.owner is not None or "/" in run or view.root.must_clean_up:
-        sent = _submit(home, store, run, "cancel", by, reason)
-        return Cancellation(sent.view, left, sent)
+    changes = left_by(view, run)
+    is_driven = view.owner is not None
+    is_child = "/" in run
+    if is_driven or is_child or view.root.must_clean_up:
+        sent = _submit_as_operator(home, store, run, "cancel", by, reason)
+        return Cancellation(sent.view, changes, sent)
     if view.root.status.is_over:
         raise InputError(
             f"run {run} is {view.root.status}; nothing was done",
             hint=command("drengine status {}", run),
         )
-    actor, approvers = by.actor("operator"), judge_at_cancel(store, run)
+    actor = by.actor("operator")
+    approvers = judge_at_cancel(store, run)
     with sending_telemetry(home, store, view, reporter) as export:
         unread = cancel(
             store, run, home.process_name(), actor, reason, home.clock(), approvers=approvers
@@ -94,7 +97,7 @@ def cancel_run(
         if export is not None:  # no process will drive it again, and its span has only now ended
             export()
     notify_of_end(home, store, run, None, reporter)
-    return Cancellation(view, left, unread=unread)
+    return Cancellation(view, changes, unread=unread)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +128,9 @@ def take_over(
     Raises:
         InputError: the run is over, and no process has locked it.
     """
-    view, root, actor = read_run(store, run, home.clock()), root_of(run), by.actor("operator")
+    view = read_run(store, run, home.clock())
+    root = root_of(run)
+    actor = by.actor("operator")
     if view.root.status.is_over and view.owner is None:
         # One more record would make a sealed journal differ from its bundle.
         raise InputError(
@@ -150,7 +155,7 @@ def take_over(
     return TakeOver(read_run(store, run, home.clock()), ended, view.root.handed_to)
 
 
-def _submit(
+def _submit_as_operator(
     home: Home, store: JournalStore, run: RunId, kind: str, by: Person, reason: str
 ) -> Sent:
     signal = new_signal(home, run, kind, by.actor("operator"), {"reason": reason})

@@ -35,16 +35,16 @@ def submit_delivery(
     store: JournalStore,
     run: RunId,
     step: str,
-    given: Path | str | bytes,
+    source: Path | str | bytes,
     person: Person,
     *,
     ceremony: str = "",
     people: Mapping[str, list[str]] | None = None,
 ) -> dict[str, Any]:
-    """Check a file, store it, and send a signal to the run.
+    """Check a file, store it, and send a signal to the run; return a summary for `-o json`.
 
     Parameters:
-        given: the file, its content, or the text of a note.
+        source: the file, its content, or the text of a note.
         ceremony: for the evidence, how a restore blob was created.
         people: for the evidence, the custodians who opened a share (`opened_by`) and all who
             have one (`holders`).
@@ -59,24 +59,37 @@ def submit_delivery(
     view = read_run(store, run, home.clock())
     actor = person.actor("custodian")
     require_accepted(home, store, view, new_signal(home, run, "deliver", actor, {"step": step}))
-    data, unnamed = _read(given), "the note" if isinstance(given, str) else "the file"
-    file = given if isinstance(given, Path) else Path(unnamed)
+
+    data = _read_delivery(source)
+    if isinstance(source, Path):
+        file = source
+    elif isinstance(source, str):
+        file = Path("the note")
+    else:
+        file = Path("the file")
     if view.requests[run, step]["kind"] == RESTORE_BLOB and is_ceremony_result(data):
-        data, ceremony = unpack_result(home, store, view, run, step, data, actor), ""
+        data = unpack_result(home, store, view, run, step, data, actor)
+        ceremony = ""  # the attached transcript says how the blob was created
         view = read_run(store, run, home.clock())
-    findings, kind = check_file(view, run, step, data, file), view.requests[run, step]["kind"]
-    sha256, st = sha256_hex(data), view.states[run].steps[step]
-    earlier = [str(each.body.get("sha256")) for each in view.handed_in(run, step, "deliver")]
-    replaced = earlier[-1] if earlier else st.outputs.get("sha256")
+    findings = check_file(view, run, step, data, file)
+
+    kind = view.requests[run, step]["kind"]
+    sha256 = sha256_hex(data)
+    step_state = view.states[run].steps[step]
+    earlier = [str(signal.body.get("sha256")) for signal in view.handed_in(run, step, "deliver")]
+    replaced = earlier[-1] if earlier else step_state.outputs.get("sha256")
     store.put_object(data)
     body = {"step": step, "kind": kind, "sha256": sha256, "size": len(data)}
-    if form := ceremony or (_ceremony_of(file, sha256) if kind == RESTORE_BLOB else ""):
-        body["ceremony"] = form
+    if not ceremony and kind == RESTORE_BLOB:
+        ceremony = _proven_ceremony_form(file, sha256)
+    if ceremony:
+        body["ceremony"] = ceremony
     body.update(people or {})
     sent = submit(home, store, new_signal(home, run, "deliver", actor, body))
-    warnings = [each.message for each in transcript_warnings(st, sha256)]
-    is_real = kind == RESTORE_BLOB and view.root.run_class is not RunClass.TABLETOP
-    if is_real and not form and not has_transcript(view, run, step):
+
+    warnings = [finding.message for finding in transcript_warnings(step_state, sha256)]
+    is_real_blob = kind == RESTORE_BLOB and view.root.run_class is not RunClass.TABLETOP
+    if is_real_blob and not ceremony and not has_transcript(view, run, step):
         warnings.append(
             "no transcript is attached, so the evidence can't show how the blob was made. Attach it"
             f" before the next gate is approved: {attaching(run, step)}"
@@ -108,9 +121,9 @@ def submit_ceremony_result(
     data: bytes,
     register_folder: Path | None,
 ) -> dict[str, Any]:
-    """Verify a result from an untrusted source, attach its transcript, and deliver its blob.
+    """Verify a ceremony's result from an untrusted source, and deliver its blob and transcript.
 
-    It never replaces a blob. For the same blob again, nothing is sent and `signal` is empty.
+    This never replaces a blob. For the same blob again, nothing is sent and `signal` is empty.
 
     Raises:
         DrError: no quorum of enrolled custodians created it for this step.
@@ -122,17 +135,24 @@ def submit_ceremony_result(
     if register_folder is None:
         text = "the ceremony's result can't be verified, because the kit has no custodians"
         raise CeremonyError(text, hint=manually)
-    result, register = parse_result(data), read_register(register_folder)
+    result = parse_result(data)
+    register = read_register(register_folder)
     proven = verify.prove(result.transcript, blob=result.blob, register=register)
-    planned = (one for one in _domains(store, run) if one.get("sha256") == proven.domain_sha256)
-    required = max((int(one.get("required", 0)) for one in planned), default=0)
+    quorums = [
+        int(domain.get("required", 0))
+        for domain in _planned_domains(store, run)
+        if domain.get("sha256") == proven.domain_sha256
+    ]
+    required = max(quorums, default=0)
     verify.require_enrolled_quorum(proven, register, required, home.clock().now_ms())
+
     combiner = proven.request.combiner if proven.request else home.user
     facts = {"combiner": combiner, "custodians": list(proven.signed), "sha256": proven.blob_sha256}
     view = read_run(store, run, home.clock())
-    st = view.states[run].steps[step]
-    delivered = [one.body.get("sha256") for one in view.handed_in(run, step, "deliver")]
-    delivered += [st.outputs.get("sha256")] if st.status.is_done else []
+    step_state = view.states[run].steps[step]
+    delivered = [signal.body.get("sha256") for signal in view.handed_in(run, step, "deliver")]
+    if step_state.status.is_done:
+        delivered.append(step_state.outputs.get("sha256"))
     if proven.blob_sha256 in delivered:
         return {"run": str(run), "step": step, "signal": "", "warnings": [], **facts}
     if delivered:
@@ -143,14 +163,16 @@ def submit_ceremony_result(
 def unpack_result(
     home: Home, store: JournalStore, view: RunView, run: RunId, step: str, data: bytes, actor: str
 ) -> bytes:
-    """Attach a result's transcript unless the step has it, and return its blob."""
+    """Verify a ceremony's result, attach its transcript if that is new, and return its blob."""
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
 
-    (blob, transcript), name = parse_result(data), Path("the ceremony's result")
+    blob, transcript = parse_result(data)
+    name = Path("the ceremony's result")
     prove(transcript, blob=blob)
     check_file(view, run, step, blob, name)
-    attached = [one["transcript"] for one in view.states[run].steps[step].transcripts.values()]
-    attached += [one.body.get("sha256") for one in view.handed_in(run, step, "attach")]
+    recorded = view.states[run].steps[step].transcripts.values()
+    attached = [attachment["transcript"] for attachment in recorded]
+    attached += [signal.body.get("sha256") for signal in view.handed_in(run, step, "attach")]
     if sha256_hex(transcript) not in attached:
         attach(home, store, run, step, name, transcript, kind=TRANSCRIPT, actor=actor)
     return blob
@@ -167,7 +189,11 @@ def attach(
     kind: str,
     actor: str,
 ) -> dict[str, str]:
-    """Check a transcript or an attestation, store it, and attach it to a delivery."""
+    """Check a transcript or an attestation, store it, and attach it to a delivery.
+
+    Raises:
+        CeremonyError: the document doesn't belong to the step; nothing was stored.
+    """
     from drengine.actions.registry import REGISTRY  # noqa: PLC0415 - only to check a document
 
     view = read_run(store, run, home.clock())
@@ -175,21 +201,21 @@ def attach(
     require_accepted(
         home, store, view, new_signal(home, run, "attach", actor, {"step": step, "kind": kind})
     )
-    found = REGISTRY.attachments[kind](data, state.steps[step].expects, state.run_class)
-    wrong = [finding for finding in found.findings if not finding.holds]
-    if wrong:
+    checked = REGISTRY.attachments[kind](data, state.steps[step].expects, state.run_class)
+    failed = [finding for finding in checked.findings if not finding.holds]
+    if failed:
         raise CeremonyError(
-            f"{path} does not belong to step {step}: {wrong[0].message}; it was not stored",
-            hint=wrong[0].advice,
+            f"{path} does not belong to step {step}: {failed[0].message}; it was not stored",
+            hint=failed[0].advice,
         )
     body = {"step": step, "kind": kind, "sha256": store.put_object(data)}
     sent = submit(home, store, new_signal(home, run, "attach", actor, body))
-    findings = "; ".join(finding.message for finding in found.findings)
+    findings = "; ".join(finding.message for finding in checked.findings)
     return {"file": str(path), "kind": kind, "signal": sent.signal.id, "says": findings}
 
 
 def check_file(view: RunView, run: RunId, step: str, data: bytes, file: Path) -> Findings:
-    """Check whether a file is what a step waits for.
+    """Check that a file is what a step waits for, and return the checks that it passed.
 
     Parameters:
         file: its name, for messages.
@@ -210,10 +236,10 @@ def check_file(view: RunView, run: RunId, step: str, data: bytes, file: Path) ->
     is_tabletop = view.root.run_class is RunClass.TABLETOP
     registry = talked_through(REGISTRY) if is_tabletop else REGISTRY
     findings = registry.deliveries[kind](data, request["expects"])
-    wrong = [finding for finding in findings if not finding.holds]
-    if wrong:
-        mistaken = _recognize(data) if kind == RESTORE_BLOB else ""
-        raise _wrong_file(run, step, file, mistaken, wrong)
+    failed = [finding for finding in findings if not finding.holds]
+    if failed:
+        actual_kind = _describe_mistaken_file(data) if kind == RESTORE_BLOB else ""
+        raise _wrong_file_error(run, step, file, actual_kind, failed)
     return findings
 
 
@@ -225,59 +251,66 @@ def share_holders(home: Home, store: JournalStore, run: RunId, folder: Path) -> 
     """
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - loads cryptography
 
-    register, now_ms = read_register(folder), home.clock().now_ms()
-    found = [
-        enrolment.name
-        for answer in _domains(store, run)
-        for x5t_256 in answer.get("custodians", ())
-        if (enrolment := register.of(str(x5t_256), now_ms)) is not None
-    ]
-    if not found:
+    register = read_register(folder)
+    now_ms = home.clock().now_ms()
+    names = []
+    for domain in _planned_domains(store, run):
+        for x5t_256 in domain.get("custodians", ()):
+            enrolment = register.of(str(x5t_256), now_ms)
+            if enrolment is not None:
+                names.append(enrolment.name)
+    if not names:
         raise InputError(
             f"--register {folder}: no one in it holds a share of the security domain of this run;"
             " nothing was sent"
         )
-    return list(dict.fromkeys(found))  # a renamed discovery repeats them
+    return list(dict.fromkeys(names))  # a renamed discovery repeats them
 
 
-def _domains(store: JournalStore, run: RunId) -> list[Mapping[str, Any]]:
+def _planned_domains(store: JournalStore, run: RunId) -> list[Mapping[str, Any]]:
     """Return the descriptions of security domains in a run's plan."""
-    found = Plan.from_json(store.get_document(root_of(run), "plan")).root.discovery.values()
-    return [one for one in found if isinstance(one, Mapping) and "custodians" in one]
+    plan = Plan.from_json(store.get_document(root_of(run), "plan"))
+    return [
+        discovery
+        for discovery in plan.root.discovery.values()
+        if isinstance(discovery, Mapping) and "custodians" in discovery
+    ]
 
 
-def _read(given: Path | str | bytes) -> bytes:
+def _read_delivery(source: Path | str | bytes) -> bytes:
     from drengine.actions.deliveries import MAX_FILE_BYTES  # noqa: PLC0415 - only to check a file
 
-    if not isinstance(given, Path):
-        return given.encode() if isinstance(given, str) else given
-    if given.is_dir():
+    if isinstance(source, str):
+        return source.encode()
+    if not isinstance(source, Path):
+        return source
+    if source.is_dir():
         raise InputFileError(
-            f"{given} is a folder; nothing was sent", hint="Give the name of the file."
+            f"{source} is a folder; nothing was sent", hint="Give the name of the file."
         )
-    return read_file(given, "the delivery", max_bytes=MAX_FILE_BYTES, allow_pipe=True)
+    return read_file(source, "the delivery", max_bytes=MAX_FILE_BYTES, allow_pipe=True)
 
 
-def _wrong_file(
-    run: RunId, step: str, file: Path, mistaken: str, wrong: Sequence[Finding]
+def _wrong_file_error(
+    run: RunId, step: str, file: Path, actual_kind: str, failed: Sequence[Finding]
 ) -> CeremonyError:
     """Return the error that says why a file is refused, and how to create the right one."""
     hint = command("drengine request {} {} --out FOLDER", run, step)
-    if mistaken:
+    if actual_kind:
         return CeremonyError(
-            f"{file} is {mistaken}, and step {step} waits for the restore blob that custodians"
+            f"{file} is {actual_kind}, and step {step} waits for the restore blob that custodians"
             " make; it was not stored, and nothing was sent",
             hint=f"{hint}   # prints the commands that make it",
         )
     return CeremonyError(
         f"{file} is not what step {step} waits for: "
-        + "; ".join(finding.message for finding in wrong)
+        + "; ".join(finding.message for finding in failed)
         + "; it was not stored, and nothing was sent",
-        hint=" ".join(finding.advice for finding in wrong if finding.advice) or hint,
+        hint=" ".join(finding.advice for finding in failed if finding.advice) or hint,
     )
 
 
-def _recognize(data: bytes) -> str:
+def _describe_mistaken_file(data: bytes) -> str:
     """Name a file that people may mistake for the restore blob; empty if it is not recognized."""
     if b"-----BEGIN CERTIFICATE" in data[:4096]:
         return "a certificate"
@@ -296,8 +329,11 @@ def _recognize(data: bytes) -> str:
     return _OTHER_FILES.get(str(doc.get("schema", "")), "")
 
 
-def _ceremony_of(file: Path, sha256: str) -> str:
-    """Return `combine` if the transcript next to a blob proves that it was created that way."""
+def _proven_ceremony_form(file: Path, sha256: str) -> str:
+    """Return `combine` if the transcript next to a blob proves that `ceremony combine` made it.
+
+    The result is empty if there is no such transcript, or if it doesn't verify.
+    """
     from drengine.ceremony.documents.transcript import transcript_beside  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.verify import prove  # noqa: PLC0415 - loads cryptography
 

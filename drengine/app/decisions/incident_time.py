@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from drengine.app.decisions.note import record_note
 from drengine.app.decisions.submit import Person, Sent, new_signal
@@ -42,10 +41,10 @@ def record_incident_times(
     times = {name: typed_incident(text, now_ms) for name, text in typed.items()}
     view = read_run(store, run, home.clock())
     if SEALED in store.documents(run):
-        raise _refusal(run, "it is sealed")
+        raise _incident_time_error(run, "it is sealed")
     if "incident_at" in times:
         _check_start(store, view, times["incident_at"])
-    _check_order(run, {**_known_times(store, view), **times})
+    _check_order(run, {**_recorded_times(store, view), **times})
     body = {**times, "why": reason or f"the incident: {describe_times(times)}"}
     signal = new_signal(home, run, "incident", by.actor("operator"), body)
     return record_note(home, store, view, signal, reporter), times
@@ -56,16 +55,20 @@ def describe_times(times: Mapping[str, str]) -> str:
     return ", ".join(f"{TIMES[name]} at {at}" for name, at in times.items())
 
 
-def _known_times(store: JournalStore, view: RunView) -> dict[str, str]:
+def _recorded_times(store: JournalStore, view: RunView) -> dict[str, str]:
     """Return the times of the incident from a run's plan, journal and inbox."""
-    run, planned = view.root_run, view.root.first_record["inputs"].get("incident_at")
+    run = view.root_run
+    planned = view.root.first_record["inputs"].get("incident_at")
     created_at = store.get_document(run, "plan")["created_at"]
+    times: dict[str, str] = {}
     # If no one gave the start of the incident, the plan has its creation time instead.
-    is_given = planned and instant_ms(planned) != instant_ms(created_at)
-    start: dict[str, Any] = {"incident_at": planned} if is_given else {}
+    if planned and instant_ms(planned) != instant_ms(created_at):
+        times["incident_at"] = planned
     bodies = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
     bodies += [signal.body for signal in view.inbox if signal.kind == "incident"]
-    return start | {name: str(body[name]) for body in bodies for name in TIMES if name in body}
+    for body in bodies:  # a later time replaces an earlier one
+        times |= {name: str(body[name]) for name in TIMES if name in body}
+    return times
 
 
 def _check_order(run: RunId, times: Mapping[str, str]) -> None:
@@ -78,29 +81,28 @@ def _check_order(run: RunId, times: Mapping[str, str]) -> None:
     at_ms = [instant_ms(at) or 0 for at in ordered.values()]
     if at_ms != sorted(at_ms):
         order = ", ".join(f"{TIMES[name]} {at}" for name, at in ordered.items())
-        raise _refusal(run, f"these times are not in order: {order}")
+        raise _incident_time_error(run, f"these times are not in order: {order}")
 
 
 def _check_start(store: JournalStore, view: RunView, start: str) -> None:
     """Refuse a start of the incident that contradicts the plan.
 
     Raises:
-        InputError: the plan has the time or is older than it, or the runbook asks for none.
+        InputError: the runbook has no input for the start, the plan was already given one, or the
+            plan was made before `start`.
     """
-    run, planned = view.root_run, view.root.first_record["inputs"].get("incident_at")
+    run = view.root_run
+    planned = view.root.first_record["inputs"].get("incident_at")
     created_at = store.get_document(run, "plan")["created_at"]
-    why = ""
     if planned is None:
-        why = "its runbook asks for no such time"
-    elif instant_ms(planned) != instant_ms(created_at):
-        why = f"its plan names {planned}"
-    elif (instant_ms(start) or 0) > (instant_ms(planned) or 0):
-        why = f"the recovery was planned before {start}, at {planned}"
-    if why:
-        raise _refusal(run, why)
+        raise _incident_time_error(run, "its runbook asks for no such time")
+    if instant_ms(planned) != instant_ms(created_at):
+        raise _incident_time_error(run, f"its plan names {planned}")
+    if (instant_ms(start) or 0) > (instant_ms(planned) or 0):
+        raise _incident_time_error(run, f"the recovery was planned before {start}, at {planned}")
 
 
-def _refusal(run: RunId, why: str) -> InputError:
+def _incident_time_error(run: RunId, why: str) -> InputError:
     return InputError(
         f"naming the time of the incident of {run}: {why}; nothing was recorded",
         hint=command("drengine status {}", run),

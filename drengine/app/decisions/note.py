@@ -52,7 +52,10 @@ def add_note(
 def record_note(
     home: Home, store: JournalStore, view: RunView, signal: Signal, reporter: Reporter
 ) -> Sent:
-    """Record a note or an incident time; if a process has locked the run, submit it instead."""
+    """Record a note or an incident time; if a process has locked the run, submit it instead.
+
+    The id of the result's signal is empty if the note is already in the journal.
+    """
     try:
         append_notes(home, store, signal.run, signal, reporter=reporter)
     except Locked:
@@ -79,23 +82,23 @@ def new_note(
     file_name, data = file or ("", b"")
     body: JsonObject = {"text": text.replace("\r\n", "\n").strip()}
     if file is not None:
-        shown = visible(file_name.replace("\t", " ").replace("\n", " "))
-        body = {**body, "sha256": sha256_hex(data), "size": len(data), "file": shown}
+        visible_name = visible(file_name.replace("\t", " ").replace("\n", " "))
+        body = {**body, "sha256": sha256_hex(data), "size": len(data), "file": visible_name}
     signal = new_signal(home, run, "note", actor, body)
     checked = check_person_note(signal, lambda _: data)
     if checked.refusal:
-        advice = " ".join(each.advice for each in checked.findings if each.advice)
-        raise _refusal(run, checked.refusal, advice)
+        advice = " ".join(finding.advice for finding in checked.findings if finding.advice)
+        raise _note_error(run, checked.refusal, advice)
     return signal
 
 
 def refuse_if_sealed(store: JournalStore, run: RunId) -> None:
     """Raise an InputError if a run is sealed, and so accepts no more notes."""
     if SEALED in store.documents(run):
-        raise _refusal(run, "it is sealed")
+        raise _note_error(run, "it is sealed")
 
 
-def _refusal(run: RunId, why: str, hint: str = "") -> InputError:
+def _note_error(run: RunId, why: str, hint: str = "") -> InputError:
     return InputError(
         f"adding a note to {run}: {why}; nothing was recorded",
         hint=hint or command("drengine status {}", run),
@@ -109,7 +112,7 @@ def wait_until_recorded(home: Home, store: JournalStore, note: Signal, reporter:
     end. So the note is appended here as soon as the run is unlocked.
     """
     for _ in range(_TRIES):
-        if all(each.id != note.id for each in store.peek_signals(note.run)):
+        if all(signal.id != note.id for signal in store.peek_signals(note.run)):
             return True
         with suppress(Locked):
             append_notes(home, store, note.run, reporter=reporter)

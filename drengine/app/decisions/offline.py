@@ -57,11 +57,9 @@ class RequestFile:
     def prose(self) -> Prose:
         """The request in words."""
         # A list is found by its digest, which the signed excerpt has: a changed one is not used.
-        lists, facts = (
-            {sha256_hex(one.encode()): one.encode() for one in self.lists},
-            self.asked.facts,
-        )
-        if {*documents_of(facts)} <= lists.keys():
+        lists = {sha256_hex(text.encode()): text.encode() for text in self.lists}
+        facts = self.asked.facts
+        if set(documents_of(facts)) <= lists.keys():
             facts = whole(facts, lists.__getitem__)
         return describe_request(self.shown, replace(self.asked, facts=facts))
 
@@ -87,19 +85,30 @@ def export_request(home: Home, store: JournalStore, question: Question, out: Pat
 
 
 def request_document(question: Question, store: JournalStore) -> dict[str, Any]:
-    """Return the request of a gate as it travels, in a file or through the kit."""
-    shown, asked = plain(question.digested), question.asked().to_json()
-    lists = {"lists": found} if (found := long_lists(question, store)) else {}
-    return {"schema": REQUEST_SCHEMA, "shown": shown, "asked": asked, **lists}
+    """Return the request of a gate as the document that is sent in a file or through the kit."""
+    document = {
+        "schema": REQUEST_SCHEMA,
+        "shown": plain(question.digested),
+        "asked": question.asked().to_json(),
+    }
+    if lists := long_lists(question, store):
+        document["lists"] = lists
+    return document
 
 
 def long_lists(question: Question, store: JournalStore) -> list[str]:
-    """Return the lists of which a request has only excerpts, for the prose to name each row."""
+    """Return the whole lists of which a request has only excerpts, so that each row can be shown.
+
+    The result is empty if a list can't be read, or if they are too large together.
+    """
     try:
-        lists = [store.get_object(one) for one in documents_of(question.request.get("facts"))]
+        digests = documents_of(question.request.get("facts"))
+        lists = [store.get_object(sha256) for sha256 in digests]
     except JournalError:  # the prose then warns that the list is incomplete
         return []
-    return [one.decode() for one in lists] if sum(map(len, lists)) <= _MAX_LIST_BYTES else []
+    if sum(map(len, lists)) > _MAX_LIST_BYTES:
+        return []
+    return [data.decode() for data in lists]
 
 
 def read_request(path: Path) -> RequestFile:
@@ -112,22 +121,23 @@ def read_request(path: Path) -> RequestFile:
 
 
 def is_request_file(path: Path) -> bool:
-    """Whether a file says that it is the request of one gate, unlike an operator's call."""
+    """Return whether a file claims to be one gate's request, and not an operator's `Call`."""
     return REQUEST_SCHEMA in read_text(path, "the request", max_bytes=MAX_CALL_FILE_BYTES)
 
 
 def parse_request(doc: Any, path: Path | str) -> RequestFile:
     """Check a request document as `read_request` does; `path` names it in errors."""
     try:
-        asked, shown = Asked.from_json(doc["asked"]), doc["shown"]
+        asked = Asked.from_json(doc["asked"])
+        shown = doc["shown"]
         has_digest = digest(shown) == asked.digest
-        is_same = (shown["step"], shown["facts"]) == (asked.step, plain(asked.facts))
+        has_same_facts = (shown["step"], shown["facts"]) == (asked.step, plain(asked.facts))
         request = RequestFile(asked, shown, tuple(doc.get("lists", ())))
         _ = request.prose  # what can't be shown must not be signed
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         message = f"it lacks {error}" if isinstance(error, KeyError) else str(error)
         raise InputFileError(f"reading {path}: {message}; nothing was signed") from None
-    if not (has_digest and is_same):
+    if not (has_digest and has_same_facts):
         raise InputFileError(
             f"reading {path}: its content is not the request of the gate; nothing was signed",
             hint="It was changed on its way. Ask for the file again, and send it in another way.",
@@ -141,10 +151,14 @@ def check_offline_answer(request: RequestFile, answer: Answer) -> None:
     Raises:
         GuardError: the gate would not accept them.
     """
-    roles, glass = request.shown.get("roles", ()), request.shown.get("break_glass") is True
+    roles = request.shown.get("roles", ())
+    allows_break_glass = request.shown.get("break_glass") is True
     if answer.kind == "approve" and request.shown.get(SECOND_PERSON):
-        roles = ()
-    if unfit := check_role_and_reason(request.asked.step, roles, _body(answer), glass=glass):
+        roles = ()  # the second person may approve in any role
+    unfit = check_role_and_reason(
+        request.asked.step, roles, _answer_body(answer), glass=allows_break_glass
+    )
+    if unfit:
         raise GuardError(f"{unfit.why}; nothing was signed", hint=unfit.hint)
 
 
@@ -167,8 +181,9 @@ def signed_answer(
     request: RequestFile, answer: Answer, signer: Signer, *, at_ms: int, valid_ms: int
 ) -> bytes:
     """Return the content of a signed decision file."""
-    run, actor = RunId(request.asked.run), answer.person.actor("approver")
-    signal = Signal("", run, answer.kind, actor, _body(answer), at_ms)
+    run = RunId(request.asked.run)
+    actor = answer.person.actor("approver")
+    signal = Signal("", run, answer.kind, actor, _answer_body(answer), at_ms)
     signal = signed_decision(signal, request.asked, signer, valid_ms)
     text = json.dumps(signal.body["envelope"], indent=2)
     return f"{text}\n".encode()
@@ -187,11 +202,16 @@ def read_signed(path: Path) -> tuple[Envelope, Approval]:
         raise InputFileError(f"reading {path}: it {error}") from None
 
 
-def _body(answer: Answer) -> JsonObject:
+def _answer_body(answer: Answer) -> JsonObject:
     return {"role": answer.person.role, "reason": answer.reason, "break_glass": answer.break_glass}
 
 
 def _read_json(path: Path, schema: str) -> dict[str, Any]:
+    """Read a JSON object with a schema; an empty `schema` means a signed decision, which has none.
+
+    Raises:
+        InputFileError: the file can't be read, is no JSON object, or names another schema.
+    """
     try:
         doc = parse_file(read_text(path, "the file", max_bytes=MAX_DECISION_BYTES))
     except ValueError as error:
@@ -199,12 +219,13 @@ def _read_json(path: Path, schema: str) -> dict[str, Any]:
             f"reading {path}: it {error}",
             hint="Use the original file: it was changed, perhaps by saving it in another program.",
         ) from None
-    found = doc.get("schema", schema) if isinstance(doc, dict) else None
-    if not isinstance(doc, dict) or found != schema:
+    actual_schema = doc.get("schema", schema) if isinstance(doc, dict) else None
+    if not isinstance(doc, dict) or actual_schema != schema:
         expected = f"of schema {schema}" if schema else "a signed decision"
-        message = f"; it is of schema {str(found)[:60]}" if found else ""
+        detail = f"; it is of schema {str(actual_schema)[:60]}" if actual_schema else ""
         raise InputFileError(
-            f"reading {path}: it is not {expected}{message}", hint=_wrong_file_hint(path, found)
+            f"reading {path}: it is not {expected}{detail}",
+            hint=_wrong_file_hint(path, actual_schema),
         )
     return doc
 

@@ -56,11 +56,14 @@ def skip(
         GuardError: the step must not be skipped.
     """
     view = read_run(store, run, home.clock())
-    st, runbook = step_of(view, run, step), runbook_of(store, view.states[run])
+    step_state = step_of(view, run, step)
+    runbook = runbook_of(store, view.states[run])
     impact = None
     if runbook is not None:  # first, so that nothing can fail after the signal is submitted
-        title = next((each.title for each in runbook.steps if each.id == step), "") or step
-        impact = SkipImpact(title, st.effect is Effect.TOOK_EFFECT, *dependent_steps(runbook, step))
+        titles = (candidate.title for candidate in runbook.steps if candidate.id == step)
+        title = next(titles, "") or step
+        took_effect = step_state.effect is Effect.TOOK_EFFECT
+        impact = SkipImpact(title, took_effect, *dependent_steps(runbook, step))
     signal = new_signal(home, run, "skip", by.actor("operator"), {"step": step, "reason": reason})
     return submit(home, store, signal), impact
 
@@ -119,7 +122,7 @@ def mark_done(
 
 
 def _check_evidence(
-    store: JournalStore, view: RunView, st: StepState, run: RunId, evidence: EvidenceFile
+    store: JournalStore, view: RunView, step_state: StepState, run: RunId, evidence: EvidenceFile
 ) -> None:
     """Refuse evidence that does not show that a step was done, if that can be checked.
 
@@ -132,13 +135,15 @@ def _check_evidence(
     runbook = runbook_of(store, view.states[run])
     if runbook is None or view.root.run_class is RunClass.TABLETOP:
         return
-    findings = check_evidence(runbook.step(st.id), st, lambda: evidence.data, REGISTRY)
-    if wrong := [finding for finding in findings if not finding.holds]:
+    findings = check_evidence(
+        runbook.step(step_state.id), step_state, lambda: evidence.data, REGISTRY
+    )
+    if failed := [finding for finding in findings if not finding.holds]:
         raise GuardError(
-            f"{evidence.path} does not show that {st.id} of {run} is done: "
-            + "; ".join(finding.message for finding in wrong)
+            f"{evidence.path} does not show that {step_state.id} of {run} is done: "
+            + "; ".join(finding.message for finding in failed)
             + "; it was not stored, and nothing was sent",
-            hint=" ".join(dict.fromkeys(one.advice for one in wrong if one.advice)),
+            hint=" ".join(dict.fromkeys(finding.advice for finding in failed if finding.advice)),
         )
 
 
@@ -159,19 +164,21 @@ class Resolution:
 def resolve(
     home: Home, store: JournalStore, run: RunId, step: str, resolution: Resolution, by: Person
 ) -> tuple[Sent, StepState]:
-    """Report whether the last request of a step took effect; also return the step it is about.
+    """Report whether the last request of a step took effect; return the result and the step.
 
     Raises:
         InputError: there is no such step, or its outcome is not unknown.
         GuardError: another answer was already submitted.
     """
-    st = step_of(read_run(store, run, home.clock()), run, step)
+    step_state = step_of(read_run(store, run, home.clock()), run, step)
     body: JsonObject = {
         "step": step,
         "found": resolution.found,
         "reason": resolution.reason,
         "outputs": dict(resolution.outputs),
         # The answer is about this request, not about one that is sent later.
-        "unknown_seq": st.unknown_seq,
+        "unknown_seq": step_state.unknown_seq,
     }
-    return submit(home, store, new_signal(home, run, "resolve", by.actor("operator"), body)), st
+    return submit(
+        home, store, new_signal(home, run, "resolve", by.actor("operator"), body)
+    ), step_state

@@ -78,12 +78,12 @@ def open_question(home: Home, store: JournalStore, run: str, step: str) -> Quest
     Raises:
         InputError: there is no such run, or the step is not waiting for people.
     """
-    found, step = locate_step(store, find_run(store, run), step, "drengine COMMAND")
-    question = read_question(home, store, found, step)
+    step_run, step = locate_step(store, find_run(store, run), step, "drengine COMMAND")
+    question = read_question(home, store, step_run, step)
     view = question.view
-    if (found, step) not in view.requests or not view.asks(found, step):
+    if (step_run, step) not in view.requests or not view.asks(step_run, step):
         hint = command("drengine status {}", view.root_run)
-        raise InputError(f"{found} does not ask for {step} now; nothing was sent", hint=hint)
+        raise InputError(f"{step_run} does not ask for {step} now; nothing was sent", hint=hint)
     return question
 
 
@@ -106,9 +106,11 @@ def who_can_answer(store: JournalStore, question: Question) -> list[Approver]:
     """Return the people who have a passkey, and a role in which they may answer."""
     request = question.request
     is_open_to_all = request.get("break_glass") is True or takes_any_role(question)
-    roles = set() if is_open_to_all else set(request.get("roles", ()))
+    required_roles = set() if is_open_to_all else set(request.get("roles", ()))
     holders = passkey_holders(store, question.view.root_run)
-    return [person for person in holders if not roles or roles & set(person.roles)]
+    if not required_roles:
+        return holders
+    return [person for person in holders if required_roles & set(person.roles)]
 
 
 def takes_any_role(question: Question) -> bool:
@@ -121,10 +123,10 @@ def subject_of(store: JournalStore, question: Question, file: bytes = b"") -> As
     if question.gate is not None:
         return question.asked()
     run, state = question.run, question.state
-    request = next(iter(store.read(run, state.steps[question.step].request_seq - 1)))
+    request_record = next(iter(store.read(run, state.steps[question.step].request_seq - 1)))
     delivered: JsonObject = {"sha256": sha256_hex(file), "size": len(file)}
-    position = (request.seq, request.sha256)
-    return asked_to_deliver(str(run), state.first_record, request.body, position, delivered)
+    position = (request_record.seq, request_record.sha256)
+    return asked_to_deliver(str(run), state.first_record, request_record.body, position, delivered)
 
 
 def blob_to_confirm(store: JournalStore, question: Question) -> str:
@@ -134,7 +136,9 @@ def blob_to_confirm(store: JournalStore, question: Question) -> str:
     """
     fact = question.request.get("facts", {}).get(BLOB)
     is_signed = isinstance(fact, Mapping) and fact.get("made", {}).get("signed")
-    return str(fact["sha256"]) if is_signed and kit_link(store, question.view.root_run) else ""
+    if is_signed and kit_link(store, question.view.root_run):
+        return str(fact["sha256"])
+    return ""
 
 
 def prepare_decision(
@@ -149,7 +153,9 @@ def prepare_decision(
     register = current_approvers(store, question.view.root_run)
     roles = () if answer.break_glass else question.request.get("roles", ())
     is_role_optional = answer.kind == "approve" and takes_any_role(question)
-    person = _person(register, answer.person.name, roles, is_role_optional=is_role_optional)
+    person = _find_passkey_holder(
+        register, answer.person.name, roles, is_role_optional=is_role_optional
+    )
     if answer.kind not in ("approve", "reject"):
         raise InputError("choose to approve or to reject; nothing was sent")
     if answer.kind == "reject" and not answer.reason:
@@ -158,7 +164,9 @@ def prepare_decision(
     if blob and answer.kind == "approve":
         _require_blob_words(words, blob)
     signal = decision_signal(home, question, replace(answer, person=person))
-    return Pending(_checked(home, store, question, signal), _passkeys_of(register, person.name))
+    return Pending(
+        _prepare_statement(home, store, question, signal), _passkeys_of(register, person.name)
+    )
 
 
 def _require_blob_words(typed: str, blob: str) -> None:
@@ -187,14 +195,16 @@ def prepare_delivery(
         CeremonyError: it is not the expected file.
     """
     register = current_approvers(store, question.view.root_run)
-    person = _person(register, name, ())
+    person = _find_passkey_holder(register, name, ())
     is_result = question.request["kind"] == RESTORE_BLOB and is_ceremony_result(file)
-    delivered = parse_result(file).blob if is_result else file
-    unsigned = {} if is_result else unsigned  # its transcript says how it was created
+    delivered = file
+    if is_result:
+        delivered = parse_result(file).blob
+        unsigned = {}  # its transcript says how it was created
     check_file(question.view, question.run, question.step, delivered, Path("the file"))
     body = {"step": question.step, "role": "", "reason": reason}
     signal = new_signal(home, question.run, DELIVER, person.actor("approver"), body)
-    shown = _checked(home, store, question, signal, delivered)
+    shown = _prepare_statement(home, store, question, signal, delivered)
     return Pending(shown, _passkeys_of(register, name), file, unsigned, is_result)
 
 
@@ -212,10 +222,12 @@ def prepare_note(
         InputError: the person has no passkey, or the run would not accept the note.
     """
     register = current_approvers(store, find_run(store, run))
-    note = new_note(home, store, run, _person(register, name, ()).actor("approver"), text, file)
+    actor = _find_passkey_holder(register, name, ()).actor("approver")
+    note = new_note(home, store, run, actor, text, file)
     asked = note_request_of(store, note)
     approval = statement_of(replace(note, body={"role": "", "reason": ""}), asked, VALID_MS)
-    return Pending(Shown(approval, {}), _passkeys_of(register, name), file[1] if file else b"")
+    content = file[1] if file else b""
+    return Pending(Shown(approval, {}), _passkeys_of(register, name), content)
 
 
 def submit_assertion(
@@ -235,19 +247,22 @@ def submit_assertion(
     keyid = pending.keys.get(credential, f"passkey {credential}")
     envelope = Envelope(IN_TOTO, approval.to_bytes(), (Signature(keyid, assertion.to_bytes()),))
     if pending.file:
-        register = current_approvers(store, root_of(RunId(approval.asked.run)))
-        if isinstance(why := signer_in(envelope, approval.asked, register), str):
-            raise InputError(f"it does not count: {why}; the file was not stored")
-        file, run = pending.file, RunId(approval.asked.run)
+        run = RunId(approval.asked.run)
+        register = current_approvers(store, root_of(run))
+        signer_or_why = signer_in(envelope, approval.asked, register)
+        if isinstance(signer_or_why, str):
+            raise InputError(f"it does not count: {signer_or_why}; the file was not stored")
+        file = pending.file
         if pending.is_result:
-            view, actor = read_run(store, run, home.clock()), Person(approval.by).actor("custodian")
+            view = read_run(store, run, home.clock())
+            actor = Person(approval.by).actor("custodian")
             file = unpack_result(home, store, view, run, approval.asked.step, file, actor)
         store.put_object(file)
-    unsigned = {"served_by": _host(), **pending.unsigned}
+    unsigned = {"served_by": _describe_server(), **pending.unsigned}
     return submit_signed(home, store, envelope, approval, reporter, unsigned), envelope
 
 
-def _checked(
+def _prepare_statement(
     home: Home, store: JournalStore, question: Question, signal: Signal, file: bytes = b""
 ) -> Shown:
     """Return the statement for a signal, after checking that the run would accept the signal."""
@@ -256,10 +271,10 @@ def _checked(
     return Shown(approval, question.digested)
 
 
-def _host() -> str:
+def _describe_server() -> str:
     """Return the machine that serves the page, as a report names it."""
-    name, _, mark = host_name().rpartition("@")[2].rpartition(" ")
-    return f"{name} (machine id {mark})"
+    name, _, machine_id = host_name().rpartition("@")[2].rpartition(" ")
+    return f"{name} (machine id {machine_id})"
 
 
 def _passkeys_of(register: Register, name: str) -> dict[str, str]:
@@ -272,7 +287,7 @@ def _passkeys_of(register: Register, name: str) -> dict[str, str]:
     }
 
 
-def _person(
+def _find_passkey_holder(
     register: Register, name: str, roles: Sequence[str], *, is_role_optional: bool = False
 ) -> Person:
     """Return who decides, in the role that the gate asks for.
@@ -280,14 +295,14 @@ def _person(
     Raises:
         InputError: the register has no passkey of this person, or they lack the role.
     """
-    found = next((each for each in register.people if each.name == name), None)
-    if found is None or not _passkeys_of(register, name):
+    approver = next((person for person in register.people if person.name == name), None)
+    if approver is None or not _passkeys_of(register, name):
         raise InputError(
             f"the run's register has no passkey of {name[:60]!r}; nothing was sent",
             hint="Decide in a terminal. A new passkey counts for runs that begin later or, in a"
             " run with a kit, as soon as owners have admitted it.",
         )
-    held = [role for role in roles if role in found.roles]
-    if roles and not held and not is_role_optional:
+    held_roles = [role for role in roles if role in approver.roles]
+    if roles and not held_roles and not is_role_optional:
         raise InputError(f"{name} does not hold the role {' or '.join(roles)}; nothing was sent")
-    return Person(name, held[0] if held else "", found.simulated)
+    return Person(name, held_roles[0] if held_roles else "", approver.simulated)

@@ -22,6 +22,7 @@ from drengine.trust.approval import Asked
 _OUTSIDE_DIGEST: Final = ("digest", "exchanges")
 """The members of a request record that its digest does not cover."""
 _WIDTH: Final = 96
+_SENTENCE_WORDS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +54,9 @@ class Question:
     @property
     def digested(self) -> dict[str, Any]:
         """The part of the request that its digest covers."""
-        return {name: each for name, each in self.request.items() if name not in _OUTSIDE_DIGEST}
+        return {
+            name: member for name, member in self.request.items() if name not in _OUTSIDE_DIGEST
+        }
 
     @property
     def rejection_ends_run(self) -> bool:
@@ -98,22 +101,25 @@ def request_lines(
 def _fact_lines(fact: Any) -> Iterator[str]:
     """Yield a fact's lists of sentences as lists, and the rest of it as JSON."""
     members = fact if isinstance(fact, Mapping) else {}
-    lists = {name: each for name, each in members.items() if _are_sentences(each)}
+    lists = {name: member for name, member in members.items() if _are_sentences(member)}
+    if not lists:
+        yield from format_json(fact).splitlines()
+        return
     for name, sentences in lists.items():
         yield f"{one_line(name).replace('_', ' ')}:"
-        yield from (f"  - {one_line(each)}" for each in sentences)
-    rest = {name: each for name, each in members.items() if name not in lists}
-    if rest or not lists:
-        yield from laid_out(rest if lists else fact).splitlines()
+        yield from (f"  - {one_line(sentence)}" for sentence in sentences)
+    if rest := {name: member for name, member in members.items() if name not in lists}:
+        yield from format_json(rest).splitlines()
 
 
-def _are_sentences(value: Any) -> bool:
-    """Whether it is a list of texts that have several words each, unlike names and ids."""
-    items = value if isinstance(value, (list, tuple)) else ()
-    return bool(items) and all(isinstance(it, str) and it.split()[2:] for it in items)
+def _are_sentences(member: Any) -> bool:
+    """Return whether a value is a list of texts with three or more words, unlike names and ids."""
+    if not isinstance(member, (list, tuple)) or not member:
+        return False
+    return all(isinstance(text, str) and len(text.split()) >= _SENTENCE_WORDS for text in member)
 
 
-def laid_out(value: Any, indent: int = 0) -> str:
+def format_json(value: Any, indent: int = 0) -> str:
     """Format a value as readable JSON: each part that fits on one line stays on one line."""
     line = json.dumps(value, ensure_ascii=False)
     if indent + len(line) <= _WIDTH or not isinstance(value, (Mapping, list, tuple)):
@@ -121,8 +127,9 @@ def laid_out(value: Any, indent: int = 0) -> str:
     pad = " " * (indent + 2)
     if isinstance(value, Mapping):
         parts = [
-            f"{json.dumps(name)}: {laid_out(each, indent + 2)}" for name, each in value.items()
+            f"{json.dumps(name)}: {format_json(member, indent + 2)}"
+            for name, member in value.items()
         ]
         return "{\n" + ",\n".join(pad + part for part in parts) + f"\n{' ' * indent}}}"
-    parts = [laid_out(each, indent + 2) for each in value]
+    parts = [format_json(member, indent + 2) for member in value]
     return "[\n" + ",\n".join(pad + part for part in parts) + f"\n{' ' * indent}]"

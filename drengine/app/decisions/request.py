@@ -45,21 +45,25 @@ def write_request(
         out.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise InputFileError(f"making the folder {out}: {error.strerror}") from None
-    files, combine, opening, deliver = [], "", "", ""
+    files = []
+    open_command = combine_command = deliver_command = ""
+    state = view.states[run]
     thumbprint = str(request["expects"].get("exchange", ""))
-    if certificate := exchange_certificate(store, view.states[run], thumbprint):
+    if certificate := exchange_certificate(store, state, thumbprint):
         path = out / "exchange.cer"
         replace_file(path, certificate.encode(), "the exchange certificate")
         files.append(str(path))
-        state = view.states[run]
-        domain = _CUSTODIANS_FILE if _has_only_description(state, request) else _domain_path(state)
         if stored := _downloaded_domain(store, state, request) or _terraform_domain(store, state):
             domain = str(out / "security-domain.json")
             replace_file(Path(domain), stored, "the security domain")
             files.append(domain)
+        elif _has_only_description(state, request):
+            domain = _CUSTODIANS_FILE
+        else:
+            domain = _domain_path(state)
         public = ["--sd-file", domain, "--exchange-cert", path]
-        target = str(view.states[run].first_record["inputs"].get("target_hsm", "NEW_HSM"))
-        opening = command(
+        target = str(state.first_record["inputs"].get("target_hsm", "NEW_HSM"))
+        open_command = command(
             "drengine ceremony open --session SESSION {} --target {} --combiner NAME --witness NAME"
             " --purpose {} --register REGISTER",
             public,
@@ -67,19 +71,19 @@ def write_request(
             [run, *_class_option(view)],
         )
         blob = out / "restore-blob.json"
-        deliver = command("drengine deliver {} {} {} --ceremony combine", run, step, blob)
-        combine = command(
+        deliver_command = command("drengine deliver {} {} {} --ceremony combine", run, step, blob)
+        combine_command = command(
             "drengine ceremony combine {} {} {} --out {}",
             public,
-            _key_options(view.states[run]),
+            _key_options(state),
             _combine_options(view),
             blob,
         )
     if request["kind"] != RESTORE_BLOB:
         path = out / "request.txt"
         expects = "".join(f"{name}: {value}\n" for name, value in request["expects"].items())
-        deliver = delivering(run, step, str(request["kind"])).text
-        text = f"{request['ask'] or request['kind']}\n{expects}{deliver}\n"
+        deliver_command = delivering(run, step, str(request["kind"])).text
+        text = f"{request['ask'] or request['kind']}\n{expects}{deliver_command}\n"
         replace_file(path, text.encode(), "the request")
         files.append(str(path))
     return {
@@ -89,19 +93,20 @@ def write_request(
         "ask": request["ask"],
         "expects": dict(request["expects"]),
         "files": files,
-        "open": opening,
-        "command": combine,
-        "deliver": deliver,
+        "open": open_command,
+        "command": combine_command,
+        "deliver": deliver_command,
     }
 
 
 def _key_options(state: RunState) -> list[str]:
     """Return the options that name the custodians' keys: in a lab they are next to the domain."""
     inputs = state.first_record["inputs"]
-    named = inputs.get("sd_file") or inputs.get("custodians") or {}
-    folder = Path(str(named.get("path", ""))).parent
-    found = sorted(folder.glob("custodian-*.key")) if state.first_record["cloud"]["lab"] else []
-    return [word for key in found or ("KEY1", "KEY2") for word in ("--key", str(key))]
+    domain_input = inputs.get("sd_file") or inputs.get("custodians") or {}
+    folder = Path(str(domain_input.get("path", ""))).parent
+    lab_keys = sorted(folder.glob("custodian-*.key")) if state.first_record["cloud"]["lab"] else []
+    keys = lab_keys or ("KEY1", "KEY2")
+    return [word for key in keys for word in ("--key", str(key))]
 
 
 def _combine_options(view: RunView) -> list[str]:
@@ -117,8 +122,9 @@ def _class_option(view: RunView) -> list[str]:
 
 
 def _has_only_description(state: RunState, request: Mapping[str, Any]) -> bool:
-    given = (state.first_record["inputs"].get("sd_file") or {}).get("sha256")
-    return bool(given and request["expects"].get("domain", given) != given)
+    """Return whether the run's `sd_file` is only a description of the expected domain."""
+    input_sha256 = (state.first_record["inputs"].get("sd_file") or {}).get("sha256")
+    return bool(input_sha256 and request["expects"].get("domain", input_sha256) != input_sha256)
 
 
 def _domain_path(state: RunState) -> str:
@@ -127,9 +133,12 @@ def _domain_path(state: RunState) -> str:
 
 
 def _terraform_domain(store: JournalStore, state: RunState) -> bytes | None:
-    """Return the domain if it came from Terraform: the state must not go to the ceremony."""
-    given = state.first_record["inputs"].get("sd_file") or {}
-    path, sha256 = Path(_domain_path(state)), str(given.get("sha256"))
+    """Return the security domain if it was read from a Terraform state; otherwise None.
+
+    It is written as a file of its own, because the state must not be taken to the ceremony.
+    """
+    domain_input = state.first_record["inputs"].get("sd_file") or {}
+    path, sha256 = Path(_domain_path(state)), str(domain_input.get("sha256"))
     is_embedded = "#" in path.name and not path.exists()
     return store.get_object(sha256) if is_embedded and store.has_object(sha256) else None
 

@@ -24,15 +24,16 @@ class Scripts:
 
 def waiting_scripts(view: RunView, run: RunId, step: str) -> list[Scripts]:
     """Return the scripts that a step, or the child runs that it started, are waiting for."""
-    children = f"{run}/{step}/"
-    return [
-        Scripts(each, name, dict(st.outputs["scripts"]))
-        for each, state in view.states.items()
-        for name, st in state.steps.items()
-        if ((each, name) == (run, step) or each.startswith(children))
-        and isinstance(st.outputs.get("scripts"), dict)
-        and not st.status.is_done
-    ]
+    scripts = []
+    for step_run, state in view.states.items():
+        is_child = step_run.startswith(f"{run}/{step}/")
+        for step_id, step_state in state.steps.items():
+            if not (is_child or (step_run, step_id) == (run, step)):
+                continue
+            files = step_state.outputs.get("scripts")
+            if isinstance(files, dict) and not step_state.status.is_done:
+                scripts.append(Scripts(step_run, step_id, dict(files)))
+    return scripts
 
 
 def write_scripts(store: JournalStore, scripts: Sequence[Scripts], out: Path) -> list[str]:
@@ -46,8 +47,8 @@ def write_scripts(store: JournalStore, scripts: Sequence[Scripts], out: Path) ->
     except OSError as error:
         raise InputFileError(f"making the folder {out}: {error.strerror}") from None
     files: list[str] = []
-    for one in scripts:
-        for name, sha256 in one.files.items():
+    for step_scripts in scripts:
+        for name, sha256 in step_scripts.files.items():
             replace_file(out / name, store.get_object(sha256), "the script")
             files.append(str(out / name))
     return files

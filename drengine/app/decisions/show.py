@@ -55,7 +55,8 @@ class Shown:
 
     def lines(self, *, details: bool = False) -> Iterator[str]:
         """Yield the statement as text; the page shows the same lines."""
-        approval, asked = self.approval, self.approval.asked
+        approval = self.approval
+        asked = approval.asked
         yield f"{asked.run} {asked.step}".rstrip()
         shown = {**self.request, "facts": asked.facts}
         if details or approval.decision in (DELIVER, NOTE):
@@ -65,7 +66,8 @@ class Shown:
             yield from filter(None, (*prose.marked(), prose.question))
         glass = " (BREAK-GLASS)" if approval.break_glass else ""
         yield f"Decision  {approval.decision.upper()}{glass}"
-        yield f"By        {approval.by}{f' as {approval.role}' if approval.role else ''}"
+        role = f" as {approval.role}" if approval.role else ""
+        yield f"By        {approval.by}{role}"
         yield f"Reason    {one_line(approval.reason) or 'none given'}"
         yield f"Counts    until {utc_text(approval.expires_ms)}"
         yield f"Request   record {asked.seq}, digest {asked.digest}"
@@ -82,8 +84,10 @@ class Shown:
 def read_decision(path: Path) -> Shown | tuple[Envelope, Standing]:
     """Read a file with a decision, signed or not yet, or with a standing approval.
 
+    A standing approval is returned together with its envelope.
+
     Raises:
-        InputFileError: it is none of these, or what it shows is not what is signed.
+        InputFileError: the file is none of these, or what it shows is not what is signed.
     """
     try:
         doc = parse_file(read_text(path, "the decision", max_bytes=MAX_DECISION_BYTES))
@@ -100,17 +104,18 @@ def _parse_decision(doc: Any) -> Shown:
         return Shown(approval, {}, envelope)
     if doc.keys() != {"schema", "shown", "statement"} or not isinstance(doc["shown"], dict):
         raise ValueError("lacks a part of what is to be signed, or has others")
-    shown, approval = doc["shown"], read_statement(canonical(doc["statement"]))
+    shown = doc["shown"]
+    approval = read_statement(canonical(doc["statement"]))
     if approval.decision == NOTE:  # a note answers no request
         return Shown(approval, {})
     asked = approval.asked
     facts = plain(asked.facts)
     if approval.decision == DELIVER:
-        facts = {name: each for name, each in asked.facts.items() if name != "file"}
-        same = {name: shown.get(name) for name in facts} == facts
+        facts = {name: fact for name, fact in asked.facts.items() if name != "file"}
+        has_same_facts = {name: shown.get(name) for name in facts} == facts
     else:
-        same = shown.get("facts") == facts
-    if digest(shown) != asked.digest or not same:
+        has_same_facts = shown.get("facts") == facts
+    if digest(shown) != asked.digest or not has_same_facts:
         raise ValueError("shows something else than what is to be signed")
     return Shown(approval, shown)
 

@@ -21,7 +21,7 @@ VALID_MS: Final = 8 * HOUR_MS
 
 
 def signed_decision(signal: Signal, asked: Asked, signer: Signer, valid_ms: int) -> Signal:
-    """Return a decision with its signature; its id becomes the nonce that was signed.
+    """Return a decision's signal with a signature; the signed nonce becomes the signal's id.
 
     Parameters:
         valid_ms: how long the decision can be used.

@@ -68,17 +68,23 @@ def submit_signed(
         body |= {"request_seq": signed.asked.seq, "digest": signed.asked.digest}
     if signed.break_glass:
         body["break_glass"] = True
-    actor = _actor(store, run, envelope.signatures[0].keyid, signed)
+    actor = _signer_actor(store, run, envelope.signatures[0].keyid, signed)
     signal = new_signal(home, run, signed.decision, actor, body, signed.nonce)
-    return _put(home, store, signal, reporter)
+    return _put_in_inbox(home, store, signal, reporter)
 
 
-def _put(home: Home, store: JournalStore, signal: Signal, reporter: Reporter) -> Imported:
+def _put_in_inbox(home: Home, store: JournalStore, signal: Signal, reporter: Reporter) -> Imported:
+    """Put a signal into the inbox even if the run will ignore it, so that it is recorded.
+
+    Raises:
+        DrError: the run would ignore it and is over or rolling back; nothing was submitted.
+    """
     view = read_run(store, signal.run, home.clock())
     ignored = why_ignored(home, store, view, signal)
     if ignored and (view.states[signal.run].status.is_over or view.rolls_back):
         raise refusal(signal, ignored)
-    is_repeated = signal.id in {each.id for each in view.inbox} | view.states[signal.run].signals
+    in_inbox = {earlier.id for earlier in view.inbox}
+    is_repeated = signal.id in in_inbox or signal.id in view.states[signal.run].signals
     store.put_signal(signal)
     if signal.kind == NOTE:  # a note is recorded without a resume
         wait_until_recorded(home, store, signal, reporter)
@@ -86,11 +92,14 @@ def _put(home: Home, store: JournalStore, signal: Signal, reporter: Reporter) ->
     return Imported(signal.run, why, is_repeated)
 
 
-def _actor(store: JournalStore, run: RunId, keyid: str, signed: Approval) -> str:
-    """Return the signer's name in the run's register; the engine refuses an unknown signer."""
+def _signer_actor(store: JournalStore, run: RunId, keyid: str, signed: Approval) -> str:
+    """Return the journal's name for the owner of a key, from the run's register.
+
+    For an unknown key, this is the name in the statement; the engine refuses such a decision.
+    """
     try:
         register = current_approvers(store, run)
     except JournalError:
         return f"approver:{signed.by}"
-    found = register.owner_of(keyid)
-    return found[0].actor if found else f"approver:{signed.by}"
+    owner = register.owner_of(keyid)
+    return owner[0].actor if owner else f"approver:{signed.by}"

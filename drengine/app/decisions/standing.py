@@ -25,7 +25,7 @@ from drengine.trust.signatures import Signer, signed
 REFRESH_RUNBOOK: Final = "mhsm-standby-refresh"
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 _LONGEST_MS: Final = 366 * DAY_MS
-"""No one reviews the runs that it approves, so the approver is asked again once a year."""
+"""The longest validity. No one reviews the approved runs, so the approver signs again each year."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +68,15 @@ def sign_standing(
         InputError: the runbook is not a refresh, its gate doesn't accept the role, the date is
             invalid, or there is no signer.
     """
-    named = request.runbook
-    document = find_shipped(REFRESH_RUNBOOK) if named is None else find_document(named)
+    if request.runbook is None:
+        document = find_shipped(REFRESH_RUNBOOK)
+    else:
+        document = find_document(request.runbook)
     runbook = Library(catalogue()).load(document)
-    gate = gate_of_refresh(runbook)
-    if gate.gate and gate.gate.roles and request.role not in gate.gate.roles:
-        roles = " or ".join(gate.gate.roles)
-        raise InputError(f"--role {request.role}: gate {gate.id} asks for {roles}")
+    step = gate_of_refresh(runbook)
+    if step.gate and step.gate.roles and request.role not in step.gate.roles:
+        roles = " or ".join(step.gate.roles)
+        raise InputError(f"--role {request.role}: gate {step.id} asks for {roles}")
     now_ms = home.clock().now_ms()
     expires_ms = _expiry_ms(request.until, now_ms)
     signer = open_signer()
@@ -83,7 +85,7 @@ def sign_standing(
     reason = f": {request.reason}" if request.reason else ""
     standing = Standing(
         runbook={"name": runbook.name, "sha256": runbook.sha256},
-        step=gate.id,
+        step=step.id,
         inputs={
             runbook.name_of("source_hsm"): hsm_name(request.source_hsm),
             runbook.name_of("target_hsm"): hsm_name(request.standby_hsm),
@@ -101,7 +103,12 @@ def sign_standing(
 
 
 def gate_of_refresh(runbook: Runbook) -> Step:
-    """Return the only gate of a refresh. Other runbooks always need a person's decision."""
+    """Return the gate step of a runbook that a standing approval may cover.
+
+    Raises:
+        InputError: the runbook doesn't refresh a standby, doesn't have exactly one gate, or has
+            irreversible steps besides the restore. Such runbooks always need a person's decision.
+    """
     inputs = [spec.means or name for name, spec in runbook.inputs.items()]
     purpose = purpose_by([step.action for step in runbook.steps], inputs)
     gates = [step for step in runbook.steps if step.gate]
@@ -111,16 +118,19 @@ def gate_of_refresh(runbook: Runbook) -> Step:
             " standby and has exactly one gate; nothing was signed",
             hint=f"Use {REFRESH_RUNBOOK}, or a copy of it.",
         )
-    if len(final := irreversible_actions(runbook, catalogue())) > 1:
+    irreversible = irreversible_actions(runbook, catalogue())
+    if len(irreversible) > 1:
         raise InputError(
             f"--runbook {runbook.name}: a standing approval covers only the restore into the"
-            f" standby, but these steps can't be undone: {', '.join(final)}; nothing was signed",
+            f" standby, but these steps can't be undone: {', '.join(irreversible)}; nothing was"
+            " signed",
             hint="Move the other steps to a runbook with its own approval.",
         )
     return gates[0]
 
 
 def _expiry_ms(until: str, now_ms: int) -> int:
+    """Parse `--until`; a date means the end of that day in UTC. It must be within a year."""
     try:
         expires_ms = typed_ms(f"{until}T23:59:59Z" if _DAY.fullmatch(until) else until)
     except ValueError as error:

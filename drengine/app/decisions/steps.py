@@ -32,19 +32,21 @@ def locate_step(store: JournalStore, run: RunId, step: str, program: str) -> tup
 def _refuse_step_of_child(store: JournalStore, run: RunId, step: str, program: str) -> None:
     """Refuse a step that is in open child runs, with the command that names the child."""
     states = read_run(store, run).states
-    below = {
-        other: state.steps[step].status
-        for other, state in states.items()
-        if other.startswith(f"{run}/") and step in state.steps and not state.status.is_over
+    statuses = {
+        child: state.steps[step].status
+        for child, state in states.items()
+        if child.startswith(f"{run}/") and step in state.steps and not state.status.is_over
     }
-    waiting = [other for other, status in below.items() if status.is_waiting or status.is_stuck]
-    if named := waiting or list(below):
-        word = "waits there" if waiting else "has it"
-        others = f" (and so do {', '.join(named[1:])})" if named[1:] else ""
-        raise InputError(
-            f"run {run} has no step '{step}'; its child run {named[0]} {word}{others}",
-            hint=f"{program} {named[0]} {step}   # with the same options",
-        )
+    if not statuses:
+        return
+    waiting = [child for child, status in statuses.items() if status.is_waiting or status.is_stuck]
+    first, *others = waiting or statuses
+    verb = "waits there" if waiting else "has it"
+    also = f" (and so do {', '.join(others)})" if others else ""
+    raise InputError(
+        f"run {run} has no step '{step}'; its child run {first} {verb}{also}",
+        hint=f"{program} {first} {step}   # with the same options",
+    )
 
 
 def step_of(view: RunView, run: RunId, step: str) -> StepState:

@@ -47,7 +47,7 @@ _COMMANDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """Who decides.
+    """The person who makes a decision, and the role in which they make it.
 
     Attributes:
         simulated: a drill in a lab simulates this person; the journal always records that.
@@ -59,7 +59,8 @@ class Person:
 
     def actor(self, capacity: str) -> str:
         """Return the name of this person in the journal, such as `approver:ada`."""
-        return f"{'simulated:' if self.simulated else ''}{capacity}:{self.name}"
+        prefix = "simulated:" if self.simulated else ""
+        return f"{prefix}{capacity}:{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,8 +82,8 @@ def new_signal(
     home: Home, run: RunId, kind: str, actor: str, body: Mapping[str, Any], nonce: str = ""
 ) -> Signal:
     """Return a signal with the current time; it is not submitted yet."""
-    name = nonce or secrets.token_hex(12)
-    return Signal(name, run, kind, actor, dict(body), home.clock().now_ms())
+    signal_id = nonce or secrets.token_hex(12)
+    return Signal(signal_id, run, kind, actor, dict(body), home.clock().now_ms())
 
 
 def submit(home: Home, store: JournalStore, signal: Signal) -> Sent:
@@ -114,8 +115,8 @@ def require_accepted(
     """Raise an error if the run would ignore a signal. Nothing is submitted.
 
     Parameters:
-        what: see `refusal`.
-        program: see `why_ignored`.
+        what: the start of the error message; by default it says that the signal would be ignored.
+        program: the command that a hint repeats; by default the one that sends such a signal.
 
     Raises:
         InputError: the signal does not apply in the current state of the run or step.
@@ -138,25 +139,31 @@ def why_ignored(
     """
     refuse_if_handed_over(view.root)
     state = view.states[signal.run]
-    runbook, at_ms = runbook_of(store, state), home.clock().now_ms()
+    runbook = runbook_of(store, state)
+    at_ms = home.clock().now_ms()
 
-    def judged(state: RunState) -> tuple[Checked, Judgement]:
+    def judge_in(state: RunState) -> tuple[Checked, Judgement]:
         checked = check_signed(store, state, runbook, signal, at_ms)
         checked = replace(checked, parent_rolls_back=view.rolls_back)
         return checked, judge(signal, state, runbook, checked)
 
-    (checked, judgement), blocking = judged(state), None
-    waiting = in_reading_order([*(each for each in view.inbox if each.run == signal.run), signal])
-    for earlier in waiting[: waiting.index(signal)]:
+    # Apply the signals that the run will read first, and judge this one again after each of them.
+    checked, judgement = judge_in(state)
+    blocking = None
+    inbox = [other for other in view.inbox if other.run == signal.run]
+    queue = in_reading_order([*inbox, signal])
+    for earlier in queue[: queue.index(signal)]:
         state = after(state, runbook, earlier, check_signed(store, state, runbook, earlier, at_ms))
-        before, (checked, judgement) = judgement, judged(state)
-        if isinstance(before, Accepted) and isinstance(judgement, Ignored):
+        was_accepted = isinstance(judgement, Accepted)
+        checked, judgement = judge_in(state)
+        if was_accepted and isinstance(judgement, Ignored):
             blocking = earlier
+
     if isinstance(judgement, Accepted):
         return None
     if blocking is not None:
-        return _blocked(view, signal, blocking, judgement)
-    if judgement.why == checked.refusal:
+        return _explain_blocking_signal(view, signal, blocking, judgement)
+    if judgement.why == checked.refusal:  # the signature was refused
         return replace(judgement, hint=another_key(store, state, signal))
     return replace(judgement, hint=judgement.hint or _waiting_child_hint(view, signal, program))
 
@@ -167,9 +174,10 @@ def refusal(signal: Signal, ignored: Ignored, what: str = "") -> DrError:
     Parameters:
         what: the start of the message; by default it says that the signal would be ignored.
     """
-    error = InputError if ignored.reason is Reason.WRONG_STATE else GuardError
-    return error(
-        f"{what or f'{_describe(signal)} would be ignored'}: {ignored.why}; nothing was sent",
+    error_type = InputError if ignored.reason is Reason.WRONG_STATE else GuardError
+    what = what or f"{_describe_signal(signal)} would be ignored"
+    return error_type(
+        f"{what}: {ignored.why}; nothing was sent",
         hint=ignored.hint or command("drengine status {}", root_of(signal.run)),
     )
 
@@ -185,26 +193,29 @@ def _waiting_child_hint(view: RunView, signal: Signal, program: str) -> str:
     return ""
 
 
-def _blocked(view: RunView, signal: Signal, blocking: Signal, ignored: Ignored) -> Ignored:
+def _explain_blocking_signal(
+    view: RunView, signal: Signal, blocking: Signal, ignored: Ignored
+) -> Ignored:
     """Explain that a signal is ignored because of an earlier one that is still in the inbox."""
     why = (
-        f"{_describe(blocking)} by {shorten(blocking.actor, 80)} was already submitted and is"
-        " not read yet"
+        f"{_describe_signal(blocking)} by {shorten(blocking.actor, 80)} was already submitted and"
+        " is not read yet"
     )
     is_repeated = (blocking.kind, blocking.actor) == (signal.kind, signal.actor)
     if ignored.reason is Reason.NO_CHANGE and "step" not in signal.body:
         return Ignored(why, Reason.NO_CHANGE)
     reason = Reason.NOT_ALLOWED if blocking.kind in _ONE_ANSWER else Reason.WRONG_STATE
-    then = "shows the result: a process is driving the run"
     if view.owner is None:
         pause = command("drengine pause {}", view.root_run)
-        then = f"reads it. If it was a mistake, first: {pause}   (then nothing new is sent)"
+        comment = f"reads it. If it was a mistake, first: {pause}   (then nothing new is sent)"
+    else:
+        comment = "shows the result: a process is driving the run"
     if not (is_repeated and ignored.reason is Reason.NO_CHANGE):
         why += f"; after it, {ignored.why}"
-    return Ignored(why, reason, f"{after_signal(view)}   # {then}")
+    return Ignored(why, reason, f"{after_signal(view)}   # {comment}")
 
 
-def _describe(signal: Signal) -> str:
+def _describe_signal(signal: Signal) -> str:
     """Describe a signal for a message: its kind, run and step."""
     kind = {"mark": "mark-done", "withdraw": "withdrawal"}.get(signal.kind, signal.kind)
     if signal.kind == "resolve":

@@ -1,4 +1,4 @@
-"""Find the gates that wait for a person, in the kit or a carried file, and return the answer."""
+"""Find the gates that wait for a person, in the kit or a transferred file, and send the answer."""
 
 from __future__ import annotations
 
@@ -49,23 +49,27 @@ _POLL_SECONDS: Final = 0.5
 
 
 class Outcome(StrEnum):
-    """What is known about an answer."""
+    """What has happened to a person's answer, as far as their machine can tell."""
 
     WRITTEN = "written"
+    """The answer was saved as a file, for an offline transfer."""
     SENT = "sent"
+    """The answer is in the kit, but the run hasn't shown any reaction."""
     TAKEN = "taken"
+    """The run has accepted the answer, and waits for another approver."""
     CLOSED = "closed"
     """The gate no longer waits. A call doesn't say whose answer closed it."""
     CHANGED = "changed"
+    """The gate has replaced the request with a new one."""
 
 
 @dataclass(frozen=True, slots=True)
 class OpenGate:
-    """A verified request.
+    """A verified request of a gate that waits for a decision.
 
     Attributes:
-        people: those whose approval would count.
-        call: None for a file of `approval request`.
+        people: the names of the people whose approval would count.
+        call: the operator's call that has the request; None for a file of `approval request`.
     """
 
     request: RequestFile
@@ -98,38 +102,55 @@ class OpenGate:
         """Whether the approver must first hear the code of the unverified person who asks."""
         return self.call is not None and self.call.needs_code
 
-    def is_for(self, me: Approver, answer: Answer) -> bool:
-        """Whether a person may answer. Those who can't approve their own run can still reject."""
+    def is_for(self, approver: Approver, answer: Answer) -> bool:
+        """Return whether a person may give this kind of answer."""
         if answer.break_glass:
             return self.request.shown.get("break_glass") is True
-        if answer.kind == "reject" and self.request.shown.get(SECOND_PERSON):
-            return _has_role(me, self.request)  # the second person only approves
-        return me.name in self.people or (answer.kind == "reject" and _has_role(me, self.request))
+        if answer.kind != "reject":
+            return approver.name in self.people
+        if self.request.shown.get(SECOND_PERSON):
+            return _has_role(approver, self.request)  # the second person only approves
+        # People who can't approve their own run can still reject it.
+        return approver.name in self.people or _has_role(approver, self.request)
 
-    def role_of(self, me: Approver, answer: Answer) -> str:
-        """Return the role in which a person answers.
+    def role_of(self, approver: Approver, answer: Answer) -> str:
+        """Return the role in which a person answers; empty if they need none.
 
         Raises:
             GuardError: they named a role that they don't have.
         """
-        if (role := answer.person.role) and role not in me.roles:
-            text = f"{me.name} doesn't have the role {role}; nothing was signed"
+        named_role = answer.person.role
+        if named_role and named_role not in approver.roles:
+            text = f"{approver.name} doesn't have the role {named_role}; nothing was signed"
             raise GuardError(text, hint="Leave out --role.")
-        if self.request.shown.get(SECOND_PERSON) and not _has_role(me, self.request):
-            return role
+        if self.request.shown.get(SECOND_PERSON) and not _has_role(approver, self.request):
+            return named_role  # they answer as the second person, who needs no role
+        roles = list(self.request.shown.get("roles", ()))
+        if named_role or answer.break_glass or not roles:
+            return named_role
+        for role in roles:
+            if role in approver.roles:
+                return str(role)
         # A run that doesn't follow the kit keeps the roles of its start.
-        roles = sorted(self.request.shown.get("roles", ()), key=lambda one: one not in me.roles)
-        return role if role or answer.break_glass or not roles else str(roles[0])
+        return str(roles[0])
 
     def to_json(self) -> dict[str, Any]:
-        """Return it for `-o json`."""
+        """Return the request for `-o json`."""
         asked = self.request.asked
-        doc = {"request": self.id, "run": asked.run, "step": asked.step, "class": asked.run_class}
-        more = {"lab": asked.lab, "people": self.people, "needs_blob_words": bool(self.blob)}
-        more["unverified"] = bool(self.call and self.call.unverified)
-        more["needs_operator_code"] = self.needs_code
-        more["sent_at"] = utc_text(self.call.at_ms) if self.call else None
-        return {**doc, **more, **asdict(self.request.prose), "details": self.request.shown}
+        return {
+            "request": self.id,
+            "run": asked.run,
+            "step": asked.step,
+            "class": asked.run_class,
+            "lab": asked.lab,
+            "people": self.people,
+            "needs_blob_words": bool(self.blob),
+            "unverified": bool(self.call and self.call.unverified),
+            "needs_operator_code": self.needs_code,
+            "sent_at": utc_text(self.call.at_ms) if self.call else None,
+            **asdict(self.request.prose),
+            "details": self.request.shown,
+        }
 
 
 def approver_in(kit: Kit, name: str) -> Approver:
@@ -138,13 +159,14 @@ def approver_in(kit: Kit, name: str) -> Approver:
     Raises:
         GuardError: no owner has admitted them, or they were removed.
     """
-    if (me := kit.content.people.named(name)) is None:
+    approver = kit.content.people.named(name)
+    if approver is None:
         hint = "Ask an owner to admit you with: drengine people"
         raise GuardError(f"{name} is not among the people of the kit", hint=hint)
-    if all(key.refuses(kit.home.clock().now_ms()) for key in me.keys):
+    if all(key.refuses(kit.home.clock().now_ms()) for key in approver.keys):
         hint = "Run 'drengine join --new-key', and read the new code to an owner."
         raise GuardError(f"{name} has no valid key in the kit; nothing was signed", hint=hint)
-    return me
+    return approver
 
 
 def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]:
@@ -155,7 +177,8 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]
         KitUnavailable: there is no file, and the kit can't say what waits now.
     """
     if file and is_request_file(file):
-        request, people = read_request(file), kit.content.people.register.people
+        request = read_request(file)
+        people = kit.content.people.register.people
         if not request.shown.get(SECOND_PERSON):
             people = tuple(person for person in people if _has_role(person, request))
         return [OpenGate(request, tuple(person.name for person in people))], []
@@ -173,15 +196,16 @@ def open_gates(kit: Kit, file: Path | None) -> tuple[list[OpenGate], list[Call]]
                 hint=f"{kit.problem.hint}\nIf that doesn't help, {_ASK_FOR_FILE}".strip(),
             )
     calls = [call for call in calls if not has_ended(kit, call.run)]
-    gates = [gate for call in calls for gate in _gates_of(kit, call)]
-    return sorted(_without_copies(gates), key=_urgency), calls
+    gates = [gate for call in calls for gate in _verified_gates(kit, call)]
+    return sorted(_without_copied_requests(gates), key=_urgency), calls
 
 
 def _urgency(gate: OpenGate) -> tuple[bool, bool]:
+    """Return a sort key: trusted senders before unverified ones, and then incidents first."""
     return gate.needs_code, gate.request.asked.run_class != "incident"
 
 
-def _without_copies(gates: list[OpenGate]) -> list[OpenGate]:
+def _without_copied_requests(gates: list[OpenGate]) -> list[OpenGate]:
     """Leave out the requests that an unverified person has merely copied from a trusted call."""
     trusted = {gate.id for gate in gates if not gate.needs_code}
     return [gate for gate in gates if not (gate.needs_code and gate.id in trusted)]
@@ -211,20 +235,27 @@ def check_nothing_is_hidden(kit: Kit, gates: list[OpenGate], calls: list[Call]) 
         KitUnavailable: the newest call of an open run, or a request in it, is damaged.
     """
     calls = [call for call in calls if not call.needs_code]  # anyone can write a damaged one
-    runs = {one.run for one in calls if len(one.gates) > sum(g.call is one for g in gates)}
-    for name in [one for one in kit.skipped if one.startswith("calls/")]:
+    damaged_runs = set()
+    for call in calls:
+        verified_count = sum(gate.call is call for gate in gates)
+        if verified_count < len(call.gates):
+            damaged_runs.add(call.run)
+    skipped_calls = [name for name in kit.skipped if name.startswith("calls/")]
+    for name in skipped_calls:
         run = name.split("/")[1]
-        if name == next(kit.names(f"calls/{run}"), None) and not has_ended(kit, run):
-            runs.add(run)
-    if runs:
+        is_newest = name == next(kit.names(f"calls/{run}"), None)
+        if is_newest and not has_ended(kit, run):
+            damaged_runs.add(run)
+    if damaged_runs:
         raise KitUnavailable(
-            f"the newest request of {min(runs)} can't be verified, so it is unknown what waits"
-            " for you",
+            f"the newest request of {min(damaged_runs)} can't be verified, so it is unknown what"
+            " waits for you",
             hint=f"Try again in a minute, or {_ASK_FOR_FILE}",
         )
 
 
-def _gates_of(kit: Kit, call: Call) -> Iterator[OpenGate]:
+def _verified_gates(kit: Kit, call: Call) -> Iterator[OpenGate]:
+    """Yield the requests in a call that verify. A damaged one of a trusted call is reported."""
     for gate in call.gates:
         try:
             yield OpenGate(parse_request(gate.request, "it"), gate.people, call)
@@ -234,34 +265,39 @@ def _gates_of(kit: Kit, call: Call) -> Iterator[OpenGate]:
 
 
 def _has_role(person: Approver, request: RequestFile) -> bool:
+    """Return whether a person has one of a gate's roles, or the gate asks for none."""
     roles = request.shown.get("roles")
     return not roles or any(role in person.roles for role in roles)
 
 
-def pending_answer(kit: Kit, gate: OpenGate, me: Approver) -> Approval | None:
-    """Return a person's answer that is in the kit, and that the run can still accept."""
+def pending_answer(kit: Kit, gate: OpenGate, approver: Approver) -> Approval | None:
+    """Return a person's newest answer in the kit that the run can still accept, if any."""
     if gate.call is None:
         return None
-    now_ms, found = kit.home.clock().now_ms(), []
+    now_ms = kit.home.clock().now_ms()
+    answers = []
     for _, data in new_replies(kit, gate.call.run, Reply.DECISION, set()):
         try:
             envelope, answer = read_approval(parse_json(data))
         except ValueError:
             continue
-        # A much later call that still asks shows that the run didn't accept the answer.
-        is_current = now_ms <= answer.expires_ms and gate.call.at_ms <= answer.issued_ms + SKEW_MS
-        if is_current and answer.asked == gate.request.asked:
-            signer = signer_in(envelope, answer.asked, kit.content.people.register)
-            if isinstance(signer, str):
-                continue
-            person, key = signer
-            if person.name == me.name and not key.refuses(now_ms):
-                found.append(answer)
-    return max(found, key=lambda answer: answer.issued_ms, default=None)
+        if now_ms > answer.expires_ms:
+            continue
+        if gate.call.at_ms > answer.issued_ms + SKEW_MS:
+            continue  # a much later call that still asks shows that the run didn't accept it
+        if answer.asked != gate.request.asked:
+            continue
+        signer = signer_in(envelope, answer.asked, kit.content.people.register)
+        if isinstance(signer, str):
+            continue  # the signature is not valid
+        person, key = signer
+        if person.name == approver.name and not key.refuses(now_ms):
+            answers.append(answer)
+    return max(answers, key=lambda answer: answer.issued_ms, default=None)
 
 
 def send_answer(kit: Kit, gate: OpenGate, data: bytes) -> bool:
-    """Put a signed answer into the kit; return False if it must be carried."""
+    """Put a signed answer into the kit; return False if it needs an offline transfer instead."""
     return gate.call is not None and send_reply(kit, gate.call.run, Reply.DECISION, data)
 
 
@@ -271,7 +307,8 @@ def write_answer(name: str, data: bytes, folder: Path) -> Path:
     try:
         write_new(path, data, "your answer", mode=CARRIED_MODE)
     except InputFileError:
-        write_new(path := Path(path.name), data, "your answer", mode=CARRIED_MODE)
+        path = Path(path.name)
+        write_new(path, data, "your answer", mode=CARRIED_MODE)
     return path.absolute()
 
 
@@ -285,13 +322,20 @@ def await_outcome(kit: Kit, gate: OpenGate, name: str) -> Outcome:
 
 
 def read_change(kit: Kit, gate: OpenGate, name: str) -> Outcome | None:
-    """Return what has become of a request to a person; None if nothing has, or that is unknown."""
+    """Read the run's newest call, and return how it has changed a request to the named person.
+
+    The result is None if nothing has changed, or if the kit can't be read.
+    """
     if gate.call is None or not kit.is_reachable():
         return None
-    call, asked = _current_call(kit, gate.call), gate.request.asked
+    call = _current_call(kit, gate.call)
+    asked = gate.request.asked
     if call is None:
         return None
-    gates = {(g.request.asked.run, g.request.asked.step): g for g in _gates_of(kit, call)}
+    gates = {
+        (other.request.asked.run, other.request.asked.step): other
+        for other in _verified_gates(kit, call)
+    }
     current = gates.get((asked.run, asked.step))
     if current is None or has_ended(kit, call.run):
         return Outcome.CLOSED

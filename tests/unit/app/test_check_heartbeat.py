@@ -45,7 +45,8 @@ def monitor(monkeypatch):
 def check(folder, monkeypatch, *todo):
     site, said = Site(folder), []
     result = HsmReadiness("hsm", (Check("", "hsm", False, 0, todo),), todo)
-    monkeypatch.setattr(daily, "_with_kit", lambda *_: result)
+    monkeypatch.setattr(daily, "_back_up_and_check", lambda *_: result.checks[0])
+    monkeypatch.setattr(daily.History, "assess", lambda *_: result)
     job = Job(site.home("job"), SignIn(), NoticesTo(said.append))
     assert daily.check_estate(job, KitOptions(site.sign_config(heartbeat="env:BEAT"))) == (
         result,

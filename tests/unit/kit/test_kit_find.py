@@ -264,9 +264,9 @@ def test_a_move_takes_the_persons_identity_along(home, site, tmp_path):
 
 def test_the_check_reports_a_file_that_names_another_kit(home, site, tmp_path):
     config = site_of(tmp_path / "forged").write_config()
-    (finding,) = daily._ignored_file(opened(home, config=config), KitOptions(config))
+    (finding,) = daily._other_kit_findings(opened(home, config=config), KitOptions(config))
     assert finding.message.endswith(f"this machine still uses {site.address}")
-    assert daily._ignored_file(opened(home), KitOptions()) == []
+    assert daily._other_kit_findings(opened(home), KitOptions()) == []
 
 
 def test_a_stored_record_of_a_known_kit_is_read(home):

@@ -147,7 +147,7 @@ def test_the_daily_job_pauses_for_a_day(site, tell, monkeypatch, days, result):
     job.not_run = lambda *_: Check("paused", OLD, False, 0, ())
     job.check = lambda *_: Check("backed up", OLD, False, 0, ())
     with site.open() as kit:
-        assert daily._run(job, kit, serving(kit)).run == result
+        assert daily._back_up_and_check(job, kit, serving(kit)).run == result
 
 
 def test_a_later_call_does_not_extend_the_pause_and_an_acceptance_ends_it(site, tell):

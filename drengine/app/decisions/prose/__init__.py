@@ -1,4 +1,4 @@
-"""Describe the request of a gate in a few sentences, from nothing but what is signed. Pure."""
+"""Describe the request of a gate in a few sentences, using only what is signed. No I/O."""
 
 from drengine.app.decisions.prose.request import Prose, describe_request
 

@@ -24,60 +24,74 @@ _COMMANDS: Final[Mapping[Literal["run", "check"], str]] = {
 }
 
 
-def _effects(context: Any) -> Iterator[str]:
+def _describe_effects(context: Any) -> Iterator[str]:
+    """Yield what an approval allows: granted permissions, commands, and irreversible steps."""
     effects: Sequence[GateEffect] = context.get("effects", ())
     operator = f"the operator ({context.get('principal', 'principal unknown')})"
     if planner := context.get("planned_as"):
         operator = f"the workers' principal ({context['principal']})"
         yield f"This run acts as {operator}, not as the planner ({planner})."
-    for one in effects:
-        if text := _ADMINS if "admins" in one else _GRANTS.get(one["action"]):
-            admins = one.get("admins") or []
-            admins = [admins] if isinstance(admins, str) else admins  # a text is an expression
-            yield text.format(operator=operator, admins=listed([operator, *admins]))
-        elif one.get("grants"):
-            yield f"Grants permissions, as {operator}: {one['title']}."
+    for effect in effects:
+        template = _ADMINS if "admins" in effect else _GRANTS.get(effect["action"])
+        if template:
+            admins = effect.get("admins") or []
+            if isinstance(admins, str):  # an expression that isn't evaluated yet
+                admins = [admins]
+            yield template.format(operator=operator, admins=listed([operator, *admins]))
+        elif effect.get("grants"):
+            yield f"Grants permissions, as {operator}: {effect['title']}."
         for key, verb in _COMMANDS.items():
-            if key in one:
-                yield f"{verb}: {' '.join(map(_argument, one[key]))}{environment_of(one)}"
-    if titles := [one["title"] for one in effects if one.get("irreversible")]:
+            if key in effect:
+                arguments = " ".join(map(_quote_argument, effect[key]))
+                yield f"{verb}: {arguments}{environment_of(effect)}"
+    if titles := [effect["title"] for effect in effects if effect.get("irreversible")]:
         yield f"Can't be undone: {'; '.join(dict.fromkeys(titles))}."
 
 
 def environment_of(command: CommandLine) -> str:
     """Return the variables of a planned command, as text that follows the command."""
-    variables = ", ".join(
-        f"{one['name']}=<secret from {_argument(one['secret'] or 'nowhere')}>"
-        if "secret" in one
-        else f"{one['name']}={_argument(one['value'])}"
-        for one in command.get("environment", ())
-    )
-    return f" (environment: {variables})" if variables else ""
+    settings = []
+    for variable in command.get("environment", ()):
+        if "secret" in variable:
+            source = _quote_argument(variable["secret"] or "nowhere")
+            settings.append(f"{variable['name']}=<secret from {source}>")
+        else:
+            settings.append(f"{variable['name']}={_quote_argument(variable['value'])}")
+    return f" (environment: {', '.join(settings)})" if settings else ""
 
 
-def _argument(value: Any) -> str:
+def _quote_argument(value: Any) -> str:
     """Quote an argument. A line break in a script separates commands, so it must stay visible."""
     return shlex.quote(str(value)) if str(value).isprintable() else json.dumps(value)
 
 
-def _way(way: ComparedOption) -> str:
-    ms = way["keys_back_ms"]
-    took = "after an unknown time" if ms is None else f"in about {-(-ms // 60_000)} min"
+def _describe_timing(option: ComparedOption) -> str:
+    """Say when a recovery option has the keys online, and whether that is in time for auto-heal."""
+    duration_ms = option["keys_back_ms"]
+    if duration_ms is None:
+        when = "after an unknown time"
+    else:
+        minutes = -(-duration_ms // 60_000)  # rounded up
+        when = f"in about {minutes} min"
     verdict = {True: ", in time for auto-heal", False: ", too late for auto-heal", None: ""}
-    return f"keys back {took}{verdict[way['in_time']]}"
+    return f"keys back {when}{verdict[option['in_time']]}"
 
 
-def _sentences(context: Any) -> Iterator[str]:
-    yield from dict.fromkeys(_effects(context))
+def _describe_context(context: Any) -> Iterator[str]:
+    """Yield the gate's effects, the plan's marks, and how the recovery options compare."""
+    yield from dict.fromkeys(_describe_effects(context))
     yield from (mark.sentence for mark in marks_in(context))
-    ways: Sequence[ComparedOption] = context.get("ways", ())
-    for way in ways:
-        if way["chosen"]:
-            is_hopeless = all(one["in_time"] is False for one in ways)
-            yield f"As of the plan: {_way(way)}.{' No other way is in time.' * is_hopeless}"
-    for way in ways:
-        if way["in_time"] and not way["chosen"]:
-            yield f"{OTHER_WAY}, as of the plan: {way['title']} ({_way({**way, 'in_time': None})})."
+    options: Sequence[ComparedOption] = context.get("ways", ())
+    for option in options:
+        if option["chosen"]:
+            sentence = f"As of the plan: {_describe_timing(option)}."
+            if all(other["in_time"] is False for other in options):
+                sentence += " No other way is in time."
+            yield sentence
+    for option in options:
+        if option["in_time"] and not option["chosen"]:
+            timing = _describe_timing({**option, "in_time": None})
+            yield f"{OTHER_WAY}, as of the plan: {option['title']} ({timing})."
 
 
 def hsms_of(context: Any) -> Iterator[str]:
@@ -96,7 +110,7 @@ SAID_BY_FACT: Final = {
 """Sentence -> the fact that replaces it, because it names the principals."""
 OTHER_WAY: Final = "Another way would be in time"
 CONTEXT: Final = Wording(
-    _sentences,
+    _describe_context,
     "source target principal reject_ends_run effects.action effects.title effects.admins"
     " planned_as effects.grants effects.irreversible effects.run effects.check"
     " effects.environment.name effects.environment.value effects.environment.secret"

@@ -27,6 +27,7 @@ _NO_NEWS: Final = re.compile(
     r"^no private endpoint is needed|days, like its source$", re.IGNORECASE
 )
 _POLICY_PATH: Final = re.compile(r"/subscriptions/\S+/policyAssignments/", re.IGNORECASE)
+_COMMAND_OR_PATH: Final = re.compile(r"\b(az|drengine) | -|/")
 _NOT_FAILED: Final = ("ok", "info", "warn")
 
 
@@ -52,37 +53,66 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     Parameters:
         shown: empty if only the signed statement is at hand, which has the facts.
     """
-    context, findings = shown.get("context", {}), shown.get("findings", ())
-    planned = describe("context", context, CONTEXT)
-    planned = [one for one in planned if not asked.facts.get(SAID_BY_FACT.get(one, ""))]
+    context = shown.get("context", {})
+    findings = shown.get("findings", ())
+    # A sentence of the context is left out if one of the facts says the same in more detail.
+    planned = [
+        sentence
+        for sentence in describe("context", context, CONTEXT)
+        if not asked.facts.get(SAID_BY_FACT.get(sentence, ""))
+    ]
     names = names_in([context, asked.facts])
-    lines = [*hsms_of(context)]
+    lines = list(hsms_of(context))
     warnings = [line for line in planned if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
-    for name in (*(one for one in FACTS if one in asked.facts), *sorted({*asked.facts} - {*FACTS})):
+
+    known_facts = [name for name in FACTS if name in asked.facts]
+    other_facts = sorted(set(asked.facts) - set(FACTS))
+    for name in (*known_facts, *other_facts):
         excerpts: list[Any] = []
         lines += describe(name, first_rows(asked.facts[name], excerpts), FACTS.get(name))
-        warnings += (
-            f"The list of {name} is incomplete. You approve its first rows and {one['more']} more:"
-            f" {command('drengine status {} -o json', asked.run.partition('/')[0])} shows them on"
-            f" the operator's machine (SHA-256 of the list: {one['sha256']})"
-            for one in excerpts
-        )
-    lines += (one for one in planned if one not in warnings)
+        warnings += [_describe_excerpt(name, excerpt, asked) for excerpt in excerpts]
+    lines += [sentence for sentence in planned if sentence not in warnings]
     for name in sorted(shown.keys() - _MEMBERS):
         lines += in_full(name, shown[name])
-    passed = (one for one in findings if one["severity"] == "ok" and one["rule"] in _ANNOUNCING)
-    lines += (describe_finding(one, names) for one in passed if not _NO_NEWS.search(one["message"]))
+
+    lines += [describe_finding(finding, names) for finding in findings if _is_news(finding)]
     warnings += _unverified_warnings(shown)
-    warnings += (
-        describe_finding(one, names) for one in findings if one["severity"] in ("warn", "info")
-    )
-    failed = (
-        describe_finding(one, names) for one in findings if one["severity"] not in _NOT_FAILED
-    )
+    warnings += [
+        describe_finding(finding, names)
+        for finding in findings
+        if finding["severity"] in ("warn", "info")
+    ]
+    failed = [
+        describe_finding(finding, names)
+        for finding in findings
+        if finding["severity"] not in _NOT_FAILED
+    ]
+
     warned = {warning.strip() for warning in warnings}
     lines = [line for line in lines if line not in warned]
-    (question,) = _safe([str(shown.get("ask", ""))])
-    return Prose(_safe(lines), _safe(dict.fromkeys(warnings)), _safe(failed), question)
+    (question,) = _as_printable_lines([str(shown.get("ask", ""))])
+    return Prose(
+        _as_printable_lines(lines),
+        _as_printable_lines(dict.fromkeys(warnings)),
+        _as_printable_lines(failed),
+        question,
+    )
+
+
+def _describe_excerpt(name: str, excerpt: Mapping[str, Any], asked: Asked) -> str:
+    """Return the warning that a fact shows only the first rows of a list."""
+    status = command("drengine status {} -o json", asked.run.partition("/")[0])
+    return (
+        f"The list of {name} is incomplete. You approve its first rows and {excerpt['more']} more:"
+        f" {status} shows them on the operator's machine (SHA-256 of the list: {excerpt['sha256']})"
+    )
+
+
+def _is_news(finding: Mapping[str, Any]) -> bool:
+    """Return whether a finding is a passed check that says what the run creates or replaces."""
+    if finding["severity"] != "ok" or finding["rule"] not in _ANNOUNCING:
+        return False
+    return not _NO_NEWS.search(finding["message"])
 
 
 def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
@@ -98,26 +128,31 @@ def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
 def describe_finding(finding: Mapping[str, Any], names: set[str]) -> str:
     """Return a finding as sentences. A name keeps its case, and a command gets no full stop."""
     text = _POLICY_PATH.sub("", finding["message"]).removesuffix(".")
-    advice, first = finding.get("advice", ""), text.partition(" ")[0]
-    if first.isalpha() and first.islower() and first not in names:
+    advice = finding.get("advice", "")
+    first_word = text.partition(" ")[0]
+    if first_word.isalpha() and first_word.islower() and first_word not in names:
         text = text[0].upper() + text[1:]
-    if advice[-1:].isalpha() and not re.search(r"\b(az|drengine) | -|/", advice):
+    if advice[-1:].isalpha() and not _COMMAND_OR_PATH.search(advice):
         advice += "."
     return f"{text}. {advice}"
 
 
 def names_in(document: Any) -> set[str]:
     """Return the words that keep their case at the start of a sentence about a document."""
-    return {"drengine", *_texts(document)}
+    return {"drengine", *_strings_in(document)}
 
 
-def _texts(value: Any) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, (Mapping, list, tuple)):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _texts(each)
+def _strings_in(document: Any) -> Iterator[str]:
+    """Yield every string value in a JSON document, at any depth."""
+    if isinstance(document, str):
+        yield document
+    elif isinstance(document, Mapping):
+        for member in document.values():
+            yield from _strings_in(member)
+    elif isinstance(document, (list, tuple)):
+        for member in document:
+            yield from _strings_in(member)
 
 
-def _safe(texts: Iterable[str]) -> tuple[str, ...]:
+def _as_printable_lines(texts: Iterable[str]) -> tuple[str, ...]:
     return tuple(visible(one_line(text)) for text in texts)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import json
 
-from drengine.app.decisions.question import laid_out, request_lines
+from drengine.app.decisions.question import format_json, request_lines
 
 
 def test_what_fits_into_a_line_is_on_one() -> None:
     groups = [
         {"name": f"sqlmi-{n}", "databases": ["Löhne", 'a "b"'], "keys": ["k" * 60]} for n in (1, 2)
     ]
-    shown = laid_out({"groups": groups, "empty": [], "none": None})
+    shown = format_json({"groups": groups, "empty": [], "none": None})
     assert json.loads(shown) == {"groups": groups, "empty": [], "none": None}
     assert '      "databases": ["Löhne", "a \\"b\\""],' in shown.splitlines()
     assert max(map(len, shown.splitlines())) <= 96
-    assert laid_out({"exists": False}) == '{"exists": false}'
+    assert format_json({"exists": False}) == '{"exists": false}'
 
 
 def test_sentences_are_shown_as_a_list() -> None:
