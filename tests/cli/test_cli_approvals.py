@@ -15,8 +15,8 @@ from dataclasses import replace
 import pytest
 from support.gated_run import Place, Token
 
+from drengine.app.decisions.approve import VALID_MS, signed_decision
 from drengine.app.decisions.note import new_note
-from drengine.app.decisions.sign import VALID_MS, signed_decision
 from drengine.app.home import Home
 from drengine.cli.decisions.signer import signer_of
 from drengine.engine.inbox import note_request_of

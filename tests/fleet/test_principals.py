@@ -11,7 +11,7 @@ from campaigns.fleet.estate import _plan
 from support.brokers import Redis
 from support.managed_identity import managed_identity
 
-from drengine.app.decisions.prose.context import _describe_context
+from drengine.app.decisions.prose.wording import _describe_context
 from drengine.app.status.result import exit_of_evidence
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names

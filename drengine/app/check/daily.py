@@ -5,15 +5,13 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, suppress
-from dataclasses import replace
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.check import findings
-from drengine.app.check.ahead import Ahead
-from drengine.app.check.fleet_database import with_fleet_database
 from drengine.app.check.run import Job
-from drengine.app.check.runbooks import runbook_findings, unchanged_gates
 from drengine.app.estate_tenant import follow_hsm
 from drengine.app.incident.index import open_index
 from drengine.app.incident.summary import IncidentSummary, current, summarize_incidents
@@ -32,9 +30,14 @@ from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import absolute_reference
 from drengine.app.kit.unverified_calls import open_recovery_times
 from drengine.app.notify.heartbeat import send_heartbeat
+from drengine.app.recovery_plan.approval import SIGN
+from drengine.app.recovery_plan.document import RecoveryPlan, read_plan
+from drengine.app.recovery_plan.publish import keep_current
 from drengine.app.runs.taken_over import notice_take_overs
 from drengine.app.schedule.notify import notify_findings, notify_without_kit
 from drengine.app.schedule.standing import standing_findings
+from drengine.app.sign_in import SignIn
+from drengine.app.whatif.daily import daily_forecast, forecast_findings, forecast_remarks
 from drengine.app.whatif.findings import with_findings
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError, KitRefused, KitUnavailable
@@ -45,6 +48,7 @@ from drengine.kit.succession import Serving
 from drengine.model.canonical import parse_strict
 from drengine.model.findings import Severity
 from drengine.model.first_record import as_first_record
+from drengine.model.forecast import Forecast
 from drengine.model.ids import RunId
 from drengine.model.key_users import CONSUMER_KEY
 from drengine.model.protected import Protected
@@ -91,7 +95,7 @@ def check_estate(
             *findings.people_findings(kit),
             *findings.restore_domain_file(kit),
             *_other_kit_findings(kit, options),
-            *runbook_findings(kit),
+            *findings.runbook_findings(kit),
             *standing_findings(kit, production.hsm),
         ]
         signer: Signer | None = None
@@ -109,7 +113,9 @@ def check_estate(
                 protected = Protected.from_json(document)
                 history.follow(check, protected)
                 estate_findings += findings.standby_findings(kit, history)
-                check = with_fleet_database(job, kit.config.fleet_database, check, protected)
+                check = findings.with_fleet_database(
+                    job, kit.config.fleet_database, check, protected
+                )
             remarks = _administrator_remarks(store, check)
             if signer and check.inventory:
                 put_inventory(kit, production.hsm, store.get_object(check.inventory), signer)
@@ -120,7 +126,7 @@ def check_estate(
             planning.look(history, job.sign_in, signer)
         if planning.forecast:
             check = replace(check, exceptions=planning.forecast.exceptions)
-        remarks += [*planning.remarks, *advice(kit.content), *unchanged_gates(kit)]
+        remarks += [*planning.remarks, *advice(kit.content), *findings.unchanged_gates(kit)]
 
         # 6. Store the recovery plan and the result in the kit. Each write may add a finding
         # about the kit, so the findings are collected again after it.
@@ -248,3 +254,55 @@ def _current_incidents(job: Job, kit: Kit) -> list[IncidentSummary]:
             job.reporter.warning(f"⚠ {line}")
         return current(summarize_incidents(index), job.home.clock().now_ms())
     return []
+
+
+@dataclass(slots=True)
+class Ahead:
+    """The results of planning each loss in advance, and of checking the recovery plan.
+
+    An error in this work becomes a finding, so it never fails the check.
+    """
+
+    kit: Kit
+    findings: list[Todo] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
+    forecast: Forecast | None = None
+    plan: RecoveryPlan | None = None
+
+    def look(self, history: History, sign_in: SignIn, signer: Signer) -> None:
+        """Plan each loss, and compare the signed recovery plan with today's."""
+        self.kit.flush()  # the inventory is safe even if the job is killed from here on
+        self.kit.reporter.notice("Planning each loss in advance; this only reads.")
+        with self._errors_as_findings(
+            "what-if", "the losses weren't planned", "drengine recover --what-if"
+        ):
+            self.forecast = daily_forecast(self.kit, history.hsm, sign_in, signer)
+            self.findings += forecast_findings(self.forecast)
+            self.remarks += forecast_remarks(self.forecast)
+        with self._plan_errors_as_findings():
+            plan = self.plan = read_plan(self.kit, history.hsm)
+            if plan.approval:
+                self.findings += plan.approval.findings(plan.substance, plan.at_ms)
+            else:
+                self.remarks.append(f"the recovery plan has no valid signature of an owner: {SIGN}")
+
+    def publish(self, readiness: HsmReadiness) -> None:
+        """Queue the recovery plan for the kit, with all of today's findings."""
+        with self._plan_errors_as_findings():
+            if self.plan:
+                keep_current(self.kit, self.plan.with_readiness(readiness))
+
+    def _plan_errors_as_findings(self) -> AbstractContextManager[None]:
+        text = "the recovery plan wasn't updated"
+        return self._errors_as_findings("recovery-plan", text, "drengine recovery-plan")
+
+    @contextmanager
+    def _errors_as_findings(self, rule: str, failure: str, retry_command: str) -> Iterator[None]:
+        """Turn any error in the block into a finding."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - not even a bug may lose the check's result
+            why = error.message if isinstance(error, DrError) else f"a bug: {type(error).__name__}"
+            self.findings.append(
+                Todo(rule, f"{failure}: {why}", f"For details, run: {retry_command}")
+            )

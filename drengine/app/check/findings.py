@@ -1,41 +1,66 @@
-"""Find what is wrong with an estate's people, its kit and its configuration."""
+"""Find the problems of an estate that the check's runbook can't see.
+
+They concern its people, its kit, its configuration, the company's signed runbooks, and the
+database of its fleet.
+"""
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
+from drengine.app.check.run import Job
+from drengine.app.command_needs import missing_programs
 from drengine.app.connect import signed_in
+from drengine.app.home import Home
 from drengine.app.kit.history import YEAR_MS, History
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.local_copy import version_name
 from drengine.app.kit.lock import REWRITE_LOCK
 from drengine.app.kit.roles import gates_of, unfilled_roles
+from drengine.app.kit.runbooks import InUse, Runbooks
 from drengine.app.kit.storage import REHYDRATE, describe_archived
 from drengine.app.kit.survival import why_lost_with_hsm
-from drengine.app.kit.unpack import custody_proofs
+from drengine.app.kit.unpack import custody_proofs, has_unsigned_changes
+from drengine.app.library import shipped
 from drengine.app.sign_in import SignIn
 from drengine.app.status.checklist import Task
+from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import DrError
 from drengine.evidence.report.readiness import Check, Todo
 from drengine.evidence.text import utc
 from drengine.kit.chain import SIGN_IT, why_words_outdated, with_words
 from drengine.kit.config import names_secret
 from drengine.kit.succession import Serving
+from drengine.model.addresses import is_loopback
+from drengine.model.catalogue import COMMANDS
 from drengine.model.cloud import find_named
+from drengine.model.consumers import POSTGRES_SERVER
 from drengine.model.findings import Finding, counted, named, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
-from drengine.model.ids import is_same_id
+from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.known import role_assignments_in
-from drengine.model.protected import STANDBY
+from drengine.model.protected import STANDBY, Protected
 from drengine.model.recorded_text import is_about_missing_key
 from drengine.shell import command
 
 _JOIN: Final = "drengine join --custodian-key FILE --sd-file FILE"
 _CUSTODIANS: Final = "custodians"
 _WHO_DELETES: Final = "Find out who or what deletes the kit's files."
+
+_THEN_SIGN: Final = "Then an owner signs the file: drengine init"
+
+_POSTGRES_ADDRESS: Final = re.compile(
+    rf"([a-z0-9-]+)\.(?:privatelink\.)?postgres\.database\.[a-z.]+|/.+/{POSTGRES_SERVER}/([a-z0-9-]+)"
+)
+_MOVE_DATABASE: Final = (
+    "If the HSM is lost, no worker can run its recovery. Move the database to a server in another"
+    " region that uses Microsoft-managed keys."
+)
 
 
 def in_kit_terms(kit: Kit, todo: Todo) -> Todo:
@@ -243,3 +268,146 @@ async def survival_findings(kit: Kit, production: Serving, sign_in: SignIn) -> l
     except DrError as error:
         text = f"the kit's storage account was not checked: {error.message}"
         return [warn("kit-storage", text, error.hint)]
+
+
+def runbook_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield each runbook that doesn't load, lacks a program or a value, or is left out."""
+    runbooks = Runbooks(kit)
+    for name, file in runbooks.signed.items():
+        if has_unsigned_changes(kit, name):
+            text = f"{file} has changed since it was signed, so runs still use the signed copy"
+            yield Todo("runbook-unsigned", text, f"Review the changes. {_THEN_SIGN}")
+        try:
+            yield from _missing_inputs_and_programs(runbooks.find(name), file, kit)
+        except DrError as error:
+            text = f"the signed copy of {file} doesn't load: {error.message}"
+            yield Todo("runbook", text, f"{error.hint or 'Correct it.'} {_THEN_SIGN}")
+    if not runbooks.signed:
+        return
+    for name in shipped():
+        for text in runbooks.usable(name).left_out:
+            advice = f"Use 'extends', and give each of your own inputs a default. {_THEN_SIGN}"
+            yield Todo("runbook-child", text, advice)
+
+
+def unchanged_gates(kit: Kit) -> Iterator[str]:
+    """Yield a remark for each change to a gate that other shipped runbooks don't get.
+
+    A company's runbook can rename a role or require more approvals, but only for itself.
+    """
+    runbooks = Runbooks(kit)
+
+    def remark(change: str, names: list[str]) -> Iterator[str]:
+        if names:
+            listed = ", ".join(dict.fromkeys(names))
+            yield f"{change}, but not in these runbooks unless you extend them too: {listed}"
+
+    for name, file in runbooks.signed.items():
+        own = runbooks.usable(name).runbook
+        if not (own.roles or own.approvals):
+            continue
+        gates = [
+            (other, step.id, step.gate)
+            for other in shipped()
+            for step in runbooks.usable(other).steps()
+            if step.gate
+        ]
+        for old_role, new_role in own.roles.items():
+            names = [other for other, _, gate in gates if old_role in gate.roles]
+            yield from remark(f"{file} renames the role {old_role} to {new_role}", names)
+        for raised_step, approvals in own.approvals.items():
+            names = [
+                other
+                for other, step_id, gate in gates
+                if step_id == raised_step and gate.approvals < approvals
+            ]
+            yield from remark(f"{file} requires {approvals} approvals at {raised_step}", names)
+
+
+def _missing_inputs_and_programs(runbook: InUse, file: str, kit: Kit) -> Iterator[Todo]:
+    """Yield each input of a runbook that has no value, and each program that is missing here."""
+    for spec in runbook.own_inputs:
+        if not (spec.optional or spec.has_default or spec.name in kit.config.check):
+            text = f"{file} has no value for the input '{spec.name}', so someone must type one"
+            yield Todo(
+                "runbook-input", text, f"Give it a default, or make it optional. {_THEN_SIGN}"
+            )
+    for step in runbook.steps():
+        if step.action not in COMMANDS:
+            continue
+        variables: Any = step.with_.get("environment") or {}
+        for program in missing_programs(step.with_, variables.get("PATH")):
+            text = f"step '{step.id}' of {file} runs {program}, which this machine doesn't have"
+            yield Todo("runbook-program", text, "Install it here, and wherever you recover.")
+
+
+def with_fleet_database(job: Job, configured: str, check: Check, protected: Protected) -> Check:
+    """Add a finding if the fleet's database uses the HSM's keys, and a remark about its region.
+
+    Parameters:
+        configured: `fleet_database` of `drengine.yaml`, a host name or resource id. If it is
+            empty, the hosts of the job's own database are checked.
+        protected: the resources that the check found.
+    """
+    todo = list(check.todo)
+    remarks = list(check.known)
+    addresses = [configured] if configured else _database_hosts(job.home)
+    for address in addresses:
+        server = _server_name(address)
+        id_suffix = f"/{POSTGRES_SERVER}/{server}"  # a server's name is unique in its cloud
+        for resource in sorted(protected.resources):
+            is_database = resource.id == address.lower() or resource.id.endswith(id_suffix)
+            if resource.is_consumer and is_database:
+                text = (
+                    f"the fleet's database depends on {check.hsm}: the {resource.kind}"
+                    f" {resource.name}"
+                )
+                todo.append(Todo("fleet-database", f"{text} uses its keys", _MOVE_DATABASE))
+        if server:
+            remarks += run_in_loop(_region_advice(job, server, check.hsm))
+        elif not address.startswith("/"):  # a host name, such as an alias
+            remarks.append(
+                f"the fleet's database {address} wasn't checked, because that isn't an Azure"
+                " server's own name. Set fleet_database in drengine.yaml: drengine explain check"
+            )
+        elif len(todo) == len(check.todo):  # a resource id that matches no consumer
+            remarks.append(
+                f"{address} isn't a known user of the keys; whether it exists wasn't checked"
+            )
+    return replace(check, todo=tuple(todo), known=tuple(remarks))
+
+
+def _server_name(address: str) -> str:
+    """Return the Azure PostgreSQL server in a host name or resource id; empty if it has none."""
+    match = _POSTGRES_ADDRESS.fullmatch(address.lower())
+    if not match:
+        return ""
+    return match[1] or match[2]
+
+
+def _database_hosts(home: Home) -> list[str]:
+    """Return the remote hosts of the job's own database, without sockets and loopback."""
+    if not home.database:
+        return []
+    from drengine.journal.postgres_database import connection_options  # noqa: PLC0415 - an extra
+
+    hosts = connection_options(home.database).get("host") or os.environ.get("PGHOST", "")
+    return [
+        host for host in hosts.split(",") if host and host[0] not in "/@" and not is_loopback(host)
+    ]
+
+
+async def _region_advice(job: Job, server: str, hsm_name: str) -> list[str]:
+    """Return a remark if a server is in the HSM's region, or if its region can't be read."""
+    subject = f"the fleet's database {server}"
+    try:
+        async with signed_in(job.home, job.sign_in, only_reads=True, hsms=[hsm_name]) as session:
+            region = await session.cloud.subscription.region_of(POSTGRES_SERVER, server)
+            hsm = find_named(await session.cloud.hsms.all(), hsm_name)
+    except DrError as error:
+        return [f"the region of {subject} wasn't checked: {error.message}"]
+    if not region:
+        return [f"{subject} wasn't found, so it wasn't checked. Give this job Reader access to it."]
+    if hsm and region == region_key(hsm.location):
+        return [f"{subject} is in the HSM's region, {region}. Move it, or add a replica elsewhere."]
+    return []

@@ -15,23 +15,19 @@ An approval is checked in three places:
 
 Modules:
 
-    question       what a gate asks, and how an approver is shown it
-    prose          a request in a few sentences
-    waiting        what waits for a person in the kit, and their answer
-    approve        approve, reject, withdraw
-    sign           the statement that an approver signs
-    offline        request files, and signing on another machine
-    passkeys       decisions, deliveries and notes that are signed on a page
-    signed         import a signed decision
-    show           read a decision file, and check who signed it
-    standing       one approval for every refresh of a standby HSM
-    request        write the files that people need for a delivery
-    scripts        write the scripts that people run for a step
-    deliver        check and submit a file
-    override       skip, mark-done, resolve
-    control        pause, continue, cancel, rollback, take-over
-    note           add a note
-    incident_time  record the times of the incident
-    steps          find the step that a person names
-    submit         put a signal into the inbox
+    question   what a gate asks, and how an approver is shown it
+    prose      a request in a few sentences
+    waiting    what waits for a person in the kit, and their answer
+    approve    approve, reject, withdraw, and the statement that an approver signs
+    offline    request files and decision files: write, sign, read and verify them
+    passkeys   decisions, deliveries and notes that are signed on a page
+    signed     import a signed decision
+    standing   one approval for every refresh of a standby HSM
+    request    write the files and scripts that people need for a step
+    deliver    check and submit a file
+    override   skip, mark-done, resolve
+    control    pause, continue, cancel, rollback, take-over
+    note       add a note, or the times of the incident
+    steps      find the step that a person names
+    submit     put a signal into the inbox
 """

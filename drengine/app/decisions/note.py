@@ -1,8 +1,12 @@
-"""Add the notes of people to the journal of a run."""
+"""Add people's notes to the journal of a run: free text, or the times of the incident.
+
+Unlike a decision, a note is recorded at once, even if no process drives the run.
+"""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -10,6 +14,7 @@ from typing import Final
 from drengine.app.append_notes import append_notes
 from drengine.app.decisions.submit import Person, Sent, new_signal, submit
 from drengine.app.home import Home
+from drengine.app.plans.incident import typed_incident
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.inbox import check_person_note
@@ -18,8 +23,9 @@ from drengine.evidence.text import visible
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.ids import RunId
-from drengine.model.incident import SEALED
-from drengine.model.records import Signal
+from drengine.model.incident import SEALED, TIMES
+from drengine.model.records import RecordType, Signal
+from drengine.model.times import instant_ms
 from drengine.shell import command
 
 _TRIES: Final = 50
@@ -119,3 +125,93 @@ def wait_until_recorded(home: Home, store: JournalStore, note: Signal, reporter:
             return True
         time.sleep(_BETWEEN_TRIES_SECONDS)
     return False
+
+
+def record_incident_times(
+    home: Home,
+    store: JournalStore,
+    run: RunId,
+    typed: Mapping[str, str],
+    by: Person,
+    reason: str,
+    reporter: Reporter = SILENT,
+) -> tuple[Sent, dict[str, str]]:
+    """Record times of the incident in a root run; return the result and the times in UTC.
+
+    Parameters:
+        typed: the times as a person typed them, by their names in `TIMES`.
+
+    Raises:
+        InputError: the run is sealed, or a time is malformed, in the future, out of order, or
+            contradicts the plan.
+    """
+    now_ms = home.clock().now_ms()
+    times = {name: typed_incident(text, now_ms) for name, text in typed.items()}
+    view = read_run(store, run, home.clock())
+    if SEALED in store.documents(run):
+        raise _incident_time_error(run, "it is sealed")
+    if "incident_at" in times:
+        _check_start(store, view, times["incident_at"])
+    _check_order(run, {**_recorded_times(store, view), **times})
+    body = {**times, "why": reason or f"the incident: {describe_times(times)}"}
+    signal = new_signal(home, run, "incident", by.actor("operator"), body)
+    return record_note(home, store, view, signal, reporter), times
+
+
+def describe_times(times: Mapping[str, str]) -> str:
+    """Return times of the incident as one line of text."""
+    return ", ".join(f"{TIMES[name]} at {at}" for name, at in times.items())
+
+
+def _recorded_times(store: JournalStore, view: RunView) -> dict[str, str]:
+    """Return the times of the incident from a run's plan, journal and inbox."""
+    run = view.root_run
+    planned = view.root.first_record["inputs"].get("incident_at")
+    created_at = store.get_document(run, "plan")["created_at"]
+    times: dict[str, str] = {}
+    # If no one gave the start of the incident, the plan has its creation time instead.
+    if planned and instant_ms(planned) != instant_ms(created_at):
+        times["incident_at"] = planned
+    bodies = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
+    bodies += [signal.body for signal in view.inbox if signal.kind == "incident"]
+    for body in bodies:  # a later time replaces an earlier one
+        times |= {name: str(body[name]) for name in TIMES if name in body}
+    return times
+
+
+def _check_order(run: RunId, times: Mapping[str, str]) -> None:
+    """Refuse times that are out of order, such as a detection before the start.
+
+    Raises:
+        InputError: lists the times.
+    """
+    ordered = {name: times[name] for name in TIMES if name in times}
+    at_ms = [instant_ms(at) or 0 for at in ordered.values()]
+    if at_ms != sorted(at_ms):
+        order = ", ".join(f"{TIMES[name]} {at}" for name, at in ordered.items())
+        raise _incident_time_error(run, f"these times are not in order: {order}")
+
+
+def _check_start(store: JournalStore, view: RunView, start: str) -> None:
+    """Refuse a start of the incident that contradicts the plan.
+
+    Raises:
+        InputError: the runbook has no input for the start, the plan was already given one, or the
+            plan was made before `start`.
+    """
+    run = view.root_run
+    planned = view.root.first_record["inputs"].get("incident_at")
+    created_at = store.get_document(run, "plan")["created_at"]
+    if planned is None:
+        raise _incident_time_error(run, "its runbook asks for no such time")
+    if instant_ms(planned) != instant_ms(created_at):
+        raise _incident_time_error(run, f"its plan names {planned}")
+    if (instant_ms(start) or 0) > (instant_ms(planned) or 0):
+        raise _incident_time_error(run, f"the recovery was planned before {start}, at {planned}")
+
+
+def _incident_time_error(run: RunId, why: str) -> InputError:
+    return InputError(
+        f"naming the time of the incident of {run}: {why}; nothing was recorded",
+        hint=command("drengine status {}", run),
+    )

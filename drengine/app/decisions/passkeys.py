@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from drengine.app.approvers import current_approvers
-from drengine.app.decisions.approve import Answer, decision_signal
+from drengine.app.decisions.approve import VALID_MS, Answer, decision_signal, statement_of
 from drengine.app.decisions.deliver import (
     RESTORE_BLOB,
     check_file,
@@ -18,10 +18,9 @@ from drengine.app.decisions.deliver import (
     unpack_result,
 )
 from drengine.app.decisions.note import new_note
-from drengine.app.decisions.prose.facts import BLOB
+from drengine.app.decisions.offline import Shown
+from drengine.app.decisions.prose.wording import BLOB
 from drengine.app.decisions.question import Question, read_question
-from drengine.app.decisions.show import Shown
-from drengine.app.decisions.sign import VALID_MS, statement_of
 from drengine.app.decisions.signed import Imported, submit_signed
 from drengine.app.decisions.steps import locate_step
 from drengine.app.decisions.submit import Person, new_signal, require_accepted

@@ -16,7 +16,7 @@ from drengine.app.decisions.offline import (
     parse_request,
     read_request,
 )
-from drengine.app.decisions.prose.facts import BLOB
+from drengine.app.decisions.prose.wording import BLOB
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import (
     Reply,

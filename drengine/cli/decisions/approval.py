@@ -15,14 +15,16 @@ import click
 from drengine import system
 from drengine.app.decisions.approve import Answer, withdraw
 from drengine.app.decisions.offline import (
+    Shown,
     check_offline_answer,
+    describe_signer,
     export_request,
+    read_decision,
     read_request,
     read_signed,
     sign_request,
 )
 from drengine.app.decisions.question import read_question
-from drengine.app.decisions.show import Shown, describe_signer, read_decision
 from drengine.app.decisions.signed import submit_signed
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home

@@ -14,10 +14,9 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.decisions.approve import Answer, check_answer, decide
+from drengine.app.decisions.approve import VALID_MS, Answer, check_answer, decide
 from drengine.app.decisions.offline import RequestFile, long_lists
 from drengine.app.decisions.question import Question, read_question
-from drengine.app.decisions.sign import VALID_MS
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
 from drengine.app.status.next_commands import ANSWERS, after_signal

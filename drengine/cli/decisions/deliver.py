@@ -8,8 +8,7 @@ from pathlib import Path
 import click
 
 from drengine.app.decisions.deliver import RESTORE_BLOB, share_holders, submit_delivery
-from drengine.app.decisions.request import write_request
-from drengine.app.decisions.scripts import Scripts, waiting_scripts, write_scripts
+from drengine.app.decisions.request import Scripts, waiting_scripts, write_request, write_scripts
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
 from drengine.app.kit.run_link import kit_link

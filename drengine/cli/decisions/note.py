@@ -7,8 +7,7 @@ from pathlib import Path
 import click
 
 from drengine.actions.deliveries import MAX_FILE_BYTES
-from drengine.app.decisions.incident_time import describe_times, record_incident_times
-from drengine.app.decisions.note import add_note
+from drengine.app.decisions.note import add_note, describe_times, record_incident_times
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home
 from drengine.cli import output

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 import click
 
 from drengine.app.connect import other_subscriptions
-from drengine.app.decisions.prose.context import environment_of
 from drengine.app.decisions.prose.request import describe_finding, names_in
+from drengine.app.decisions.prose.wording import environment_of
 from drengine.app.home import Home
 from drengine.app.library import find_document, shipped
 from drengine.app.plans.incident import passed_ms, typed_incident, with_utc_date

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from drengine.app.check import fleet_database
+from drengine.app.check import findings as fleet_database
 from drengine.app.check.run import Job
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT

@@ -7,7 +7,7 @@ from dataclasses import asdict
 import pytest
 from support import kits
 
-from drengine.app.check import ahead
+from drengine.app.check import daily as ahead
 from drengine.app.kit.durations import Durations, measured
 from drengine.app.kit.history import History
 from drengine.app.recovery_plan.approval import Approval, last_approval, put_approval

@@ -17,11 +17,9 @@ from drengine.actions.commands import Call, Ended
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.command_needs import CommandSecrets, command_findings
 from drengine.app.connect import check_secrets
-from drengine.app.decisions.prose.context import CONTEXT
-from drengine.app.decisions.prose.wording import describe
+from drengine.app.decisions.prose.wording import CONTEXT, describe
 from drengine.app.library import Library
-from drengine.app.local_commands import MAX_OUTPUT, LocalCommands
-from drengine.app.masking import Masker
+from drengine.app.local_commands import MAX_OUTPUT, LocalCommands, Masker
 from drengine.app.secrets import SecretResolver
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import stuck

@@ -7,9 +7,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.app.decisions.prose.context import CONTEXT, OTHER_WAY, SAID_BY_FACT, hsms_of
-from drengine.app.decisions.prose.facts import FACTS
-from drengine.app.decisions.prose.wording import describe, first_rows, in_full
+from drengine.app.decisions.prose.wording import (
+    CONTEXT,
+    FACTS,
+    OTHER_WAY,
+    SAID_BY_FACT,
+    describe,
+    first_rows,
+    hsms_of,
+    in_full,
+)
 from drengine.evidence.text import visible
 from drengine.model.marks import MARK_PREFIXES
 from drengine.model.unverified import SECOND_PERSON, UNVERIFIED, unverified_operator

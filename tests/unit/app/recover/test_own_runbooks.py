@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from support.kits import CONFIG, Site, first_content
 
-from drengine.app.check.runbooks import runbook_findings, unchanged_gates
+from drengine.app.check.findings import runbook_findings, unchanged_gates
 from drengine.app.kit.roles import gates_of, known_roles
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import local_path
