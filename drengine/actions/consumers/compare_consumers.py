@@ -1,4 +1,4 @@
-"""Account for every consumer after a recovery: which have their key from the serving HSM?"""
+"""Check after a recovery which consumers have their key from the production HSM."""
 
 from __future__ import annotations
 
@@ -39,7 +39,13 @@ _GONE: Final = "it no longer exists"
 
 
 async def consumer_changes(ctx: StepContext) -> list[Change]:
-    """Return a change for each consumer that the inventory or a search of the tenant knows."""
+    """Return a change for each consumer that the inventory or a search of the tenant knows.
+
+    Each scope that could not be searched is a manual task, too.
+
+    Raises:
+        AzureError: transient; the network or throttling kept something from being read.
+    """
     search = await find_users(ctx.cloud, ctx.where, ctx.source.name)
     raise_if_passing(search)
     known = await list_known_consumers(ctx, search)
@@ -49,18 +55,26 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx), no_groups=search.principals)
 
     lost_region = await find_region_still_lost(ctx, find_named(hsms, ctx.source.name))
-    down = [consumer for consumer in known.readable if consumer.location == lost_region]
-    others = [consumer for consumer in known.readable if consumer not in down]
-    changes: list[Change] = [*await each(partial(_compare, ctx, reader, regions), others)]
-    changes += map(_in_lost_region, down)
+    in_lost_region = [consumer for consumer in known.readable if consumer.location == lost_region]
+    others = [consumer for consumer in known.readable if consumer not in in_lost_region]
+    changes: list[Change] = [*await each(partial(_compare_consumer, ctx, reader, regions), others)]
+    changes += map(_task_for_lost_region, in_lost_region)
     reader.raise_if_passing()
     why = f"the search doesn't show it among the users of {ctx.target.name}"
     for consumer in known.unseen:
         if only_names_hsm(consumer):
             continue
         manual = for_people(ctx, consumer, ctx.target, regions)
-        parts = (consumer.id, _title(consumer), _owner(consumer), Next.PEOPLE)
-        changes.append(Change(*parts, commands=(manual["command"],), why=why))
+        changes.append(
+            Change(
+                consumer.id,
+                _title(consumer),
+                _owner(consumer),
+                Next.PEOPLE,
+                commands=(manual["command"],),
+                why=why,
+            )
+        )
 
     title = f"other users of the keys of {ctx.source.name}"
     unread = search.unread if ctx.source.host != ctx.target.host else ()
@@ -74,7 +88,10 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
 
 
 async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -> str | None:
-    """Return the region that the recovery declared lost, unless the HSM responds there again."""
+    """Return the region that the recovery declared lost; None if the HSM responds there again.
+
+    The result is also None if the source HSM isn't listed, or has no such region.
+    """
     region = given_object(ctx.plan, "recovery").get("lost_region")
     if source is None or region not in source.all_regions:
         return None
@@ -83,15 +100,22 @@ async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -
     return None if await responds(ctx.cloud, f"https://{host}/") else str(region)
 
 
-def _in_lost_region(consumer: Consumer) -> ConsumerChange:
-    """Return a consumer that no request reaches. Azure shows only its last known state."""
+def _task_for_lost_region(consumer: Consumer) -> ConsumerChange:
+    """Return the manual task for a consumer in a lost region. Azure shows only its last state."""
     state = KeyState(
         Cause.UNREADABLE,
         f"its region {consumer.location} is lost, and nothing shows that it is back",
     )
     advice = "unless that region returns, fail it over or restore it in another region"
-    parts = (consumer.id, _title(consumer), _owner(consumer), Next.PEOPLE)
-    return ConsumerChange(*parts, why=state.reason, state=state, advice=advice)
+    return ConsumerChange(
+        consumer.id,
+        _title(consumer),
+        _owner(consumer),
+        Next.PEOPLE,
+        why=state.reason,
+        state=state,
+        advice=advice,
+    )
 
 
 def _title(consumer: Consumer) -> str:
@@ -102,10 +126,10 @@ def _owner(consumer: Consumer) -> str:
     return f"owner of {consumer.name}"
 
 
-async def _compare(
+async def _compare_consumer(
     ctx: StepContext, reader: KeyStateReader, regions: set[str], consumer: Consumer
 ) -> ConsumerChange:
-    """Return who gives a consumer its key, if it lacks it: this run, or its owner."""
+    """Return what a consumer needs: nothing, a change by this run, or a task for its owner."""
     state = await reader.read_consumer(consumer)
     remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription, regions)
     manual = ConsumerChange(
@@ -129,7 +153,7 @@ async def _compare(
     if state.cause is Cause.ELSEWHERE:
         return replace(manual, advice="")
     if state.cause is Cause.INACCESSIBLE and is_server:
-        permissions = _permissions(consumer, REVALIDATE)
+        permissions = _needed_permissions(consumer, REVALIDATE)
         return replace(manual, next=Next.PUT, why="", permissions=permissions)
     if state.cause is Cause.ON_LOST_HSM:
         return _plan_switch(ctx, regions, consumer, manual)
@@ -149,8 +173,8 @@ def _plan_switch(
 ) -> ConsumerChange:
     """Return the change for a consumer that still uses a lost HSM."""
     needs_region = is_left_behind(consumer, regions)
-    added_region = _added_region(ctx)
-    if consumer.type not in SWITCHED or (needs_region and consumer.location != added_region):
+    gets_region = consumer.location == _added_region(ctx)
+    if consumer.type not in SWITCHED or (needs_region and not gets_region):
         task = for_people(ctx, consumer, ctx.target, regions)
         why = f"{task['why']}; {task['source']}"
         return replace(manual, commands=(task["command"],), why=why)
@@ -158,7 +182,7 @@ def _plan_switch(
         return manual  # an earlier recovery left it behind, and this run switches from its source
 
     change = replace(
-        manual, next=Next.PUT, why="", permissions=_permissions(consumer, LINK, REPOINT)
+        manual, next=Next.PUT, why="", permissions=_needed_permissions(consumer, LINK, REPOINT)
     )
     if needs_region:
         title = (
@@ -171,14 +195,14 @@ def _plan_switch(
 async def _compare_older_keys(
     ctx: StepContext, server: Consumer, manual: ConsumerChange
 ) -> ConsumerChange:
-    """Compare a server whose protector is elsewhere: only its older backups need the HSM's keys."""
+    """Check that a server whose protector is elsewhere has the keys that its older backups need."""
     try:
         linked = {row.uri.lower() for row in await ctx.cloud.consumers.keys(server.id)}
     except AzureError as error:
         if error.transient:
             raise
         return replace(manual, why=f"its keys can't be read: {error.message}", advice="")
-    needed = _linked_keys(ctx, server)
+    needed = _keys_to_link(ctx, server)
     if all(kid.lower() in linked for kid in needed):
         return replace(manual, next=Next.NOTHING, why="", advice="")
     link = "az sql server key create -g {} -s {} --kid {}"
@@ -187,24 +211,25 @@ async def _compare_older_keys(
         next=Next.PUT,
         why="",
         advice="link the keys that its older backups need",
-        permissions=_permissions(server, LINK, REPOINT),
-        commands=tuple(command(link, *_place(server), kid) for kid in needed),
+        permissions=_needed_permissions(server, LINK, REPOINT),
+        commands=tuple(command(link, *_group_and_name(server), kid) for kid in needed),
     )
 
 
-def _permissions(consumer: Consumer, *actions: Action) -> tuple[tuple[str, str], ...]:
-    """Return the permissions that some actions need on a consumer, each with its scope."""
+def _needed_permissions(consumer: Consumer, *actions: Action) -> tuple[tuple[str, str], ...]:
+    """Return the permissions that the actions need on a consumer, as pairs of scope and name."""
     needed = (name for action in actions for name in action.spec.permissions.consumers)
     return tuple(
         (consumer.id, name) for name in needed if name.lower().startswith(f"{consumer.type}/")
     )
 
 
-def _linked_keys(ctx: StepContext, server: Consumer) -> list[str]:
+def _keys_to_link(ctx: StepContext, server: Consumer) -> list[str]:
+    """Return the addresses that a server's recorded keys have on the target HSM."""
     return [key_on(uri, ctx.target.host) for uri in server.linked or (server.key_uri,)]
 
 
-def _place(server: Consumer) -> tuple[str, str]:
+def _group_and_name(server: Consumer) -> tuple[str, str]:
     """Return the id of a server's resource group, and its name."""
     return server.id.partition("/providers/")[0], server.name
 
@@ -219,10 +244,10 @@ async def rotation_changes(ctx: StepContext) -> list[Change]:
         for consumer in recorded_consumers(ctx)
         if consumer.type == SQL_SERVER and consumer.auto_rotation is True
     ]
-    return await each(partial(_rotation, ctx), servers)
+    return await each(partial(_compare_rotation, ctx), servers)
 
 
-async def _rotation(ctx: StepContext, server: Consumer) -> Change:
+async def _compare_rotation(ctx: StepContext, server: Consumer) -> Change:
     change = Change(
         server.id + _PROTECTOR,
         f"automatic key rotation of the SQL server {server.name}",
@@ -231,28 +256,34 @@ async def _rotation(ctx: StepContext, server: Consumer) -> Change:
         permissions=((server.id, _SET_PROTECTOR),),
     )
     try:
-        now = await ctx.cloud.consumers.read(server)
+        current = await ctx.cloud.consumers.read(server)
     except AzureError as error:
         if error.transient:
             raise
         return replace(change, why=f"it can't be read: {error.message}")
-    if now is None:
+    if current is None:
         return replace(change, why=_GONE)
-    is_switched = ctx.target.holds(now.key_uri)
-    if not is_switched and not ctx.source.holds(now.key_uri):
-        why = f"its protector is not a key of {ctx.target.name}"
-        return replace(change, next=Next.NOTHING) if now.auto_rotation else replace(change, why=why)
+    is_switched = ctx.target.holds(current.key_uri)
+    if not is_switched and not ctx.source.holds(current.key_uri):
+        if current.auto_rotation:
+            return replace(change, next=Next.NOTHING)
+        return replace(change, why=f"its protector is not a key of {ctx.target.name}")
     turn_on = command(
         "az sql server tde-key set -g {} -s {} -t AzureKeyVault --kid {}"
         " --auto-rotation-enabled true",
-        *_place(now),
-        key_on(now.key_uri, ctx.target.host),
+        *_group_and_name(current),
+        key_on(current.key_uri, ctx.target.host),
     )
-    needs = Next.NOTHING if now.auto_rotation else Next.PUT
+    if not is_switched:
+        needs = Next.LATER  # the switch comes first, and turns rotation off
+    elif current.auto_rotation:
+        needs = Next.NOTHING
+    else:
+        needs = Next.PUT
     return replace(
         change,
-        next=needs if is_switched else Next.LATER,
-        body={"key_name": instance_key_name(now.key_uri)},
+        next=needs,
+        body={"key_name": instance_key_name(current.key_uri)},
         commands=(turn_on,),
     )
 

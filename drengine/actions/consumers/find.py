@@ -1,4 +1,4 @@
-"""Find what uses an HSM's keys beside SQL Managed Instances, and plan its switch to another HSM."""
+"""Find the consumers of an HSM's keys other than managed instances, and plan their switch."""
 
 from __future__ import annotations
 
@@ -38,13 +38,16 @@ ADD_REGION: Final = "drengine explain mhsm-region-extend"
 
 
 async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
-    """Find every consumer of an HSM's keys, and tell which a run can switch.
+    """Find every consumer of an HSM's keys, and decide which of them a run can switch.
 
-    With an inventory, the run searches the rest of the tenant. What can't be read is noted, and
-    stops no plan.
+    With an inventory, the run searches the rest of the tenant. A scope that can't be read is listed
+    under `unread`, and doesn't stop the plan.
+
+    Raises:
+        InputError: `first` has a name that no consumer has.
     """
-    only = _ids_to_switch(ctx)
-    if only is not None and not only:
+    approved_ids = _ids_to_switch(ctx)
+    if approved_ids is not None and not approved_ids:
         return {
             "switched": [],
             "after_region": [],
@@ -52,51 +55,56 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
             "subscriptions": [],
             "unread": [],
         }
-    given = ctx.values.get("inventory")
-    inventory = read_inventory(ctx.objects, given) if given else {}
+    inventory_input = ctx.values.get("inventory")
+    inventory = read_inventory(ctx.objects, inventory_input) if inventory_input else {}
     users = await find_users(
         ctx.cloud,
         ctx.where,
         str(ctx.values["hsm"]),
         inventory=inventory,
-        quick=only is None,
+        quick=approved_ids is None,
         skipped=as_names(ctx.values.get("written_off")),
     )
     hsms = await ctx.cloud.hsms.all() if ctx.values.get("target") else ()
-    move = _describe_move(ctx, hsms, inventory, users)
-    consumers = [*users.consumers, *await _already_on_target(ctx, move, inventory, users)]
+    destination = _describe_target(ctx, hsms, inventory, users)
+    consumers = [*users.consumers, *await _already_on_target(ctx, destination, inventory, users)]
     switched, after_region, people = [], [], []
     for consumer in consumers:
-        is_approved = only is not None and consumer.id.lower() in only
-        if move.can_switch(consumer):
-            if only is None or is_approved:
+        is_approved = approved_ids is not None and consumer.id.lower() in approved_ids
+        if destination.can_switch(consumer):
+            if approved_ids is None or is_approved:
                 switched.append(consumer)
         elif is_approved:  # the gate lists it because the run adds its region
-            if not move.is_on_target(consumer):
+            if not destination.is_on_target(consumer):
                 after_region.append(consumer)
-        elif move.needs_people(consumer):
-            people.append(for_people(ctx, consumer, move.target, move.regions, move.lost_region))
+        elif destination.needs_people(consumer):
+            people.append(
+                for_people(
+                    ctx, consumer, destination.target, destination.regions, destination.lost_region
+                )
+            )
     first = [name.lower() for name in as_names(ctx.values.get("first"))]
-    _refuse_unknown(first, [consumer.name for consumer in consumers])
+    _refuse_unknown_names(first, [consumer.name for consumer in consumers])
     return {
-        "switched": _in_order(switched, first),
-        "after_region": _in_order(after_region, first),
+        "switched": _order_switches(switched, first),
+        "after_region": _order_switches(after_region, first),
         "people": people,
         "exist": bool(consumers),
         "has_disks": any(consumer.type == DISK_SET for consumer in switched),
         "has_sql_servers": any(consumer.type == SQL_SERVER for consumer in consumers),
-        "lost_region": move.lost_region or None,
+        "lost_region": destination.lost_region or None,
         "subscriptions": list(users.subscriptions),
         "unread": list(users.unread),
     }
 
 
 @dataclass(frozen=True, slots=True)
-class _Move:
-    """Where the keys will be, which decides what a run can do for each consumer.
+class _SwitchTarget:
+    """The HSM that will have the keys. It decides what a run can do for each consumer.
 
     Attributes:
         target: None if the plan names no target.
+        keeps_name: whether the target has the source's name, and so the same key addresses.
         regions: short names of the target's regions; empty if they are not known.
         lost_region: empty if no region is lost.
     """
@@ -107,7 +115,10 @@ class _Move:
     lost_region: str
 
     def can_switch(self, consumer: Consumer) -> bool:
-        if consumer.type not in SWITCHED or _is_in(consumer, self.lost_region):
+        """Whether a run can switch a consumer: by its type, and with the target in its region."""
+        if consumer.type not in SWITCHED:
+            return False
+        if _is_in_region(consumer, self.lost_region):
             return False
         return not is_left_behind(consumer, self.regions)
 
@@ -120,14 +131,14 @@ class _Move:
         return not self.keeps_name or is_left_behind(consumer, self.regions)
 
 
-def _describe_move(
+def _describe_target(
     ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
-) -> _Move:
+) -> _SwitchTarget:
     name = str(ctx.values.get("target") or "")
     regions = regions_of(find_named(hsms, name))
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
         regions = {region_key(str(ctx.values["location"]))}
-    return _Move(
+    return _SwitchTarget(
         target=NamedHsm(name, ctx.where.hsm_suffix) if name else None,
         keeps_name=name.lower() == str(ctx.values["hsm"]).lower(),
         regions=regions,
@@ -157,17 +168,19 @@ def _ids_to_switch(ctx: StepContext) -> set[str] | None:
     changes: Any = ctx.values.get("changes")
     if changes is None:
         return None
-    return {str(one["id"]).lower() for one in changes["by_run"] if one["kind"] == "consumers"}
+    return {
+        str(change["id"]).lower() for change in changes["by_run"] if change["kind"] == "consumers"
+    }
 
 
 async def _already_on_target(
-    ctx: StepContext, move: _Move, inventory: Inventory, users: KeyUsers
+    ctx: StepContext, destination: _SwitchTarget, inventory: Inventory, users: KeyUsers
 ) -> list[Consumer]:
     """Return the inventory's consumers that have moved to the target: the run still verifies them.
 
-    One that can't be read may have moved, so it is returned as it was recorded.
+    A consumer that can't be read may have moved, so it is returned as it was recorded.
     """
-    target = move.target
+    target = destination.target
     if target is None:
         return []
 
@@ -192,45 +205,47 @@ def regions_of(hsm: HsmResource | None) -> set[str]:
     return {region_key(hsm.location), *hsm.regions} if hsm else set()
 
 
-def _refuse_unknown(first: Sequence[str], names: Sequence[str]) -> None:
-    """Refuse a name that no consumer has: what depends on it would be switched too early.
+def _refuse_unknown_names(first: Sequence[str], names: Sequence[str]) -> None:
+    """Refuse a name in `first` that no consumer has: its dependents would be switched too early.
 
     Raises:
-        InputError: there is one.
+        InputError: there is such a name.
     """
-    if wrong := set(first) - {name.lower() for name in names}:
+    if unknown := set(first) - {name.lower() for name in names}:
         raise InputError(
-            f"first names {', '.join(sorted(wrong))}, and no consumer has that name; nothing was"
+            f"first names {', '.join(sorted(unknown))}, and no consumer has that name; nothing was"
             " sent",
             hint=f"There are: {named(sorted(names)) or 'none'}",
         )
 
 
-def _in_order(switched: Iterable[Consumer], first: Sequence[str]) -> list[dict[str, Any]]:
-    """Return the consumers in the order of their switch, each with a name of its own."""
+def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[dict[str, Any]]:
+    """Return the consumers for the plan, in the order of their switch and with unique names."""
 
-    def place(one: Consumer) -> tuple[int, bool, int, str]:
-        name = one.name.lower()
-        at = first.index(name) if name in first else len(first)
-        return at, not one.first, SWITCHED.index(one.type), one.id.lower()
+    def sort_key(consumer: Consumer) -> tuple[int, bool, int, str]:
+        name = consumer.name.lower()
+        position = first.index(name) if name in first else len(first)
+        return position, not consumer.first, SWITCHED.index(consumer.type), consumer.id.lower()
 
-    often = Counter(one.name.lower() for one in switched)
-    used: set[str] = set()
-    found = []
-    for one in sorted(switched, key=place):
-        name = one.name if often[one.name.lower()] == 1 else f"{one.name}-{one.resource_group}"
-        while name.lower() in used:
+    name_counts = Counter(consumer.name.lower() for consumer in switched)
+    used_names: set[str] = set()
+    ordered = []
+    for consumer in sorted(switched, key=sort_key):
+        name = consumer.name
+        if name_counts[name.lower()] > 1:
+            name += f"-{consumer.resource_group}"
+        while name.lower() in used_names:
             name += "-2"
-        used.add(name.lower())
+        used_names.add(name.lower())
         row = {
-            "principals": list(one.principals),
-            "linked": list(one.linked),
+            "principals": list(consumer.principals),
+            "linked": list(consumer.linked),
             "name": name,
-            "keys": [instance_key_name(one.key_uri)],
-            "first": one.first or one.name.lower() in first,
+            "keys": [instance_key_name(consumer.key_uri)],
+            "first": consumer.first or consumer.name.lower() in first,
         }
-        found.append({**one.to_json(), **row})
-    return found
+        ordered.append({**consumer.to_json(), **row})
+    return ordered
 
 
 def for_people(
@@ -240,7 +255,7 @@ def for_people(
     regions: set[str],
     lost_region: str = "",
 ) -> dict[str, Any]:
-    """Return a consumer that people switch, with why and how."""
+    """Describe a consumer that the run doesn't switch: why not, and the command for a person."""
     kind = kind_of(consumer.type)
     kid = key_on(consumer.key_uri, target.host if target else "TARGET")
     row = {
@@ -266,7 +281,7 @@ def advise_region(consumer: Consumer, hsm: NamedHsm) -> str:
 
 def _why_not_switched(consumer: Consumer, regions: set[str], lost_region: str) -> str:
     needs_region = is_left_behind(consumer, regions)
-    if _is_in(consumer, lost_region):
+    if _is_in_region(consumer, lost_region):
         why = f"it must wait until the lost region {consumer.location} is available again"
         return f"{why} and is added to the HSM" if needs_region else why
     if needs_region:
@@ -278,12 +293,12 @@ def _why_not_switched(consumer: Consumer, regions: set[str], lost_region: str) -
     return f"after a loss: {kind.switch} ({kind.why})"
 
 
-def _is_in(consumer: Consumer, region: str) -> bool:
+def _is_in_region(consumer: Consumer, region: str) -> bool:
     return bool(region) and consumer.location == region
 
 
 def key_on(uri: str, host: str) -> str:
-    """Return a consumer's key on another HSM; without its name where that is not known."""
+    """Return the address of a key on another HSM, with the placeholder KEY if it has no name."""
     try:
         return kid_on(uri, host)
     except InputError:
@@ -291,25 +306,28 @@ def key_on(uri: str, host: str) -> str:
 
 
 async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
-    """What is to use the target's keys, in which order, and what a run cannot switch."""
-    found = ctx.plan["consumers"]
+    """Which consumers does the run switch, in which order, and which are left to people?"""
+    planned = ctx.plan["consumers"]
+    switched = [
+        {
+            "name": consumer["name"],
+            "kind": kind_of(consumer["type"]).title,
+            "location": consumer["location"],
+            "first": consumer["first"],
+            "key": consumer["key_uri"],
+            "after_loss": kind_of(consumer["type"]).switch.value,
+        }
+        for consumer in planned["switched"]
+    ]
+    people = [
+        {"name": consumer["name"], "kind": consumer["kind"], "why": consumer["why"]}
+        for consumer in planned["people"]
+    ]
     return {
         "target": ctx.target.name,
-        "switched": [
-            {
-                "name": one["name"],
-                "kind": kind_of(one["type"]).title,
-                "location": one["location"],
-                "first": one["first"],
-                "key": one["key_uri"],
-                "after_loss": kind_of(one["type"]).switch.value,
-            }
-            for one in found["switched"]
-        ],
-        "people": [
-            {part: one[part] for part in ("name", "kind", "why")} for one in found["people"]
-        ],
-        "unread": found["unread"],
+        "switched": switched,
+        "people": people,
+        "unread": planned["unread"],
     }
 
 
@@ -327,40 +345,44 @@ async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
     }
     if hsm is None or hsm.activation_status != "Active":
         return facts
-    uris = [str(one.get("used_uri") or one["key_uri"]) for one in switched]
+    uris = [str(consumer.get("used_uri") or consumer["key_uri"]) for consumer in switched]
     keys = await read_target_keys(ctx, uris)
     lacking: dict[str, list[str]] = {}
-    for one, uri in zip(switched, uris, strict=True):
+    for consumer, uri in zip(switched, uris, strict=True):
         kid = kid_on(uri, ctx.target.host)
-        absent = keys.versions is not None and not keys.versions.get(key_parts(kid)[0].lower())
-        if problem := "is not on the target" if absent else keys.problem(kid):
-            lacking.setdefault(f"{'/'.join(key_parts(kid))} {problem}", []).append(str(one["name"]))
+        if keys.versions is not None and not keys.versions.get(key_parts(kid)[0].lower()):
+            problem = "is not on the target"
+        else:
+            problem = keys.problem(kid)
+        if problem:
+            missing_key = f"{'/'.join(key_parts(kid))} {problem}"
+            lacking.setdefault(missing_key, []).append(str(consumer["name"]))
     return {**facts, "missing": lacking}
 
 
-class NameLeft(ReadAction):
-    """Name the consumers that people switch, each with its command."""
+class ListManualSwitches(ReadAction):
+    """List a manual task, with its command, for each consumer that the run doesn't switch."""
 
     async def verify(self, ctx: StepContext) -> Verified:
         people = ctx.plan["consumers"]["people"]
-        work = [
+        tasks = [
             f"owner of {row['name']}: {row.get('advice', 'switch it')}; {row['why']}:"
             f" {row['command']}"
             for row in people
         ]
-        closable = mark_tasks(CONSUMERS, work)
+        closable = mark_tasks(CONSUMERS, tasks)
         if not ctx.values.get("searched_again"):
             unread = ctx.plan["consumers"]["unread"]
-            work += [f"look for consumers that were not found: {scope}" for scope in unread]
-        text = f"{counted(len(work), 'is', 'are')} left for people"
-        return Verified((ok("consumers", text),), {WORK_LEFT: work, **closable})
+            tasks += [f"look for consumers that were not found: {scope}" for scope in unread]
+        text = f"{counted(len(tasks), 'is', 'are')} left for people"
+        return Verified((ok("consumers", text),), {WORK_LEFT: tasks, **closable})
 
     def manual(self, ctx: StepContext) -> str:
-        """Return the commands of all the work."""
-        return "\n".join(str(one["command"]) for one in ctx.plan["consumers"]["people"])
+        """Return the commands of all manual switches."""
+        return "\n".join(str(consumer["command"]) for consumer in ctx.plan["consumers"]["people"])
 
 
-NAME_LEFT: Final = NameLeft(
+LIST_MANUAL_SWITCHES: Final = ListManualSwitches(
     ActionSpec(
         name="consumer.name_left",
         title="Name the consumers that people switch",
@@ -379,7 +401,7 @@ NAME_LEFT: Final = NameLeft(
     )
 )
 
-ACTIONS: Final = (NAME_LEFT,)
+ACTIONS: Final = (LIST_MANUAL_SWITCHES,)
 
 FACTS: Final = (
     FactSpec(

@@ -50,12 +50,13 @@ _THROUGH_ENDPOINT: Final = (AKS_CLUSTER, NETAPP_ACCOUNT)
 
 @dataclass(frozen=True, slots=True)
 class _KeyAccess:
-    """The versions of one key on the production HSM, and who may use it. None is "not read".
+    """The versions of one key on the production HSM, and who may use that key.
 
     Attributes:
+        versions, roles: None if they could not be read.
         roles_before: the roles on that key before the loss.
         unread: why `versions` or `roles` is None.
-        errors: those of the reads that failed.
+        errors: the errors of the reads that failed.
     """
 
     versions: Sequence[KeyVersion] | None
@@ -66,12 +67,12 @@ class _KeyAccess:
 
 
 class KeyStateReader:
-    """Says whether consumers have their key. It reads each key and its roles once.
+    """Reads whether consumers have their key.
 
-    So use a new reader for each check.
+    A reader reads each key and its roles only once, so use a new reader for each check.
 
     Attributes:
-        errors: every error behind an unknown answer, so that a caller can retry transient ones.
+        errors: every error behind an unknown state, so that a caller can retry transient ones.
     """
 
     def __init__(
@@ -84,7 +85,7 @@ class KeyStateReader:
         *,
         is_hsm_ready: bool = True,
     ) -> None:
-        """Keep what every answer needs.
+        """Create a reader for the HSMs in `homes`.
 
         Parameters:
             no_groups: principals that are known not to be groups, in lower case. Any other one
@@ -163,7 +164,7 @@ class KeyStateReader:
     async def read_instance_by_id(
         self, instance_id: str, awaits_reseeding: Callable[[str], bool] = lambda _database: False
     ) -> KeyState:
-        """Do the same for an instance that has not been read yet."""
+        """Read a managed instance by its id, and return whether it has its key now."""
         try:
             instance = await self._cloud.sql.get(instance_id)
         except AzureError as error:
@@ -173,7 +174,7 @@ class KeyStateReader:
         return await self.read_instance(instance, "", awaits_reseeding)
 
     def raise_if_passing(self) -> None:
-        """Raise the cause of an unknown answer that another attempt will settle.
+        """Raise the first error of this reader that another attempt may not have.
 
         Raises:
             AzureError: the network or throttling was the cause, not the resource that was read.
@@ -183,6 +184,7 @@ class KeyStateReader:
                 raise error
 
     def _note_error(self, error: AzureError) -> ConsumerReading:
+        """Keep an error in `errors`, and return the reading of a consumer that can't be read."""
         self.errors.append(error)
         return ConsumerReading(error=gap_text(error), is_forbidden=isinstance(error, NotAuthorized))
 
@@ -197,16 +199,18 @@ class KeyStateReader:
         if hsm is None or not hsm.holds(key_uri):
             return ConsumerReading(key_uri)
         names = [database.name for database in await sql.inaccessible(instance.id)]
-        down = tuple(name for name in names if not awaits_reseeding(name))
+        inaccessible = tuple(name for name in names if not awaits_reseeding(name))
         consumer = replace(
             instance_as_consumer(instance.id, key_uri), principals=instance.principals
         )
         return await self._add_key_and_role(
-            ConsumerReading(key_uri, inaccessible=down), consumer, hsm
+            ConsumerReading(key_uri, inaccessible=inaccessible), consumer, hsm
         )
 
-    async def _read_consumer(self, known: Consumer) -> ConsumerReading:
-        consumer = await self._cloud.consumers.read(known) if known.type in SWITCHED else known
+    async def _read_consumer(self, recorded: Consumer) -> ConsumerReading:
+        consumer = (
+            await self._cloud.consumers.read(recorded) if recorded.type in SWITCHED else recorded
+        )
         if consumer is None:
             return ConsumerReading(exists=False)
         reading = ConsumerReading(
@@ -217,17 +221,20 @@ class KeyStateReader:
             return reading
         if consumer.type == SQL_SERVER:
             databases = await self._cloud.consumers.databases(consumer.id)
-            down = [database.name for database in databases if database.status == _INACCESSIBLE]
-            reading = replace(reading, inaccessible=tuple(sorted(down)))
+            inaccessible = [
+                database.name for database in databases if database.status == _INACCESSIBLE
+            ]
+            reading = replace(reading, inaccessible=tuple(sorted(inaccessible)))
         else:
             reading = await self._add_region_and_firewall(reading, consumer, hsm)
-        was_on_lost = self._homes.find_lost(known.key_uri) is not None
+        was_on_lost = self._homes.find_lost(recorded.key_uri) is not None
         was_switched = was_on_lost and consumer.state.lower() == "succeeded"
         return await self._add_key_and_role(reading, consumer, hsm, was_switched=was_switched)
 
     async def _add_region_and_firewall(
         self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm
     ) -> ConsumerReading:
+        """Return a reading with whether the HSM is in the consumer's region, and admits it."""
         async with self._reading_hsms:
             if self._hsms is None:
                 self._hsms = await self._cloud.hsms.all()
@@ -249,6 +256,7 @@ class KeyStateReader:
         *,
         was_switched: bool = False,
     ) -> ConsumerReading:
+        """Return a reading with whether the key version is usable, and the consumer has a role."""
         shows_health = reading.inaccessible is not None
         if shows_health and not self._is_hsm_ready:
             return reading
@@ -286,7 +294,8 @@ class KeyStateReader:
             return self._access[key]
 
     async def _read_access(self, hsm: HsmData, key: str) -> _KeyAccess:
-        versions, errors = None, []
+        versions = None
+        errors = []
         try:
             versions = await hsm.versions(key)
         except AzureError as error:
@@ -327,7 +336,10 @@ def _find_newest_enabled(versions: Sequence[KeyVersion]) -> str:
 def _find_key_problem(
     versions: Sequence[KeyVersion] | None, version: str, now_ms: int
 ) -> tuple[str | None, str]:
-    """Return why a version of a key can't be used, and that version; by default, the newest."""
+    """Return why a key version can't be used, and that version. An empty `version` is the newest.
+
+    The reason is empty if the version is usable, and None if the versions could not be read.
+    """
     if versions is None:
         return None, version
     candidates = [key for key in versions if not version or key.version.lower() == version]
@@ -340,9 +352,11 @@ def _find_key_problem(
 def _passes_firewall(consumer: Consumer, hsm: HsmResource) -> bool | None:
     """Return whether an HSM's firewall admits a consumer; None if that is not known."""
     denies = str(hsm.network.get("defaultAction", "")).lower() == "deny"
-    is_closed = denies or hsm.public_access.lower() == "disabled"
-    if not is_closed or str(hsm.network.get("bypass", "")).lower() != "none":
+    is_private = denies or hsm.public_access.lower() == "disabled"
+    if not is_private:
         return True
+    if str(hsm.network.get("bypass", "")).lower() != "none":
+        return True  # trusted services bypass the firewall
     if consumer.type in _ONLY_AS_TRUSTED_SERVICE:
         return False
     if consumer.type in _THROUGH_ENDPOINT and hsm.private_endpoints:

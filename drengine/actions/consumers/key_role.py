@@ -30,7 +30,7 @@ from drengine.model.inventory import Inventory
 from drengine.model.key_state import NO_OWN_ROLE
 from drengine.model.key_users import key_and_version, key_of_role
 
-_ASSIGNMENT: Final = ("name", "scope", "role", "principal")
+_ASSIGNMENT_FIELDS: Final = ("name", "scope", "role", "principal")
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +38,8 @@ class KeyRoles:
     """Who may do what with one key. Principals are in lower case.
 
     Attributes:
-        operations: principal -> what its roles allow together, such as "wrap".
-        unsure: those with a custom role whose definition could not be read.
+        operations: principal -> the operations that its roles allow together, such as "wrap".
+        unsure: the principals with a custom role whose definition could not be read.
     """
 
     operations: Mapping[str, frozenset[str]]
@@ -52,11 +52,12 @@ class KeyRoles:
         key: str,
         definitions: Mapping[str, frozenset[str]],
     ) -> KeyRoles:
-        """Return what some assignments allow; `definitions` has the operations of custom roles."""
+        """Return what the assignments allow on a key. `definitions` describes the custom roles."""
         operations: dict[str, frozenset[str]] = {}
         unsure = set()
         for assignment in assignments:
-            role, principal = assignment.role.lower(), assignment.principal.lower()
+            role = assignment.role.lower()
+            principal = assignment.principal.lower()
             if key_of_role(assignment) not in ("", key):
                 continue
             if role in BUILT_IN:
@@ -94,19 +95,21 @@ class BeforeLoss:
     @classmethod
     def of(cls, inventory: Inventory) -> BeforeLoss:
         """Return what an inventory records."""
-        entries = inventory.get("consumers") or ()
+        recorded_consumers = inventory.get("consumers") or ()
         assignments = [
-            RoleAssignment(**{part: str(role.get(part, "")) for part in _ASSIGNMENT})
+            RoleAssignment(**{part: str(role.get(part, "")) for part in _ASSIGNMENT_FIELDS})
             for role in inventory.get("roles") or ()
         ]
         no_groups = [role.principal for role in assignments if role.role.lower() == ADMINISTRATOR]
-        for resource in (*entries, *(inventory.get("instances") or ())):
+        for resource in (*recorded_consumers, *(inventory.get("instances") or ())):
             no_groups += resource.get("principals") or ()
-        consumers = {consumer.id.lower(): consumer for consumer in map(as_consumer, entries)}
+        consumers = {
+            consumer.id.lower(): consumer for consumer in map(as_consumer, recorded_consumers)
+        }
         return cls(consumers, assignments, frozenset(map(str.lower, no_groups)))
 
     def has_unchanged(self, consumer: Consumer) -> bool:
-        """Whether it records a consumer with the identities and the key name that it has now."""
+        """Whether the inventory records a consumer with its present identities and key name."""
         recorded = self.consumers.get(consumer.id.lower())
         if recorded is None or recorded.principals != consumer.principals:
             return False
@@ -121,48 +124,56 @@ def decide_role(
     *,
     was_switched: bool,
 ) -> tuple[bool | None, str]:
-    """Return whether a consumer's identity has its role; if that is not known, also why.
+    """Return whether a consumer's identity has its role; if that is not known, None and why.
+
+    An HSM lists only the id of a group, not its members. So only other evidence shows a role
+    through a group: the service's own report, the inventory from before the loss, or an accepted
+    switch.
 
     Parameters:
-        roles_before: those under which it used this key before the loss, if they are known.
+        roles_before: the roles under which the consumer used this key before the loss, if known.
         no_groups: principals that are known not to be groups.
         was_switched: whether Azure has accepted its switch to this HSM, which tests the role.
     """
     identities = {principal.lower() for principal in consumer.principals}
     is_shared = uses_shared_identity(consumer)
-    using = identities
+    key_identities = identities
     if is_shared:
-        using = set()
+        key_identities = set()
     elif consumer.type in SWITCHED:  # for these it is known which identity uses the key
-        using = {principal.lower() for principal in consumer.principals[:1]}
-    users = roles.find_users(consumer)
-    others = (users | roles.unsure) - no_groups - identities
+        key_identities = {principal.lower() for principal in consumer.principals[:1]}
+    with_role = roles.find_users(consumer)
+    possible_groups = (with_role | roles.unsure) - no_groups - identities
 
-    if using & users:
+    # A role of its own
+    if key_identities & with_role:
         return True, ""
-    if using & roles.unsure:
+    if key_identities & roles.unsure:
         return None, "the definition of its custom role can't be read"
-    if consumer.type not in KINDS and any(map(roles.operations.get, using)):
+    if consumer.type not in KINDS and any(map(roles.operations.get, key_identities)):
         return None, "its role allows some uses of the key, but not wrapping and unwrapping"
-    if others and consumer.state == KEY_CONFIRMED:
-        return True, ""
 
-    # One that had a role of its own didn't depend on a group, so it has lost that role.
-    users_before = roles_before.find_users(consumer) if roles_before else set()
-    if others and not using & users_before:
-        groups_before = users_before - no_groups - identities
-        if groups_before and groups_before <= users:
-            return True, ""
+    # A role through a group
+    if possible_groups and consumer.state == KEY_CONFIRMED:
+        return True, ""  # the service reports that it can use the key
+    with_role_before = roles_before.find_users(consumer) if roles_before else set()
+    # A consumer that had a role of its own didn't depend on a group, so it has lost that role.
+    had_own_role = bool(key_identities & with_role_before)
+    if possible_groups and not had_own_role:
+        groups_before = with_role_before - no_groups - identities
+        if groups_before and groups_before <= with_role:
+            return True, ""  # every group that may have given it the role still has the role
         if was_switched and not groups_before:
-            return True, ""
+            return True, ""  # the switch has tested the role
 
-    if not using and not is_shared:
+    # No role is proved
+    if not key_identities and not is_shared:
         return None, "Azure doesn't show which identity it uses"
-    if others and is_shared:
+    if possible_groups and is_shared:
         return (
             None,
             "it uses the shared identity of Cosmos DB, and doesn't report access to its key",
         )
-    if others:
+    if possible_groups:
         return None, NO_OWN_ROLE
     return False, ""

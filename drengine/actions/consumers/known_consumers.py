@@ -18,11 +18,11 @@ from drengine.model.key_users import KeyUsers
 
 @dataclass(frozen=True, slots=True)
 class KnownConsumers:
-    """The consumers other than managed instances, each in the order of their ids.
+    """The consumers that a result accounts for, other than managed instances, sorted by id.
 
     Attributes:
-        readable: those whose key `KeyStateReader.read_consumer` can judge.
-        unseen: recorded ones of a kind that only a search shows, which no search has shown.
+        readable: the consumers whose key `KeyStateReader.read_consumer` can judge.
+        unseen: recorded consumers that only a search can show, and that no search has shown.
         search: the search of the target HSM; empty if none was needed.
     """
 
@@ -33,32 +33,40 @@ class KnownConsumers:
 
 def recorded_consumers(ctx: StepContext) -> list[Consumer]:
     """Return the consumers of the run's inventory."""
-    return [as_consumer(entry) for entry in inventory_if_any(ctx).get("consumers") or ()]
+    return [as_consumer(document) for document in inventory_if_any(ctx).get("consumers") or ()]
 
 
 async def list_known_consumers(
     ctx: StepContext, on_lost: KeyUsers, planned: Iterable[Consumer] = ()
 ) -> KnownConsumers:
-    """Return the consumers of the inventory, the plan and a search of the lost HSM."""
-    seen = {consumer.id.lower(): consumer for consumer in on_lost.consumers}
+    """Return the consumers of the inventory, the plan and a search of the lost HSM.
+
+    That search no longer finds the consumers that have been switched. If such a consumer can't be
+    read directly, the target HSM is searched for it.
+    """
+    from_search = {consumer.id.lower(): consumer for consumer in on_lost.consumers}
     recorded = {consumer.id.lower(): consumer for consumer in (*planned, *recorded_consumers(ctx))}
     unseen = {
-        key
-        for key, consumer in recorded.items()
-        if key not in seen and consumer.type not in SWITCHED
+        consumer_id
+        for consumer_id, consumer in recorded.items()
+        if consumer_id not in from_search and consumer.type not in SWITCHED
     }
 
     search = KeyUsers((), ())
     if unseen and on_lost.host != ctx.target.host:
-        subscriptions = sorted({recorded[key].subscription.lower() for key in unseen})
+        subscriptions = sorted(
+            {recorded[consumer_id].subscription.lower() for consumer_id in unseen}
+        )
         search = await ctx.cloud.consumers.using(ctx.target.host, subscriptions)
         on_target = {consumer.id.lower(): consumer for consumer in search.consumers}
-        seen |= {key: on_target[key] for key in unseen & on_target.keys()}
+        from_search |= {
+            consumer_id: on_target[consumer_id] for consumer_id in unseen & on_target.keys()
+        }
         unseen -= on_target.keys()
 
-    known = recorded | seen
+    known = recorded | from_search
     return KnownConsumers(
-        readable=[known[key] for key in sorted(known.keys() - unseen)],
-        unseen=[known[key] for key in sorted(unseen)],
+        readable=[known[consumer_id] for consumer_id in sorted(known.keys() - unseen)],
+        unseen=[known[consumer_id] for consumer_id in sorted(unseen)],
         search=search,
     )

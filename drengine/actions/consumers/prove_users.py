@@ -1,4 +1,4 @@
-"""Search the whole tenant during a recovery, and name every user of the lost HSM without its key.
+"""Search the whole tenant during a recovery for consumers of the lost HSM that lack their key.
 
 A plan that has an inventory doesn't wait for this search. So a run searches twice: early, so that
 people can still act on what the plan missed, and at its end, for the verdict.
@@ -49,15 +49,16 @@ _PATIENCE_MS: Final = 300_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Result:
+class _SearchResult:
     """What a search found.
 
     Attributes:
-        instances: whether each known managed instance has its key, by its id.
+        instances: instance id -> whether that managed instance has its key.
         consumers: each other known consumer, and whether it has its key.
-        leaderless: failover groups, as their secondary sees them, whose primary is lost.
-        errors: what kept something from being read.
-        regions: those of the target HSM, if a consumer may need one of them; else empty.
+        leaderless: failover groups whose primary is lost, as their secondary shows them.
+        gaps: a text for each scope that could not be checked.
+        errors: the errors of the reads that failed.
+        regions: the target HSM's regions, if a consumer may need one of them; else empty.
     """
 
     search: KeyUsers
@@ -69,8 +70,8 @@ class _Result:
     regions: Collection[str] = ()
 
 
-class _Search:
-    """Finds the consumers of the lost HSM, and asks whether each has its key."""
+class _ConsumerSearch:
+    """Finds the consumers of the lost HSM, and reads whether each has its key."""
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
@@ -78,19 +79,19 @@ class _Search:
         self._written_off = ctx.values.get("written_off") or ()
         self._gaps: list[str] = []
 
-    async def run_early(self, *, only_likely: bool) -> _Result:
-        """Ask those that a search finds. The target HSM may not exist yet, so it is not read."""
+    async def run_early(self, *, only_likely: bool) -> _SearchResult:
+        """Check the consumers that a search finds, without reading the target: it may not exist."""
         search = await self._find(only_likely=only_likely)
         reader = KeyStateReader.of_step(self._ctx, self._lost, is_hsm_ready=False)
         consumers = list(search.consumers)
         if self._lost.host == self._ctx.target.host:
             consumers = [consumer for consumer in consumers if consumer.type == SQL_SERVER]
-        planned = _planned(self._ctx)
+        planned = _planned_ids(self._ctx)
         unplanned = [seen for seen in search.instances if seen.instance.id.lower() not in planned]
-        return await self._ask(reader, search, unplanned, consumers)
+        return await self._read_key_states(reader, search, unplanned, consumers)
 
-    async def run_for_verdict(self) -> _Result:
-        """Ask every consumer that a search, the plan or the inventory knows."""
+    async def run_for_verdict(self) -> _SearchResult:
+        """Check every consumer that a search, the plan or the inventory knows."""
         ctx = self._ctx
         search = await self._find(only_likely=False)
         # The target has the role assignments that the lost HSM had.
@@ -98,17 +99,19 @@ class _Search:
         known = await list_known_consumers(ctx, search, _planned_consumers(ctx))
         self._gaps += known.search.unread
         reader = KeyStateReader.of_step(ctx, self._lost, no_groups=search.principals)
-        result = await self._ask(reader, search, search.instances, known.readable)
+        result = await self._read_key_states(reader, search, search.instances, known.readable)
 
         # The search lacks the known instances that it couldn't read, or that have no old key left.
-        asked = {instance_id.lower() for instance_id in result.instances}
+        checked_ids = {instance_id.lower() for instance_id in result.instances}
+        unchecked_ids = search.expected - checked_ids
         others = [
             instance
             for instance in search.listed
-            if instance.id.lower() in search.expected - asked
-            if not is_among(instance.id, self._written_off)
+            if instance.id.lower() in unchecked_ids and not is_among(instance.id, self._written_off)
         ]
-        states = await self._ask_instances(reader, [(instance, "") for instance in others], ())
+        states = await self._read_instance_states(
+            reader, [(instance, "") for instance in others], ()
+        )
         errors = [*search.errors.values(), *known.search.errors.values(), *reader.errors]
         result = replace(result, instances={**result.instances, **states}, errors=errors)
         if not any(_is_stranded(state) for _, state in result.consumers):
@@ -119,7 +122,7 @@ class _Search:
     async def _find(self, *, only_likely: bool) -> KeyUsers:
         ctx = self._ctx
         inventory = inventory_if_any(ctx)
-        planned = [member for group in _groups(ctx) for member in group["members"]]
+        planned = [member for group in _planned_groups(ctx) for member in group["members"]]
         return await find_users(
             ctx.cloud,
             ctx.where,
@@ -129,25 +132,29 @@ class _Search:
             skipped=self._written_off,
         )
 
-    async def _ask(
+    async def _read_key_states(
         self,
         reader: KeyStateReader,
         search: KeyUsers,
         instances: Sequence[InstanceWithKeys],
         consumers: Sequence[Consumer],
-    ) -> _Result:
+    ) -> _SearchResult:
         groups = await self._failover_groups([seen.instance for seen in search.instances])
         secondaries = [
-            key for key in sorted(groups) if groups[key].role.lower() == SECONDARY.lower()
+            instance_id
+            for instance_id in sorted(groups)
+            if groups[instance_id].role.lower() == SECONDARY.lower()
         ]
         protectors = [(seen.instance, seen.protector.uri) for seen in instances]
         protectors += [(stopped.instance, stopped.protector_uri) for stopped in search.stopped]
-        of_instances = await self._ask_instances(reader, protectors, secondaries)
+        of_instances = await self._read_instance_states(reader, protectors, secondaries)
         of_consumers = await each(reader.read_consumer, consumers)
         leaderless = [
-            groups[key] for key in secondaries if await self._is_lost(key, groups[key], search)
+            groups[instance_id]
+            for instance_id in secondaries
+            if await self._is_primary_lost(instance_id, groups[instance_id], search)
         ]
-        return _Result(
+        return _SearchResult(
             search,
             of_instances,
             list(zip(consumers, of_consumers, strict=True)),
@@ -155,13 +162,16 @@ class _Search:
             sorted({*search.gaps, *self._gaps}),
         )
 
-    async def _ask_instances(
+    async def _read_instance_states(
         self,
         reader: KeyStateReader,
         protectors: Sequence[tuple[Instance, str]],
         secondaries: Collection[str],
     ) -> dict[str, KeyState]:
-        """Return whether each instance has its key. A lost secondary is reseeded, not recovered."""
+        """Return instance id -> whether it has its key.
+
+        Lost secondary databases don't count, because they are reseeded instead of recovered.
+        """
 
         async def ask(instance_and_protector: tuple[Instance, str]) -> KeyState:
             instance, protector = instance_and_protector
@@ -178,13 +188,14 @@ class _Search:
         return dict(zip((instance.id for instance, _ in protectors), states, strict=True))
 
     async def _find_lost_copies(self, instance: Instance) -> Callable[[str], bool] | None:
-        """Return the test for a lost secondary database that the proof of databases applies.
+        """Return the test by which the proof of databases recognizes a lost secondary.
 
-        The failover group may be gone by now, so only the plan shows who was the secondary.
+        The failover group may be gone by now, so only the plan shows which instance was the
+        secondary. The result is None for an instance that the plan doesn't have.
         """
         groups = [
             group
-            for group in _groups(self._ctx)
+            for group in _planned_groups(self._ctx)
             if any(is_same_id(member["id"], instance.id) for member in group["members"])
         ]
         if not groups:
@@ -200,40 +211,45 @@ class _Search:
     async def _failover_groups(self, instances: Sequence[Instance]) -> dict[str, FailoverGroup]:
         """Return each instance's failover group as its own region sees it, by instance id."""
 
-        async def listed(near: Sequence[Instance]) -> dict[str, FailoverGroup]:
+        async def read_groups(neighbors: Sequence[Instance]) -> dict[str, FailoverGroup]:
             try:
-                groups = await self._ctx.cloud.sql.failover_groups(near[:1])
+                groups = await self._ctx.cloud.sql.failover_groups(neighbors[:1])
             except AzureError as error:
                 self._gaps.append(gap_text(error))
                 return {}
-            ids = {one.id.lower() for one in near}
-            return {key: one for one in groups for key in ids & _pair(one)}
+            ids = {instance.id.lower() for instance in neighbors}
+            return {member: group for group in groups for member in ids & _member_ids(group)}
 
-        places: dict[tuple[str, str], list[Instance]] = {}
-        for one in instances:
-            places.setdefault((group_of(one.id).lower(), one.location), []).append(one)
-        found = await each(listed, places.values())
-        return {key: group for some in found for key, group in some.items()}
+        by_group_and_region: dict[tuple[str, str], list[Instance]] = {}
+        for instance in instances:
+            by_group_and_region.setdefault(
+                (group_of(instance.id).lower(), instance.location), []
+            ).append(instance)
+        listings = await each(read_groups, by_group_and_region.values())
+        return {member: group for listing in listings for member, group in listing.items()}
 
-    async def _is_lost(self, secondary: str, group: FailoverGroup, found: KeyUsers) -> bool:
+    async def _is_primary_lost(
+        self, secondary: str, group: FailoverGroup, search: KeyUsers
+    ) -> bool:
         """Whether the primary of a group is written off, gone, or doesn't respond."""
-        primary = next(iter(_pair(group) - {secondary}), "")
+        primary = next(iter(_member_ids(group) - {secondary}), "")
         if is_among(primary, self._written_off):
             return True
-        if any(one.instance.id.lower() == primary for one in found.instances):
+        if any(seen.instance.id.lower() == primary for seen in search.instances):
             return False
         try:
             await self._ctx.cloud.sql.protector(primary)
         except AzureError as error:
             if isinstance(error, NotAuthorized) or affects_everything(error):
+                # These errors say nothing about the primary itself.
                 self._gaps.append(gap_text(error))
                 return False
             return True
         return False
 
 
-async def _left_behind(ctx: StepContext) -> list[tuple[StepContext, _Result]]:
-    """Return who still depends on a lost predecessor: an earlier recovery may have missed them.
+async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _SearchResult]]:
+    """Find the consumers that earlier recoveries have left on the lost HSM's predecessors.
 
     Each result comes with a context in which that predecessor is the lost HSM.
     """
@@ -243,21 +259,29 @@ async def _left_behind(ctx: StepContext) -> list[tuple[StepContext, _Result]]:
         for name in lineage.names(str(ctx.values["hsm"]))[1:]
         if name != ctx.target.name.lower()
     ]
-    live, _ = await try_read(ctx.cloud.hsms.all()) if names else ((), "")
+    if not names:
+        return []
+    live, _ = await try_read(ctx.cloud.hsms.all())
     results = []
     for name in names:
         if find_named(live or (), name):
             continue
         values = {"hsm": name, "written_off": ctx.values.get("written_off")}
         earlier = replace(ctx, values=values, inputs={**ctx.inputs, "inventory": None})
-        result = await _Search(earlier).run_early(only_likely=False)
+        result = await _ConsumerSearch(earlier).run_early(only_likely=False)
         stopped = result.search.protected_by_hsm().stopped
-        instances = {key: state for key, state in result.instances.items() if _is_stranded(state)}
-        instances |= {one.instance.id: result.instances[one.instance.id] for one in stopped}
-        consumers = [pair for pair in result.consumers if _is_stranded(pair[1])]
+        instances = {
+            instance_id: state
+            for instance_id, state in result.instances.items()
+            if _is_stranded(state)
+        }
+        instances |= {seen.instance.id: result.instances[seen.instance.id] for seen in stopped}
+        consumers = [
+            (consumer, state) for consumer, state in result.consumers if _is_stranded(state)
+        ]
         stranded = tuple(seen for seen in result.search.instances if seen.instance.id in instances)
         search = replace(result.search, instances=stranded, stopped=stopped)
-        results.append((earlier, _Result(search, instances, consumers)))
+        results.append((earlier, _SearchResult(search, instances, consumers)))
     return results
 
 
@@ -265,35 +289,36 @@ def _is_stranded(state: KeyState) -> bool:
     return state.cause is Cause.ON_LOST_HSM
 
 
-def _pair(group: FailoverGroup) -> set[str]:
+def _member_ids(group: FailoverGroup) -> set[str]:
     return {group.primary.lower(), group.secondary.lower()}
 
 
-def _groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def _planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
     return ctx.values.get("groups") or ()
 
 
 def _planned_consumers(ctx: StepContext) -> list[Consumer]:
-    return [as_consumer(entry) for entry in ctx.values.get("consumers") or ()]
+    return [as_consumer(document) for document in ctx.values.get("consumers") or ()]
 
 
-def _planned(ctx: StepContext) -> set[str]:
+def _planned_ids(ctx: StepContext) -> set[str]:
     """Return the ids of the instances and consumers that the run is to switch, in lower case."""
-    members = [member for group in _groups(ctx) for member in group["members"]]
-    return {str(one["id"]).lower() for one in (*members, *(ctx.values.get("consumers") or ()))}
+    members = [member for group in _planned_groups(ctx) for member in group["members"]]
+    return {
+        str(resource["id"]).lower() for resource in (*members, *(ctx.values.get("consumers") or ()))
+    }
 
 
-def _tasks(ctx: StepContext, result: _Result) -> list[str]:
-    """Return the manual tasks for users that the plan doesn't have, and for lost primaries."""
-    planned = _planned(ctx)
-    late = [
-        seen
-        for seen in result.search.instances
-        if seen.instance.id.lower() not in planned
-        and (
-            result.instances[seen.instance.id].answer is HasKey.NO or _has_only_lost_keys(ctx, seen)
-        )
-    ]
+def _manual_tasks(ctx: StepContext, result: _SearchResult) -> list[str]:
+    """Return the manual tasks for consumers that the plan doesn't have, and for lost primaries."""
+    planned = _planned_ids(ctx)
+    late = []
+    for seen in result.search.instances:
+        if seen.instance.id.lower() in planned:
+            continue
+        lacks_key = result.instances[seen.instance.id].answer is HasKey.NO
+        if lacks_key or _has_only_lost_keys(ctx, seen):
+            late.append(seen)
     tasks = [_instances_task(ctx, late)] if late else []
     tasks += [
         f"database owner: the failover group {group.name} has no writable primary. When its"
@@ -304,27 +329,29 @@ def _tasks(ctx: StepContext, result: _Result) -> list[str]:
     return [*tasks, *_stopped_tasks(ctx, result), *_consumer_tasks(ctx, result)]
 
 
-def _stopped_tasks(ctx: StepContext, result: _Result) -> Iterator[str]:
-    """Yield how each stopped instance gets its key, once someone needs it."""
+def _stopped_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
+    """Yield a task for each stopped instance: how it gets its key once someone needs it."""
     for stopped in result.search.stopped:
         key_uri = stopped.protector_uri
         if ctx.target.holds(key_uri) or is_on_host(key_uri, result.search.host):
             yield stopped_task(ctx, stopped.instance.id, key_uri)
 
 
-def _consumer_tasks(ctx: StepContext, result: _Result) -> Iterator[str]:
+def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
     """Yield a task for each consumer that lacks its key, unless another step lists one."""
-    planned = _planned(ctx)  # the switch reports those that it has tried
+    planned = _planned_ids(ctx)
     people = (ctx.plan.get("consumers") or {}).get("people") or ()
     recorded = inventory_if_any(ctx).get("consumers") or ()
-    listed_for_switch = {str(entry["id"]).lower() for entry in (*people, *recorded)}
-    listed_for_region = {str(entry["id"]).lower() for entry in people}
+    listed_for_switch = {str(listed["id"]).lower() for listed in (*people, *recorded)}
+    listed_for_region = {str(listed["id"]).lower() for listed in people}
 
     for consumer, state in result.consumers:
         is_on_target = ctx.target.holds(state.key_uri or consumer.key_uri)
         is_stopped_on_lost = state.cause is Cause.STOPPED and not is_on_target
-        if not (state.is_open or is_stopped_on_lost) or consumer.id.lower() in planned:
+        if not state.is_open and not is_stopped_on_lost:
             continue
+        if consumer.id.lower() in planned:
+            continue  # the switch reports the consumers that it has tried
         if not is_on_target and consumer.id.lower() in listed_for_switch:
             continue
         if state.cause is Cause.NO_REGION and consumer.id.lower() in listed_for_region:
@@ -343,6 +370,7 @@ def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
 
 
 def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
+    """Return the task for the instances that need the target's key, and aren't in the plan."""
     names = named([seen.instance.name for seen in late])
     if ctx.values.get("switches_late"):
         return (
@@ -350,17 +378,17 @@ def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
             " this one switches them before the soak, or else ends with the command for them"
         )
     instance_ids = [seen.instance.id for seen in late]
-    how = _switch_command(ctx, instance_ids)
+    next_command = _switch_command(ctx, instance_ids)
     if str(ctx.values["hsm"]).lower() == ctx.target.name.lower():
-        how = " && ".join(map(revalidate_instance_command, instance_ids))
+        next_command = " && ".join(map(revalidate_instance_command, instance_ids))
     return (
         f"database owner: this run's plan doesn't include {names}. As soon as {ctx.target.name} has"
-        f" the keys, run this; it can run beside this run: {how}"
+        f" the keys, run this; it can run beside this run: {next_command}"
     )
 
 
 def _switch_command(ctx: StepContext, instance_ids: Sequence[str]) -> str:
-    given = {
+    inputs = {
         "source_hsm": ctx.values["hsm"],
         "target_hsm": ctx.target.name,
         "resource_group": ctx.inputs.get("resource_group"),
@@ -368,41 +396,44 @@ def _switch_command(ctx: StepContext, instance_ids: Sequence[str]) -> str:
         "inventory": (ctx.inputs.get("inventory") or {}).get("path"),
         "incident_at": ctx.inputs.get("incident_at"),
     }
-    inputs = [
-        word for name in given if given[name] for word in ("--input", f"{name}={given[name]}")
-    ]
+    arguments = []
+    for name, value in inputs.items():
+        if value:
+            arguments += ["--input", f"{name}={value}"]
     return command(
-        "drengine plan sqlmi-repoint --class {} {} --out late.json", ctx.run_class, inputs
+        "drengine plan sqlmi-repoint --class {} {} --out late.json", ctx.run_class, arguments
     )
 
 
 def _failover_command(group: FailoverGroup) -> str:
-    how = "az sql instance-failover-group set-primary -g {} -n {} -l {} --allow-data-loss"
-    return command(how, group.resource_group, group.name, group.location)
+    template = "az sql instance-failover-group set-primary -g {} -n {} -l {} --allow-data-loss"
+    return command(template, group.resource_group, group.name, group.location)
 
 
-def _searched(result: _Result) -> str:
+def _describe_search(result: _SearchResult) -> str:
     return f"searched {counted(len(result.search.subscriptions), 'subscription')}"
 
 
-def _gap_findings(result: _Result) -> list[Finding]:
+def _gap_findings(result: _SearchResult) -> list[Finding]:
     text = f"the search has {counted(len(result.gaps), 'gap')}: {named(result.gaps)}"
     return [warn(_RULE, text)] if result.gaps else []
 
 
 class SearchUsers(ReadAction):
-    """Warn early of the users that the plan doesn't have, while they can still heal."""
+    """Warn early of consumers that the plan doesn't have, while they can still auto-heal."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        # This search shares Azure's read limit with the switch. The verdict asks every instance.
-        result = await _Search(ctx).run_early(only_likely=True)
-        results = [(ctx, result), *await _left_behind(ctx)]
-        tasks = [warn(_RULE, task) for pair in results for task in _tasks(*pair)]
-        nothing_new = ok(_RULE, f"{_searched(result)}: found no further user of the keys so far")
+        # This search shares Azure's read limit with the switch. The verdict reads every instance.
+        result = await _ConsumerSearch(ctx).run_early(only_likely=True)
+        results = [(ctx, result), *await _search_predecessors(ctx)]
+        tasks = [warn(_RULE, task) for pair in results for task in _manual_tasks(*pair)]
+        nothing_new = ok(
+            _RULE, f"{_describe_search(result)}: found no further user of the keys so far"
+        )
         return Verified((*(tasks or [nothing_new]), *_gap_findings(result)))
 
     def manual(self, ctx: StepContext) -> str:
-        """Return a query that finds most users; it doesn't show the keys of SQL resources."""
+        """Return a query that finds most consumers; it doesn't show the keys of SQL resources."""
         query = (
             f"resources | where tostring(properties) contains '//{ctx.values['hsm']}.managedhsm.'"
         )
@@ -411,31 +442,40 @@ class SearchUsers(ReadAction):
 
 
 class ProveUsers(SearchUsers):
-    """Record who is still without its key. The step succeeds; the verdict judges its evidence."""
+    """Record which consumers still lack their key.
+
+    The step succeeds either way; the verdict judges its evidence.
+    """
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        result = await _Search(ctx).run_for_verdict()
-        passing = [error for error in result.errors if affects_everything(error)]
+        result = await _ConsumerSearch(ctx).run_for_verdict()
+        transient_errors = [error for error in result.errors if affects_everything(error)]
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
-        if passing and ctx.now_ms - since < _PATIENCE_MS:
-            return Verified((block(_RULE, passing[0].message),), again_ms=30_000)
-        results = [(ctx, result), *await _left_behind(ctx)]
+        if transient_errors and ctx.now_ms - since < _PATIENCE_MS:
+            return Verified((block(_RULE, transient_errors[0].message),), again_ms=30_000)
+        results = [(ctx, result), *await _search_predecessors(ctx)]
         # A consumer that is stranded on a predecessor can be in two results; the later one counts.
-        rows = {row.id.lower(): row for _, searched in results for row in _rows(ctx, searched)}
-        judged = {key for key, row in rows.items() if row.state.cause is not Cause.ELSEWHERE}
+        rows = {
+            row.id.lower(): row for _, searched in results for row in _evidence_rows(ctx, searched)
+        }
+        judged = {
+            consumer_id
+            for consumer_id, row in rows.items()
+            if row.state.cause is not Cause.ELSEWHERE
+        }
         uncounted = await find_predecessor_gaps(ctx, result.search, judged)
         result = replace(result, gaps=[*uncounted, *result.gaps])
-        without = [row for row in rows.values() if row.state.is_open]
+        without_key = [row for row in rows.values() if row.state.is_open]
         with_key, total = count_with_key(row.state for row in rows.values())
-        summary = f"{_searched(result)}: {format_key_count(with_key, total)}"
+        summary = f"{_describe_search(result)}: {format_key_count(with_key, total)}"
         stopped = [row.name for row in rows.values() if row.state.cause is Cause.STOPPED]
         if stopped:
             summary += f"; stopped, and not counted: {named(stopped)}"
-        if without:
-            names = named([f"{row.name} ({row.state.reason})" for row in without])
+        if without_key:
+            names = named([f"{row.name} ({row.state.reason})" for row in without_key])
             findings = [warn(_RULE, f"{summary}; still open: {names}")]
         else:
             findings = [ok(_RULE, summary)]
@@ -443,12 +483,12 @@ class ProveUsers(SearchUsers):
             warn(_RULE, f"the failover group {group.name} has no writable primary")
             for group in result.leaderless
         ]
-        tasks = [task for pair in results for task in _tasks(*pair)]
+        tasks = [task for pair in results for task in _manual_tasks(*pair)]
         tasks += [*_application_tasks(ctx, result.search), *map(gap_task, result.gaps)]
         evidence = {
             "with_key": with_key,
             "total": total,
-            "without_key": [row.to_json() for row in without],
+            "without_key": [row.to_json() for row in without_key],
             "stopped": stopped,
             "without_primary": [group.name for group in result.leaderless],
             "gaps": list(result.gaps),
@@ -461,21 +501,21 @@ class ProveUsers(SearchUsers):
         return Verified((*findings, *_gap_findings(result)), outputs, evidence)
 
 
-def _application_tasks(ctx: StepContext, found: KeyUsers) -> Iterator[str]:
+def _application_tasks(ctx: StepContext, search: KeyUsers) -> Iterator[str]:
     """Yield a task for each named application: drengine can neither switch nor check one."""
-    is_moved = found.host != ctx.target.host
-    for name, principal in found.named.items():
-        what = f"configure it to use {ctx.target.uri}, and " if is_moved else ""
-        who = f"Application owner: {name} (principal {principal})"
-        yield f"{who}: {what}check that it can use its keys"
+    is_moved = search.host != ctx.target.host
+    for name, principal in search.named.items():
+        reconfigure = f"configure it to use {ctx.target.uri}, and " if is_moved else ""
+        owner = f"Application owner: {name} (principal {principal})"
+        yield f"{owner}: {reconfigure}check that it can use its keys"
 
 
 @dataclass(frozen=True, slots=True)
-class _Row:
+class _EvidenceRow:
     """A consumer in the evidence.
 
     Attributes:
-        to_switch: whether the run counts as recovered only if it has its key.
+        to_switch: whether the run counts as recovered only if this consumer has its key.
     """
 
     id: str
@@ -498,12 +538,12 @@ class _Row:
         }
 
 
-def _rows(ctx: StepContext, result: _Result) -> Iterator[_Row]:
+def _evidence_rows(ctx: StepContext, result: _SearchResult) -> Iterator[_EvidenceRow]:
     for instance_id, state in result.instances.items():
-        # An instance that can't be read is a gap, and a gap blocks no recovery.
-        decides = state.answer is HasKey.NO
-        yield _Row(instance_id, MANAGED_INSTANCE, short_name(instance_id), state, decides)
-    planned = _planned(ctx)
+        # An instance that can't be read is an unchecked scope, which doesn't block a recovery.
+        needs_key = state.answer is HasKey.NO
+        yield _EvidenceRow(instance_id, MANAGED_INSTANCE, short_name(instance_id), state, needs_key)
+    planned = _planned_ids(ctx)
     for consumer, state in result.consumers:
         is_planned = consumer.id.lower() in planned
         remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription, result.regions)
@@ -511,8 +551,8 @@ def _rows(ctx: StepContext, result: _Result) -> Iterator[_Row]:
         if is_planned and _is_stranded(state):
             advice = f"see its manual task for why the switch failed; {IF_REFUSED}"
         # Adding a region takes long, and belongs to the follow-up.
-        decides = is_planned and state.cause is not Cause.NO_REGION
-        yield _Row(consumer.id, consumer.type, consumer.name, state, decides, advice)
+        needs_key = is_planned and state.cause is not Cause.NO_REGION
+        yield _EvidenceRow(consumer.id, consumer.type, consumer.name, state, needs_key, advice)
 
 
 _PARAMETERS: Final = (

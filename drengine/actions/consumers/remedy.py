@@ -68,7 +68,7 @@ def find_remedy(
         subscription: the one that az uses by default.
         regions: those of the production HSM; empty if they are not known.
     """
-    remedy = _remove_cause(consumer, state, hsm, subscription, regions)
+    remedy = _remedy_for_cause(consumer, state, hsm, subscription, regions)
     if not state.has_inaccessible:
         return remedy
     if state.cause is Cause.INACCESSIBLE and state.has_no_own_role and consumer.principals:
@@ -84,7 +84,7 @@ def find_remedy(
     return Remedy(f"{remedy.advice}, then revalidate its key", f"{remedy.command} && {revalidate}")
 
 
-def _remove_cause(
+def _remedy_for_cause(
     consumer: Consumer, state: KeyState, hsm: NamedHsm, subscription: str, regions: Collection[str]
 ) -> Remedy:
     key_uri = state.key_uri or consumer.key_uri

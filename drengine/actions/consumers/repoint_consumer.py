@@ -1,6 +1,6 @@
-"""Have a disk encryption set, a storage account or a server of SQL Database use the target's key.
+"""Switch a disk encryption set, a storage account or a SQL Database server to the target's key.
 
-The same key is on the target, so what it has wrapped can be unwrapped there.
+The target HSM has the same key as the lost one, so it can unwrap what that key has wrapped.
 """
 
 from __future__ import annotations
@@ -45,12 +45,14 @@ from drengine.model.key_users import key_and_version
 from drengine.model.run import WORK_LEFT
 from drengine.shell import command
 
-_UNDER_WAY: Final = ("creating", "updating")
+_BUSY_STATES: Final = ("creating", "updating")
 _NEW_ROLE_MS: Final = 12 * 60_000
-"""So long a new role may be without effect."""
+"""How long a new role assignment can take to have an effect."""
 
-_NO_RIGHT: Final = frozenset({"KeyVaultAccessForbidden", "KeyVaultAuthenticationFailure"})
-"""Answers of a service that may not use the new key, or the old one."""
+_ACCESS_DENIED_CODES: Final = frozenset(
+    {"KeyVaultAccessForbidden", "KeyVaultAuthenticationFailure"}
+)
+"""The error codes of a service that isn't allowed to use the new key, or the old one."""
 
 GRANT: Final = "hsm.grant_identities"
 
@@ -59,50 +61,53 @@ def _consumer(ctx: StepContext) -> Consumer:
     return as_consumer(ctx.values["consumer"])
 
 
-async def _now(ctx: StepContext) -> Consumer | None:
+async def _read_consumer(ctx: StepContext) -> Consumer | None:
+    """Return the step's consumer as Azure shows it now; None if it no longer exists."""
     return await ctx.cloud.consumers.read(_consumer(ctx))
 
 
 class LinkServerKeys(Action):
-    """Add the keys that a server of SQL Database has from the lost HSM, from their new place.
+    """Link the target's copy of each key that a SQL Database server has from the lost HSM.
 
-    One key row a send; changes no protector. Old versions are needed for older backups.
+    Each request links one key, and none changes the protector. Older backups need the old versions.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """List the key rows and find the first that is not linked yet."""
+        """Check whether any key is not linked yet."""
         if known := await known_operation(ctx, self):
             return known
-        missing = await _unlinked(ctx)
-        some = counted(len(missing), "key is", "keys are")
-        return Absent(f"{some} not linked") if missing else Present({}, "linked")
+        missing = await _find_unlinked_keys(ctx)
+        count = counted(len(missing), "key is", "keys are")
+        return Absent(f"{count} not linked") if missing else Present({}, "linked")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the key that is to be linked: it is what must be listed afterwards."""
-        missing = await _unlinked(ctx)
+        """Record the key to link next, so that `verify` can check that the server lists it."""
+        missing = await _find_unlinked_keys(ctx)
         return {"kid": missing[0]} if missing else {}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """PUT the key row that was named before."""
-        if not (kid := str(ctx.before.get("kid") or "")):
+        """Link the key that `before` has recorded."""
+        kid = str(ctx.before.get("kid") or "")
+        if not kid:
             return {}
         server = _consumer(ctx).id
         return await ctx.cloud.consumers.put_key(server, instance_key_name(kid), kid)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read the rows back and compare thumbprints."""
+        """Check that the key is listed, and that each new key has its original's thumbprint."""
         server = _consumer(ctx)
         rows = {row.uri.lower(): row for row in await ctx.cloud.consumers.keys(server.id)}
         for old in rows.values():
             new = rows.get(key_on(old.uri, ctx.target.host).lower())
-            moved = new is not None and ctx.source.holds(old.uri)
-            if moved and new and new.thumbprint.upper() != old.thumbprint.upper():
+            if new is None or not ctx.source.holds(old.uri):
+                continue
+            if new.thumbprint.upper() != old.thumbprint.upper():
                 text = f"{new.name} has thumbprint {new.thumbprint}, {old.name} {old.thumbprint}"
                 return Verified((block("K06", text, "The key on the target is another one."),))
         sent = str(ctx.before.get("kid") or "")
         if sent and sent.lower() not in rows:
             return Verified((block("K07", f"{server.name} does not list {sent} yet"),))
-        missing = await _unlinked(ctx)
+        missing = await _find_unlinked_keys(ctx)
         text = f"{server.name}: {counted(len(missing), 'key is', 'keys are')} still to be linked"
         return Verified((ok("K07", text),), more=bool(missing))
 
@@ -110,11 +115,11 @@ class LinkServerKeys(Action):
         return _manual_command(ctx)
 
 
-def _require(ctx: StepContext, consumer: Consumer, keys: TargetKeys, uri: str) -> None:
+def _require_key(ctx: StepContext, consumer: Consumer, keys: TargetKeys, uri: str) -> None:
     """Check that the target has the key version that a consumer's data needs.
 
     Raises:
-        GuardError: it lacks it. Azure would only say that the key may not be used.
+        GuardError: the version is missing or unusable. Azure would only say that access is denied.
     """
     if problem := keys.problem(kid_on(uri, ctx.target.host)):
         raise GuardError(
@@ -124,21 +129,21 @@ def _require(ctx: StepContext, consumer: Consumer, keys: TargetKeys, uri: str) -
         )
 
 
-async def _unlinked(ctx: StepContext) -> list[str]:
-    """Return the keys of the target that a server lacks, those that databases need first.
+async def _find_unlinked_keys(ctx: StepContext) -> list[str]:
+    """Return the target's keys that a server has yet to link, beginning with its protector.
 
     Raises:
-        GuardError: the target does not have the key that databases are encrypted under.
+        GuardError: the target does not have the key that the databases are encrypted with.
     """
     server = _consumer(ctx)
-    now, rows = await gather(_now(ctx), ctx.cloud.consumers.keys(server.id))
+    current, rows = await gather(_read_consumer(ctx), ctx.cloud.consumers.keys(server.id))
     old = [row.uri for row in rows if ctx.source.holds(row.uri)]
-    if now is None or not old:
+    if current is None or not old:
         return []
-    needed = [now.key_uri] if ctx.source.holds(now.key_uri) else []
+    needed = [current.key_uri] if ctx.source.holds(current.key_uri) else []
     keys = await read_target_keys(ctx, (*needed, *old))
     for uri in needed:
-        _require(ctx, server, keys, uri)
+        _require_key(ctx, server, keys, uri)
     wanted = [kid_on(uri, ctx.target.host) for uri in (*needed, *old)]
     wanted += [keys.newest(uri) for uri in needed]
     linked = {row.uri.lower() for row in rows}
@@ -158,20 +163,20 @@ class RepointConsumer(Action):
     async def probe(self, ctx: StepContext) -> ProbeResult:
         if known := await known_operation(ctx, self):
             return known
-        now = await _now(ctx)
-        if now is None:
+        current = await _read_consumer(ctx)
+        if current is None:
             return Present({}, "it no longer exists")
-        if ctx.target.holds(now.key_uri):
+        if ctx.target.holds(current.key_uri):
             return Present({}, "it uses the target's key already")
-        if is_elsewhere(ctx, now.key_uri):
-            used = now.key_uri or "no key of its own"
+        if is_elsewhere(ctx, current.key_uri):
+            used = current.key_uri or "no key of its own"
             return Present({}, f"it uses {used}, and is left as it is")
-        if now.state.lower() in _UNDER_WAY:
-            return Busy(f"{now.name} is being changed", 15_000)
-        return Absent(f"it uses {now.key_uri}")
+        if current.state.lower() in _BUSY_STATES:
+            return Busy(f"{current.name} is being changed", 15_000)
+        return Absent(f"it uses {current.key_uri}")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Keep whether a server's protector rotates by itself: the switch ends that."""
+        """Record whether a server's protector rotates automatically: the switch turns that off."""
         consumer = _consumer(ctx)
         if consumer.type != SQL_SERVER:
             return {}
@@ -182,41 +187,43 @@ class RepointConsumer(Action):
         """PATCH the consumer, or PUT the protector of a server.
 
         Raises:
-            GuardError: it is gone, or the target lacks its key.
+            GuardError: the consumer is gone, or the target lacks its key.
         """
-        now = await _now(ctx)
-        if now is None:
+        current = await _read_consumer(ctx)
+        if current is None:
             raise GuardError(
                 f"{_consumer(ctx).name} no longer exists; nothing was sent",
                 hint=command("drengine resume {}   # reads it again", ctx.root),
             )
         try:
-            used = now.used_uri or now.key_uri
+            used = current.used_uri or current.key_uri
             keys = await read_target_keys(ctx, [used])
-            _require(ctx, now, keys, used)
-            if now.type != SQL_SERVER:
-                kid = kid_on(now.key_uri, ctx.target.host)
-                return await ctx.cloud.consumers.start_repoint(now, kid)
-            newest = instance_key_name(keys.newest(now.key_uri))
-            return await ctx.cloud.consumers.put_protector(now.id, newest)
+            _require_key(ctx, current, keys, used)
+            if current.type != SQL_SERVER:
+                kid = kid_on(current.key_uri, ctx.target.host)
+                return await ctx.cloud.consumers.start_repoint(current, kid)
+            newest = instance_key_name(keys.newest(current.key_uri))
+            return await ctx.cloud.consumers.put_protector(current.id, newest)
         except AzureError as error:
             granted = ctx.by_action.get(GRANT)
             since_ms = granted.intent_at_ms if granted else None
-            if error.service_code in _NO_RIGHT and since_ms is not None:
+            if error.service_code in _ACCESS_DENIED_CODES and since_ms is not None:
                 error.patience_seconds = max(since_ms + _NEW_ROLE_MS - ctx.now_ms, 0) / 1000
             raise
 
     async def verify(self, ctx: StepContext) -> Verified:
-        now = await _now(ctx)
-        if now is None:
+        current = await _read_consumer(ctx)
+        if current is None:
             return Verified((warn("consumer", f"{_consumer(ctx).name} no longer exists"),))
-        text = f"{now.name} uses {now.key_uri or 'no key of its own'}"
-        if not ctx.target.holds(now.key_uri) and not is_elsewhere(ctx, now.key_uri):
+        text = f"{current.name} uses {current.key_uri or 'no key of its own'}"
+        if not ctx.target.holds(current.key_uri) and not is_elsewhere(ctx, current.key_uri):
             return Verified((block("consumer", text),))
-        if now.state.lower() in _UNDER_WAY:
+        if current.state.lower() in _BUSY_STATES:
             return Verified((block("consumer", f"{text}, and is still being changed"),))
-        rotated = bool(ctx.before.get("auto_rotation"))
-        return Verified((ok("consumer", text), *(no_longer_rotating(now.id, "server"),) * rotated))
+        findings = [ok("consumer", text)]
+        if ctx.before.get("auto_rotation"):
+            findings.append(no_longer_rotating(current.id, "server"))
+        return Verified(tuple(findings))
 
     def manual(self, ctx: StepContext) -> str:
         return _manual_command(ctx)
@@ -229,26 +236,31 @@ def _manual_command(ctx: StepContext) -> str:
 
 
 class Revalidate(Action):
-    """Ask a server of SQL Database to check its key again, where databases are inaccessible."""
+    """Make a SQL Database server check its key again, if any of its databases is inaccessible."""
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         if known := await known_operation(ctx, self):
             return known
         if await _is_on_another_hsm(ctx):
             return Present({}, "it was not switched, so there is no key to revalidate")
-        down = await _inaccessible(ctx)
-        return Absent(f"{len(down)} are inaccessible") if down else Present({}, "none is down")
+        inaccessible = await _inaccessible_databases(ctx)
+        return (
+            Absent(f"{len(inaccessible)} are inaccessible")
+            if inaccessible
+            else Present({}, "none is down")
+        )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         return await ctx.cloud.consumers.start_revalidate(_consumer(ctx).id) or {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Wait until every database is back: the more data, the longer it takes."""
+        """Wait until no database is inaccessible. The more data, the longer that takes."""
         server = _consumer(ctx).name
         if await _is_on_another_hsm(ctx):
             return Verified((warn("databases", f"{server} was not switched, nor revalidated"),))
-        if down := await _inaccessible(ctx):
-            text = f"{server}: {counted(len(down), 'database is', 'databases are')} inaccessible"
+        if inaccessible := await _inaccessible_databases(ctx):
+            count = counted(len(inaccessible), "database is", "databases are")
+            text = f"{server}: {count} inaccessible"
             return Verified((block("databases", text),), again_ms=30_000)
         return Verified((ok("databases", f"{server}: no database is inaccessible"),))
 
@@ -257,25 +269,25 @@ class Revalidate(Action):
 
 
 async def _is_on_another_hsm(ctx: StepContext) -> bool:
-    """Whether a server's protector isn't on the working HSM, so that waiting restores nothing."""
+    """Whether a server is gone or doesn't use the step's `hsm`, so that waiting can't help."""
     if not ctx.values.get("hsm"):
         return False
-    server = await _now(ctx)
+    server = await _read_consumer(ctx)
     working = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     return server is None or not working.holds(server.key_uri)
 
 
-async def _inaccessible(ctx: StepContext) -> list[str]:
-    """Return the databases that lack their key; one that is paused, say, lacks nothing."""
-    found = await ctx.cloud.consumers.databases(_consumer(ctx).id)
-    return sorted(one.name for one in found if one.status == "Inaccessible")
+async def _inaccessible_databases(ctx: StepContext) -> list[str]:
+    """Return the databases that lack their key. Other states, such as paused, don't count."""
+    databases = await ctx.cloud.consumers.databases(_consumer(ctx).id)
+    return sorted(database.name for database in databases if database.status == "Inaccessible")
 
 
 class ProveConsumer(ReadAction):
     """Check whether a consumer has its key; one that doesn't becomes a manual task."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Record the answer. The step succeeds either way; the verdict judges its evidence."""
+        """Record the key's state. The step succeeds either way; the verdict judges its evidence."""
         consumer = _consumer(ctx)
         reader = KeyStateReader.of_step(ctx)
         state = await reader.read_consumer(consumer)
@@ -298,7 +310,7 @@ class ProveConsumer(ReadAction):
         lacks = "has no key" if state.answer is HasKey.NO else "may have no key"
         brief = f"{consumer.name} {lacks}: {state.reason}. See: drengine actions list"
         finding = warn("consumer", f"{consumer.name}: {problem}", **{BRIEF: brief})
-        return Verified((finding,), _list_task(ctx, state, problem), evidence)
+        return Verified((finding,), _task_outputs(ctx, state, problem), evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return command("az resource show --ids {}", _consumer(ctx).id)
@@ -307,7 +319,7 @@ class ProveConsumer(ReadAction):
 def _describe_problem(ctx: StepContext, state: KeyState) -> str:
     """Return why a consumer counts against the result; empty if it doesn't.
 
-    It ends with the error of the first step that should have removed the cause.
+    The text ends with the error of the first step that should have removed the cause.
     """
     if not state.is_open:
         return ""
@@ -322,7 +334,7 @@ def _describe_problem(ctx: StepContext, state: KeyState) -> str:
     return state.reason.rstrip(".")
 
 
-def _list_task(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
+def _task_outputs(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
     """Return the step outputs with the task for a consumer that lacks its key, or may lack it."""
     consumer = _consumer(ctx)
     if state.cause is Cause.ON_LOST_HSM:

@@ -21,16 +21,18 @@ _NO_PERMISSION: Final = frozenset({"AuthorizationFailed", "LinkedAuthorizationFa
 
 
 def list_failed_switch(
-    ctx: StepContext, consumer: Consumer, problem: str, by_hand: str
+    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str
 ) -> dict[str, Json]:
-    """Return the step outputs with the task, which a later comparison of the consumers closes.
+    """Return step outputs with the manual task for a consumer that the run has failed to switch.
+
+    A later comparison of the consumers closes the task.
 
     Parameters:
-        problem: why it has no key; Azure's response if the switch was refused.
-        by_hand: the command that gives it its key.
+        problem: why the consumer has no key; Azure's response if the switch was refused.
+        manual_command: the command that gives the consumer its key.
     """
     kind = kind_of(consumer.type).singular
-    advice = _advise(ctx, consumer, problem, by_hand)
+    advice = _advise_after_refusal(ctx, consumer, problem, manual_command)
     task = f"owner of {consumer.name}: the {kind} {consumer.name} has no key: {problem}. {advice}"
     return {WORK_LEFT: [task], **mark_tasks(CONSUMERS, [task])}
 
@@ -54,10 +56,17 @@ def failback_command(
     return and_then(take_inventory, plan)
 
 
-def _advise(ctx: StepContext, consumer: Consumer, problem: str, by_hand: str) -> str:
+def _advise_after_refusal(
+    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str
+) -> str:
+    """Return the next step after a failed switch.
+
+    The refused request is advised only if another person, or a change that the advice names, would
+    make it succeed.
+    """
     refused = [step for step in ctx.by_action.values() if step.status is StepStatus.SKIPPED]
     if any(step.last_code in _NO_PERMISSION for step in refused):
-        return f"The operator lacks that permission. Someone who has it must run: {by_hand}"
+        return f"The operator lacks that permission. Someone who has it must run: {manual_command}"
     if _needs_old_address(ctx, consumer, problem):
         lost = inventory_if_any(ctx).get("hsm") or {}
         failback = failback_command(
@@ -73,7 +82,9 @@ def _advise(ctx: StepContext, consumer: Consumer, problem: str, by_hand: str) ->
             " the keys to a new HSM with that name. That needs the custodians again. Without a kit,"
             f" add the other inputs of mhsm-failback. Run: {failback}"
         )
-    return f"Remove that cause first; the same request fails until then. After that: {by_hand}"
+    return (
+        f"Remove that cause first; the same request fails until then. After that: {manual_command}"
+    )
 
 
 def _needs_old_address(ctx: StepContext, consumer: Consumer, problem: str) -> bool:

@@ -18,9 +18,11 @@ from drengine.model.key_users import KeyUsers
 async def find_predecessor_gaps(
     ctx: StepContext, search: KeyUsers, counted: Collection[str]
 ) -> list[str]:
-    """Describe each resource that has a role on the production HSM, and its key on a missing one.
+    """Describe each resource with a role on the production HSM, and its key on a missing HSM.
 
-    That HSM may also be in another subscription. So such a resource is unknown, not without a key.
+    Such a resource may be stranded on a predecessor that no inventory or journal here names: a
+    restore carries the role assignments from each HSM to the next. But the missing HSM may also be
+    in another subscription, so the resource counts as unknown, not as without a key.
 
     Parameters:
         counted: the ids, in lower case, of the consumers that the result already has.

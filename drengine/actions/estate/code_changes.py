@@ -1,6 +1,6 @@
-"""Work out what a recovery has changed for the code that describes an estate.
+"""Work out what a recovery has changed for the Terraform or Bicep code that describes an estate.
 
-`ROWS` has a row for each resource type of the azurerm provider. Nothing here reads Azure.
+`ROWS` describes each resource type of the azurerm provider. Nothing here reads Azure.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ AZURE_ROLE: Final = "azurerm_role_assignment"
 
 @dataclass(frozen=True, slots=True)
 class Before:
-    """The lost HSM.
+    """The lost HSM, as it was before the loss.
 
     Attributes:
-        uri: without a slash at its end.
+        uri: without a trailing slash.
         inventory: empty if there is none.
     """
 
@@ -46,11 +46,11 @@ class Before:
     inventory: Inventory
 
     def owns(self, resource: str) -> bool:
-        """Whether an id is this HSM's, or that of something in or on it."""
+        """Whether an id belongs to this HSM, or to a resource in or on this HSM."""
         return self._prefix.match(resource) is not None
 
     def moved_to(self, hsm: HsmResource, resource: str) -> str:
-        """Return the id that something of this HSM has on another one."""
+        """Return the id that a resource of this HSM has on another HSM."""
         start = hsm.id if resource.startswith("/") else hsm.uri.rstrip("/")
         return self._prefix.sub(lambda _: start, resource)
 
@@ -61,11 +61,11 @@ class Before:
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """What Azure has now.
+    """The recovered HSM and the resources around it, as Azure shows them now.
 
     Attributes:
-        keys: name -> its newest version.
-        protectors: by the id of their instance.
+        keys: key name -> its newest version.
+        protectors: instance id -> its TDE protector.
         documents: resource type -> Resource Manager's documents that belong to the HSM.
         unread: resource type -> why it could not be read.
     """
@@ -89,12 +89,15 @@ class Edit:
     """One resource before and after the recovery.
 
     Attributes:
-        old_id: empty if it is not known; `new_id`: empty if the resource is missing now.
-        arguments: those whose value has changed.
-        ignored: for `ignore_changes`; `is_kept`: whether it gets `prevent_destroy`.
+        old_id: empty if it is not known.
+        new_id: empty if the resource is missing now.
+        arguments: the Terraform arguments that have changed, with their new values.
+        ignored: the arguments to list in `ignore_changes`.
+        is_kept: whether the resource gets `prevent_destroy`.
         actual: Azure's values of ignored arguments, for a module that has no `ignore_changes`.
-        grant: as in `Managed`. A role assignment that was created again has another name.
-        address: empty if no state has the resource.
+        grant: the principal and role of an Azure role assignment, as in `Managed`. They identify
+            an assignment that was created again, and so has another name.
+        address: the Terraform address; empty if no state has the resource.
         twin: another address at which the state already has `new_id`.
     """
 
@@ -113,26 +116,29 @@ class Edit:
 
     @property
     def has_moved(self) -> bool:
-        """Whether the state needs another id."""
-        return _plain(self.old_id) != _plain(self.new_id)
+        """Whether the resource's id has changed, so that it must be imported again."""
+        return _normalize_id(self.old_id) != _normalize_id(self.new_id)
 
     @property
     def has_changed(self) -> bool:
-        """Whether people have to do anything about it."""
+        """Whether the code or the state must be changed for this resource."""
         return self.has_moved or bool(self.arguments or self.ignored)
 
 
-def _plain(resource: str) -> str:
+def _normalize_id(resource: str) -> str:
     return re.sub("/+", "/", resource.lower())
 
 
-def _last(resource: object) -> str:
+def _last_segment(resource: object) -> str:
     return str(resource).rpartition("/")[2]
 
 
-def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> dict[str, object]:
+def _changed_arguments(old: Mapping[str, object], new: Mapping[str, object]) -> dict[str, object]:
+    """Return the new arguments whose values differ from the old ones, ignoring case."""
     return {
-        name: one for name, one in new.items() if str(old.get(name)).lower() != str(one).lower()
+        name: value
+        for name, value in new.items()
+        if str(old.get(name)).lower() != str(value).lower()
     }
 
 
@@ -148,9 +154,12 @@ def _hsm_arguments(hsm: HsmEntry) -> dict[str, object]:
     }
 
 
-def _hsm(before: Before, now: Now) -> Iterator[Edit]:
-    old, hsm = before.inventory.get("hsm") or {}, now.hsm
-    arguments = _differing(_hsm_arguments(old) if old else {}, _hsm_arguments(hsm_entry(hsm)))
+def _hsm_edits(before: Before, current: Now) -> Iterator[Edit]:
+    old = before.inventory.get("hsm") or {}
+    hsm = current.hsm
+    arguments = _changed_arguments(
+        _hsm_arguments(old) if old else {}, _hsm_arguments(hsm_entry(hsm))
+    )
     edit = Edit(hsm.name, before.id, hsm.id, arguments)
     ignored: list[str] = []
     actual: dict[str, object] = {}
@@ -180,62 +189,63 @@ def tag_argument(name: str) -> str:
     return f"tags[{hcl(name)}]"
 
 
-def _keys(before: Before, now: Now) -> Iterator[Edit]:
-    for name in sorted(now.keys):
-        edit = Edit(name, f"{before.uri}/keys/{name}", f"{now.uri}/keys/{name}", is_kept=True)
+def _key_edits(before: Before, current: Now) -> Iterator[Edit]:
+    for name in sorted(current.keys):
+        edit = Edit(name, f"{before.uri}/keys/{name}", f"{current.uri}/keys/{name}", is_kept=True)
         if edit.has_moved and before.name.lower() in name.lower():
             note = "The key keeps its name. Another name would replace it with a NEW key."
             edit = replace(edit, ignored=("name",), actual={"name": name}, note=note)
         yield edit
 
 
-def _local_roles(before: Before, now: Now) -> Iterator[Edit]:
-    earlier = {
+def _local_role_edits(before: Before, current: Now) -> Iterator[Edit]:
+    old_names = {
         (role["scope"], role["principal"], role["role"]): role.get("name")
         for role in before.inventory.get("roles") or ()
     }
-    for role in now.roles:
-        name = earlier.get((role.scope, role.principal, role.role)) or role.name
+    for role in current.roles:
+        name = old_names.get((role.scope, role.principal, role.role)) or role.name
         path = f"/{role.scope}/providers/Microsoft.Authorization/roleAssignments/"
-        arguments = _differing({"name": name}, {"name": role.name})
+        arguments = _changed_arguments({"name": name}, {"name": role.name})
         edit = Edit(
-            role.name, f"{before.uri}{path}{name}", f"{now.uri}{path}{role.name}", arguments
+            role.name, f"{before.uri}{path}{name}", f"{current.uri}{path}{role.name}", arguments
         )
         if edit.has_moved and before.name.lower() in role.scope.lower():
             edit = replace(edit, ignored=("scope",), actual={"scope": role.scope})
         yield edit
 
 
-def _protectors(before: Before, now: Now) -> Iterator[Edit]:
-    recorded = before.inventory.get("instances") or ()
-    earlier = {str(one["id"]).lower(): one.get("protector") or {} for one in recorded}
-    for instance, one in sorted(now.protectors.items()):
-        if not one.uri.lower().startswith(f"{now.uri.lower()}/"):
+def _protector_edits(before: Before, current: Now) -> Iterator[Edit]:
+    old_protectors = {
+        str(instance["id"]).lower(): instance.get("protector") or {}
+        for instance in before.inventory.get("instances") or ()
+    }
+    for instance, protector in sorted(current.protectors.items()):
+        if not protector.uri.lower().startswith(f"{current.uri.lower()}/"):
             continue
-        old = earlier.get(instance.lower(), {})
-        arguments = _differing(
+        old = old_protectors.get(instance.lower(), {})
+        arguments = _changed_arguments(
             {
                 "managed_hsm_key_id": old.get("uri"),
                 "auto_rotation_enabled": old.get("auto_rotation"),
             },
-            {"managed_hsm_key_id": one.uri, "auto_rotation_enabled": one.auto_rotation},
+            {"managed_hsm_key_id": protector.uri, "auto_rotation_enabled": protector.auto_rotation},
         )
         note = "Never destroy this resource: that switches the instance to a service-managed key."
         if "managed_hsm_key_id" in arguments:
             note += " If the code has `key_vault_key_id`, replace it with this argument."
-            if now.keys.get(part_of_id(one.uri, "keys")) != _last(one.uri):
+            if current.keys.get(part_of_id(protector.uri, "keys")) != _last_segment(protector.uri):
                 note += " Don't use the key's `versioned_id`: that may be another version."
-        own = f"{instance}/encryptionProtector/current"
-        yield Edit(_last(instance), own, own, arguments, note=note)
+        protector_id = f"{instance}/encryptionProtector/current"
+        yield Edit(_last_segment(instance), protector_id, protector_id, arguments, note=note)
 
 
-def _endpoints(before: Before, now: Now) -> Iterator[Edit]:
-    recorded = [Endpoint.from_json(one) for one in before.inventory.get("endpoints") or ()]
-    for doc in now.documents.get(ENDPOINT, ()):
-        own, name = doc["properties"], _last(doc["id"])
-        alike = [one for one in recorded if is_same_id(one.subnet, own["subnet"]["id"])]
-        named = (one for one in alike if is_same_id(one.for_hsm(now.hsm.name).id, doc["id"]))
-        old = next(named, alike[0] if alike else None)
+def _endpoint_edits(before: Before, current: Now) -> Iterator[Edit]:
+    recorded = list(map(Endpoint.from_json, before.inventory.get("endpoints") or ()))
+    for doc in current.documents.get(ENDPOINT, ()):
+        properties = doc["properties"]
+        name = _last_segment(doc["id"])
+        old = _find_old_endpoint(recorded, doc, current.hsm.name)
         edit = Edit(name, old.id if old else "", doc["id"])
         if not edit.has_moved and _is_as_recorded(doc, old):
             yield edit
@@ -246,7 +256,7 @@ def _endpoints(before: Before, now: Now) -> Iterator[Edit]:
         actual: dict[str, object] = {
             "private_service_connection.name": connection,
             "private_service_connection.is_manual_connection": is_manual,
-            "custom_network_interface_name": own.get("customNetworkInterfaceName") or None,
+            "custom_network_interface_name": properties.get("customNetworkInterfaceName") or None,
         }
         note = "It was created again. Any difference in these arguments would replace it."
         if edit.has_moved:
@@ -263,8 +273,25 @@ def _endpoints(before: Before, now: Now) -> Iterator[Edit]:
             actual["ip_configuration"] = None
         if connection_of(doc)[1] != "approved":
             note += " The connection is not approved yet."
-        ignored += ["private_dns_zone_group"] if old and old.zones else []
+        if old and old.zones:
+            ignored.append("private_dns_zone_group")
         yield replace(edit, arguments=arguments, ignored=tuple(ignored), actual=actual, note=note)
+
+
+def _find_old_endpoint(
+    recorded: Sequence[Endpoint], endpoint: Mapping[str, Any], hsm_name: str
+) -> Endpoint | None:
+    """Return the recorded endpoint that an endpoint replaces; None if none was in its subnet.
+
+    Of several in that subnet, the one whose id for the new HSM matches is preferred.
+    """
+    in_same_subnet = [
+        old for old in recorded if is_same_id(old.subnet, endpoint["properties"]["subnet"]["id"])
+    ]
+    for old in in_same_subnet:
+        if is_same_id(old.for_hsm(hsm_name).id, endpoint["id"]):
+            return old
+    return in_same_subnet[0] if in_same_subnet else None
 
 
 def _address_names(endpoint: Mapping[str, Any]) -> list[str]:
@@ -280,90 +307,106 @@ def _is_as_recorded(endpoint: Mapping[str, Any], recorded: Endpoint | None) -> b
     connection, is_manual = connection_in(endpoint)
     if recorded is None or not recorded.connection:
         # Without a recorded name, drengine names the connection after the endpoint.
-        return connection != _last(endpoint["id"])
+        return connection != _last_segment(endpoint["id"])
     return (connection, is_manual) == (recorded.connection, recorded.is_manual)
 
 
-def _records(before: Before, now: Now) -> Iterator[Edit]:
-    for doc in now.documents.get(RECORD, ()):
+def _dns_record_edits(before: Before, current: Now) -> Iterator[Edit]:
+    for doc in current.documents.get(RECORD, ()):
         zone, _, name = str(doc["id"]).rpartition("/")
         edit = Edit(name, f"{zone}/{before.name.lower()}", doc["id"])
-        addresses = sorted(one["ipv4Address"] for one in doc["properties"].get("aRecords") or ())
-        earlier = {one.get("address") for one in before.inventory.get("endpoints") or ()}
-        arguments: dict[str, object] = {"name": name} if edit.has_moved else {}
-        arguments |= {} if earlier.issuperset(addresses) else {"records": addresses}
+        records = doc["properties"].get("aRecords") or ()
+        addresses = sorted(record["ipv4Address"] for record in records)
+        old_endpoints = before.inventory.get("endpoints") or ()
+        old_addresses = {endpoint.get("address") for endpoint in old_endpoints}
+        arguments: dict[str, object] = {}
+        if edit.has_moved:
+            arguments["name"] = name
+        if not old_addresses.issuperset(addresses):
+            arguments["records"] = addresses
         yield replace(edit, arguments=arguments)
 
 
 def _recorded_name(
-    before: Before, now: Now, kind: type[Lock | DiagnosticSetting], name: str
+    before: Before, current: Now, kind: type[Lock | DiagnosticSetting], name: str
 ) -> str:
     """Return the name that a lock or diagnostic setting had on the lost HSM."""
-    recorded = [str(entry.get("name")) for entry in before.inventory.get(kind.MEMBER) or ()]
-    if name in recorded:
+    recorded_names = [
+        str(extension.get("name")) for extension in before.inventory.get(kind.MEMBER) or ()
+    ]
+    if name in recorded_names:
         return name
-    for old in recorded:
-        renamed = name_for_hsm(old, before.name, now.hsm.name, longest=kind.LONGEST_NAME)
+    for old in recorded_names:
+        renamed = name_for_hsm(old, before.name, current.hsm.name, longest=kind.LONGEST_NAME)
         if renamed.lower() == name.lower():
             return old
     return name
 
 
-def _locks(before: Before, now: Now) -> Iterator[Edit]:
+def _lock_edits(before: Before, current: Now) -> Iterator[Edit]:
     path = f"/providers/{Lock.TYPE}/"
-    for doc in now.documents.get(LOCK, ()):
-        name = _last(doc["id"])
-        old = _recorded_name(before, now, Lock, name)
-        arguments = _differing({"name": old}, {"name": name})
-        edit = Edit(name, before.id + path + old, now.hsm.id + path + name, arguments)
+    for doc in current.documents.get(LOCK, ()):
+        name = _last_segment(doc["id"])
+        old = _recorded_name(before, current, Lock, name)
+        arguments = _changed_arguments({"name": old}, {"name": name})
+        edit = Edit(name, before.id + path + old, current.hsm.id + path + name, arguments)
         if edit.has_moved:
             notes = (doc.get("properties") or {}).get("notes")
             edit = replace(edit, ignored=("notes",), actual={"notes": notes})
         yield edit
 
 
-def _diagnostics(before: Before, now: Now) -> Iterator[Edit]:
-    for doc in now.documents.get(DIAGNOSTICS, ()):
-        name = _last(doc["id"])
-        old = _recorded_name(before, now, DiagnosticSetting, name)
-        arguments = _differing({"name": old}, {"name": name})
-        yield Edit(name, f"{before.id}|{old}", f"{now.hsm.id}|{name}", arguments)
+def _diagnostic_edits(before: Before, current: Now) -> Iterator[Edit]:
+    for doc in current.documents.get(DIAGNOSTICS, ()):
+        name = _last_segment(doc["id"])
+        old = _recorded_name(before, current, DiagnosticSetting, name)
+        arguments = _changed_arguments({"name": old}, {"name": name})
+        yield Edit(name, f"{before.id}|{old}", f"{current.hsm.id}|{name}", arguments)
 
 
-def _azure_roles(before: Before, now: Now) -> Iterator[Edit]:
-    for doc in now.documents.get(AZURE_ROLE, ()):
-        own, name = doc["properties"], _last(doc["id"])
-        new = f"{now.hsm.id}/providers/Microsoft.Authorization/roleAssignments/{name}"
-        # An inventory doesn't record their names. Both times are UTC.
-        created, taken = own.get("createdOn"), str(before.inventory.get("taken_at") or "")
-        is_same = is_same_id(before.id, now.hsm.id) and created and created[:19] < taken[:19]
-        grant = f"{own['principalId']}/{_last(own['roleDefinitionId'])}".lower()
-        yield Edit(name, new if is_same else "", new, grant=grant)
+def _azure_role_edits(before: Before, current: Now) -> Iterator[Edit]:
+    for doc in current.documents.get(AZURE_ROLE, ()):
+        properties = doc["properties"]
+        name = _last_segment(doc["id"])
+        new_id = f"{current.hsm.id}/providers/Microsoft.Authorization/roleAssignments/{name}"
+        # An inventory doesn't record the names of role assignments, so only its age shows that an
+        # assignment has outlasted the loss. Both times are UTC.
+        created_at = properties.get("createdOn")
+        taken_at = str(before.inventory.get("taken_at") or "")
+        is_same_hsm = is_same_id(before.id, current.hsm.id)
+        existed_before = is_same_hsm and created_at and created_at[:19] < taken_at[:19]
+        grant = (
+            f"{properties['principalId']}/{_last_segment(properties['roleDefinitionId'])}".lower()
+        )
+        yield Edit(name, new_id if existed_before else "", new_id, grant=grant)
 
 
-def _groups(before: Before, now: Now) -> Iterator[Edit]:
+def _group_edits(before: Before, current: Now) -> Iterator[Edit]:
     for old in before.inventory.get("failover_groups") or ():
-        alike = [one for one in now.groups if one.name.lower() == str(old["name"]).lower()]
-        same = [one for one in alike if is_same_id(one.id, old["id"])]
-        if not alike:
-            yield from () if GROUP in now.unread else (Edit(old["name"], old["id"], ""),)
-        elif not same or not is_same_id(same[0].primary, old["primary"]):
-            one = (same or alike)[0]
+        same_name = [
+            group for group in current.groups if group.name.lower() == str(old["name"]).lower()
+        ]
+        same_id = [group for group in same_name if is_same_id(group.id, old["id"])]
+        if not same_name:
+            if GROUP not in current.unread:
+                yield Edit(old["name"], old["id"], "")
+        elif not same_id or not is_same_id(same_id[0].primary, old["primary"]):
+            group = (same_id or same_name)[0]
             note = "Its primary has changed, and other instance ids would replace the group."
             ignored = ("location", "managed_instance_id", "partner_managed_instance_id")
-            yield Edit(one.name, old["id"], one.id, ignored=ignored, note=note)
+            yield Edit(group.name, old["id"], group.id, ignored=ignored, note=note)
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ResourceType:
     """A resource type of the azurerm provider.
 
     Attributes:
-        edits: returns those that Azure has now. None if they are not listed: the backup
-            restores them, so only the HSM in their id changes.
-        on_import: what `ignore_changes` gets if one is imported. Code may derive a `name` from
-            the HSM's name or id, and another name replaces the resource.
-        if_missing: what the next apply does about one that Azure lacks.
+        edits: yields an edit for each resource of this type. None if the type isn't read from
+            Azure: the backup restores these resources, so only the HSM in their ids changes.
+        on_import: the arguments that `ignore_changes` gets for an imported resource. Code may
+            derive a `name` from the HSM's name or id, and another name replaces the resource.
+        if_missing: what the next apply does about a resource that Azure lacks.
     """
 
     title: str
@@ -375,77 +418,106 @@ class Row:
 UNKNOWN: Final = "UNKNOWN"
 """Stands for a part of the lost HSM's id that neither an inventory nor a state has."""
 
-ROWS: Final[Mapping[str, Row]] = {
-    HSM: Row("HSM", _hsm),
-    KEY: Row("key", _keys, if_missing="an apply would create a NEW key that decrypts nothing"),
-    f"{KEY}_rotation_policy": Row("rotation policy", None),
-    f"{HSM}_role_definition": Row("local role definition", None, on_import=("name",)),
-    LOCAL_ROLE: Row("local role assignment", _local_roles, on_import=("name",)),
-    PROTECTOR: Row("TDE protector", _protectors),
-    ENDPOINT: Row("private endpoint", _endpoints, on_import=("name",)),
-    RECORD: Row("DNS record", _records),
-    LOCK: Row("lock", _locks, on_import=("name",)),
-    DIAGNOSTICS: Row("diagnostic setting", _diagnostics, on_import=("name",)),
-    AZURE_ROLE: Row(
+ROWS: Final[Mapping[str, ResourceType]] = {
+    HSM: ResourceType("HSM", _hsm_edits),
+    KEY: ResourceType(
+        "key", _key_edits, if_missing="an apply would create a NEW key that decrypts nothing"
+    ),
+    f"{KEY}_rotation_policy": ResourceType("rotation policy", None),
+    f"{HSM}_role_definition": ResourceType("local role definition", None, on_import=("name",)),
+    LOCAL_ROLE: ResourceType("local role assignment", _local_role_edits, on_import=("name",)),
+    PROTECTOR: ResourceType("TDE protector", _protector_edits),
+    ENDPOINT: ResourceType("private endpoint", _endpoint_edits, on_import=("name",)),
+    RECORD: ResourceType("DNS record", _dns_record_edits),
+    LOCK: ResourceType("lock", _lock_edits, on_import=("name",)),
+    DIAGNOSTICS: ResourceType("diagnostic setting", _diagnostic_edits, on_import=("name",)),
+    AZURE_ROLE: ResourceType(
         "Azure role assignment",
-        _azure_roles,
+        _azure_role_edits,
         on_import=("name", "description", "skip_service_principal_aad_check"),
     ),
-    GROUP: Row(
+    GROUP: ResourceType(
         "failover group",
-        _groups,
+        _group_edits,
         if_missing="an apply creates it, but only with an empty secondary",
     ),
 }
 
 
-def edits_of(before: Before, now: Now, state: Sequence[Managed]) -> list[Edit]:
+def edits_of(before: Before, current: Now, state: Sequence[Managed]) -> list[Edit]:
     """Return each resource that has changed, in the order of `ROWS`, with its address if known."""
     all_edits: list[Edit] = []
-    for kind, row in ROWS.items():
-        coded = [one for one in state if one.type == kind]
-        listed = [replace(one, type=kind) for one in (row.edits(before, now) if row.edits else ())]
-        edits = [*_addressed(before, listed, coded)]
-        addresses = {name for one in edits for name in (one.address, one.twin)}
-        rest = (one for one in coded if one.address not in addresses and _was_lost(before, one))
-        edits += [_unlisted(before, now, one) for one in rest]
-        all_edits += [_for_import(edit, row) if edit.has_moved else edit for edit in edits]
-    others = (one for one in state if one.type not in ROWS and before.owns(one.id))
-    all_edits += [_unlisted(before, now, one) for one in others]
-    return [one for one in all_edits if one.has_changed]
+    for kind, resource_type in ROWS.items():
+        in_state = [resource for resource in state if resource.type == kind]
+        in_azure: list[Edit] = []
+        if resource_type.edits:
+            in_azure = [replace(edit, type=kind) for edit in resource_type.edits(before, current)]
+        edits = [*_add_addresses(before, in_azure, in_state)]
 
-
-def _for_import(edit: Edit, row: Row) -> Edit:
-    """Add what every imported resource of its type needs."""
-    actual = {"name": re.split("[/|]", edit.new_id)[-1]} if "name" in row.on_import else {}
-    return replace(edit, ignored=(*row.on_import, *edit.ignored), actual={**actual, **edit.actual})
-
-
-def edits_of_all(lost: Sequence[Before], now: Now, state: Sequence[Managed]) -> list[Edit]:
-    """Return the same for a state that may have resources of several lost HSMs."""
-    found = edits_of(lost[0], now, state)
-    for before in lost[1:]:
-        taken = {one.address for one in found}
-        imported = {(one.type, one.new_id): one.address for one in found if one.new_id}
-        more = [
-            replace(one, twin=one.twin or imported.get((one.type, one.new_id), ""))
-            for one in edits_of(before, now, state)
-            if one.address and one.address not in taken
+        matched = {address for edit in edits for address in (edit.address, edit.twin)}
+        edits += [
+            _edit_from_state(before, current, resource)
+            for resource in in_state
+            if resource.address not in matched and _was_lost(before, resource)
         ]
-        placed = {(one.type, one.new_id) for one in more}
-        found = [one for one in found if one.address or (one.type, one.new_id) not in placed] + more
-    return found
+        all_edits += [
+            _prepare_import(edit, resource_type) if edit.has_moved else edit for edit in edits
+        ]
+
+    all_edits += [
+        _edit_from_state(before, current, resource)
+        for resource in state
+        if resource.type not in ROWS and before.owns(resource.id)
+    ]
+    return [edit for edit in all_edits if edit.has_changed]
 
 
-def _addressed(before: Before, listed: Sequence[Edit], coded: Sequence[Managed]) -> Iterator[Edit]:
-    by_id = {_plain(one.id): one for one in coded}
-    on_the_hsm = (
-        one for one in coded if one.id.lower().startswith(f"{before.id.lower()}/providers/")
-    )
-    by_grant = {one.grant: one for one in on_the_hsm if one.grant}
-    for edit in listed:
-        old = by_id.get(_plain(edit.old_id)) or by_grant.get(edit.grant)
-        new = by_id.get(_plain(edit.new_id))
+def _prepare_import(edit: Edit, resource_type: ResourceType) -> Edit:
+    """Return an edit with the ignored arguments that every import of its type needs."""
+    actual = {}
+    if "name" in resource_type.on_import:
+        actual["name"] = re.split("[/|]", edit.new_id)[-1]
+    ignored = (*resource_type.on_import, *edit.ignored)
+    return replace(edit, ignored=ignored, actual={**actual, **edit.actual})
+
+
+def edits_of_all(lost: Sequence[Before], current: Now, state: Sequence[Managed]) -> list[Edit]:
+    """Return each resource that has changed, for a state that may describe several lost HSMs.
+
+    Each address gets the edit for the first of these HSMs that has one.
+    """
+    edits = edits_of(lost[0], current, state)
+    for before in lost[1:]:
+        addresses = {edit.address for edit in edits}
+        imported_at = {(edit.type, edit.new_id): edit.address for edit in edits if edit.new_id}
+        further_edits = [
+            replace(edit, twin=edit.twin or imported_at.get((edit.type, edit.new_id), ""))
+            for edit in edits_of(before, current, state)
+            if edit.address and edit.address not in addresses
+        ]
+        # An edit without an address is dropped once another edit has an address for its resource.
+        with_address = {(edit.type, edit.new_id) for edit in further_edits}
+        edits = [
+            edit for edit in edits if edit.address or (edit.type, edit.new_id) not in with_address
+        ]
+        edits += further_edits
+    return edits
+
+
+def _add_addresses(
+    before: Before, edits: Sequence[Edit], state: Sequence[Managed]
+) -> Iterator[Edit]:
+    """Yield each edit, with the address of its resource if the state has that resource."""
+    by_id = {_normalize_id(resource.id): resource for resource in state}
+    on_hsm = f"{before.id.lower()}/providers/"
+    by_grant = {
+        resource.grant: resource
+        for resource in state
+        if resource.id.lower().startswith(on_hsm) and resource.grant
+    }
+    for edit in edits:
+        old = by_id.get(_normalize_id(edit.old_id)) or by_grant.get(edit.grant)
+        new = by_id.get(_normalize_id(edit.new_id))
         if old is not None:
             twin = new.address if new is not None and new is not old else ""
             yield replace(edit, old_id=old.id, address=old.address, twin=twin)
@@ -455,27 +527,40 @@ def _addressed(before: Before, listed: Sequence[Edit], coded: Sequence[Managed])
             yield edit
 
 
-def _was_lost(before: Before, one: Managed) -> bool:
-    if one.type == RECORD:
-        return _last(one.id).lower() == before.name.lower()
+def _was_lost(before: Before, resource: Managed) -> bool:
+    """Whether a resource of the state belonged to the lost HSM, or led to it."""
+    if resource.type == RECORD:
+        return _last_segment(resource.id).lower() == before.name.lower()
     endpoints = (before.inventory.get("hsm") or {}).get("private_endpoints") or ()
-    return before.owns(one.id) or any(is_same_id(one.id, str(other)) for other in endpoints)
+    return before.owns(resource.id) or any(
+        is_same_id(resource.id, str(endpoint_id)) for endpoint_id in endpoints
+    )
 
 
-def _unlisted(before: Before, now: Now, one: Managed) -> Edit:
+def _edit_from_state(before: Before, current: Now, resource: Managed) -> Edit:
     """Return the edit for a resource of the state that was not found in Azure."""
-    row = ROWS.get(one.type)
-    is_missing = row is not None and row.edits is not None and one.type not in now.unread
-    keeps_name = before.owns(one.id) and one.type != AZURE_ROLE
-    new = _id_on_new_hsm(before, now, one.id) if keeps_name and not is_missing else ""
-    return Edit(_last(one.id), one.id, new, type=one.type, address=one.address)
+    resource_type = ROWS.get(resource.type)
+    is_missing = (
+        resource_type is not None
+        and resource_type.edits is not None
+        and resource.type not in current.unread
+    )
+    keeps_name = before.owns(resource.id) and resource.type != AZURE_ROLE
+    new_id = _id_on_new_hsm(before, current, resource.id) if keeps_name and not is_missing else ""
+    return Edit(
+        _last_segment(resource.id),
+        resource.id,
+        new_id,
+        type=resource.type,
+        address=resource.address,
+    )
 
 
-def _id_on_new_hsm(before: Before, now: Now, resource: str) -> str:
+def _id_on_new_hsm(before: Before, current: Now, resource: str) -> str:
     """Return the new id of a resource of any type. A lock or diagnostic setting may be renamed."""
     for kind, extension in ((LOCK, Lock), (DIAGNOSTICS, DiagnosticSetting)):
-        for doc in now.documents.get(kind, ()):
-            old = _recorded_name(before, now, extension, _last(doc["id"]))
+        for doc in current.documents.get(kind, ()):
+            old = _recorded_name(before, current, extension, _last_segment(doc["id"]))
             if is_same_id(resource, f"{before.id}/providers/{extension.TYPE}/{old}"):
                 return str(doc["id"])
-    return before.moved_to(now.hsm, resource)
+    return before.moved_to(current.hsm, resource)

@@ -1,6 +1,7 @@
 """Write what people change in Terraform or Bicep after a recovery, as Markdown.
 
-There is no `removed` block: without `destroy = false` it destroys, and it takes no instance keys.
+The instructions use no `removed` block: without `destroy = false` such a block destroys the
+resource, and it takes no instance keys.
 """
 
 from __future__ import annotations
@@ -27,100 +28,116 @@ from drengine.ceremony.documents.terraform import Managed, hcl
 from drengine.model.lineage import PREDECESSOR_TAG
 from drengine.shell import command
 
-_SAVED: Final = "before-recovery.tfstate"
-_EXAMPLES: Final = (
+_SAVED_STATE: Final = "before-recovery.tfstate"
+_EXAMPLES_TEXT: Final = (
     "**Every address below is an EXAMPLE.** Replace it with yours from `terraform state list`, and"
     " leave out what your code doesn't have. A rotation policy has the id of its key, and a local"
     " role definition keeps its id but for the host name: remove and import these in the same way."
     " For your own addresses, save `terraform show -json`, and run mhsm-protect-again again with"
     " `--input terraform=FILE`."
 )
-_INPUTS: Final = (
+_INPUTS_TEXT: Final = (
     "Skip this step for each module that you have edited. For the others, set the module's inputs"
     " so that these arguments have these values; `null` means not set."
 )
-_TAGS: Final = (
+_TAGS_TEXT: Final = (
     f"Give the tag `{PREDECESSOR_TAG}` to this HSM only. Without it, new inventories don't name the"
     " lost HSM, and a later recovery may overlook consumers that still use that one. An apply may"
     " remove the other `drengine-` tags once all runs for this HSM have ended."
 )
-_OVERRIDES: Final = (
+_OVERRIDES_TEXT: Final = (
     "Inputs may not be enough. For example, a module may compute the GUID of a role assignment from"
     " the HSM's name, while Azure has the restored one and can't rename it. Terraform would delete"
     " and create the assignment, and its principal would lose access in between. An override file"
     " prevents that, and leaves the module's source as it is. Save each file below in the root"
     " module's folder, and run its command **after every `terraform init`**, also in the pipelines."
 )
-_OVERRIDE_LIMITS: Final = (
+_OVERRIDE_LIMITS_TEXT: Final = (
     "An override's `ignore_changes` replaces the module's own list, so add the entries of that"
     " list, and those of an earlier recovery. If a resource has only one instance, you can also set"
     " an argument there for which the module has no input."
 )
 _KEY_IN_ADDRESS: Final = re.compile(r'\[(?:\d+|"(?:[^"\\]|\\.)*")\]')
-_CHECK: Final = (
+_CHECK_TEXT: Final = (
     "Run `terraform plan`. It must add, destroy and replace nothing{}, and change no TDE protector."
     " If it wants to add something that exists, import that. Then apply, and resume the pipelines."
 )
 
 
 def instructions(
-    before: Before, now: Now, state: Sequence[Managed] | None, later: Sequence[Before] = ()
+    before: Before, current: Now, state: Sequence[Managed] | None, later: Sequence[Before] = ()
 ) -> str:
-    """Return the instructions. Without a state, they have example addresses.
+    """Return the instructions as Markdown. Without a state, they have example addresses.
 
     Parameters:
         later: the HSMs that were lost after `before`. The code may describe any of them.
     """
     lost = [before, *later]
-    lost = [one for one in lost if any(one.owns(it.id) for it in state or ())] or lost
-    edits = edits_of_all(lost, now, state or ())
-    blocks = [f"# Update Terraform or Bicep for {now.hsm.name}"]
-    if now.unread:
+    resources = state or ()
+    described = [hsm for hsm in lost if any(hsm.owns(resource.id) for resource in resources)]
+    if described:
+        lost = described
+    edits = edits_of_all(lost, current, resources)
+    blocks = [f"# Update Terraform or Bicep for {current.hsm.name}"]
+    if current.unread:
         blocks.append("These could not be read, so check them yourself:")
-        blocks.append(_lines(f"- {_title(kind)}: {why}" for kind, why in now.unread.items()))
+        blocks.append(
+            _join_lines(f"- {_type_title(kind)}: {why}" for kind, why in current.unread.items())
+        )
     if not edits:
         blocks.append(
             "No id and no argument has changed. Before you resume the pipelines, check that"
             " `terraform plan` or `what-if` adds and replaces nothing. If a refresh during the"
-            f" outage has dropped the HSM from the state, import it: `{now.hsm.id}`"
+            f" outage has dropped the HSM from the state, import it: `{current.hsm.id}`"
         )
     else:
         blocks.append("Keep the pipelines paused until the last step.")
-        blocks += ["## Terraform", *_terraform(lost, now, edits, has_state=state is not None)]
-        blocks += ["## Bicep", *_bicep(lost, now, edits)]
+        blocks += [
+            "## Terraform",
+            *_terraform_section(lost, current, edits, has_state=state is not None),
+        ]
+        blocks += ["## Bicep", *_bicep_section(lost, current, edits)]
     return "\n\n".join(blocks) + "\n"
 
 
-def _terraform(
-    lost: Sequence[Before], now: Now, edits: Sequence[Edit], *, has_state: bool
+def _terraform_section(
+    lost: Sequence[Before], current: Now, edits: Sequence[Edit], *, has_state: bool
 ) -> Iterator[str]:
+    """Yield the numbered steps for Terraform. A step that has nothing to do is left out."""
     if not has_state:
-        yield _EXAMPLES
-        edits = [replace(one, address=_example(one, at)) for at, one in enumerate(edits, 1)]
-    coded = [one for one in edits if one.address]
-    moved = [one for one in coded if one.has_moved]
-    missing = [one for one in moved if not one.new_id]
+        yield _EXAMPLES_TEXT
+        edits = [
+            replace(edit, address=_example_address(edit, number))
+            for number, edit in enumerate(edits, 1)
+        ]
+    in_state = [edit for edit in edits if edit.address]
+    not_in_state = [edit for edit in edits if not edit.address]
+    moved = [edit for edit in in_state if edit.has_moved]
+    to_import = [edit for edit in moved if edit.new_id and not edit.twin]
+    missing = [edit for edit in moved if not edit.new_id]
     steps = {
-        "Save the state and its security domain": _save(lost) if moved else (),
-        "Remove the old resources from the state": _remove(moved),
-        "Import the new resources": _imports(one for one in moved if one.new_id and not one.twin),
-        "Change the code": _changes(lost, now, coded),
-        "If you can't edit a module": _modules(coded, has_state=has_state),
-        "Decide about what was not found": _missing(now, missing),
-        "Look for these in other states": _elsewhere([one for one in edits if not one.address]),
-        "Check": [_CHECK.format(" but what was not found" if missing else "")],
+        "Save the state and its security domain": _save_step(lost) if moved else (),
+        "Remove the old resources from the state": _remove_step(moved),
+        "Import the new resources": _import_step(to_import),
+        "Change the code": _change_code_step(lost, current, in_state),
+        "If you can't edit a module": _module_step(in_state, has_state=has_state),
+        "Decide about what was not found": _missing_step(current, missing),
+        "Look for these in other states": _other_states_step(not_in_state),
+        "Check": [_CHECK_TEXT.format(" but what was not found" if missing else "")],
     }
-    filled = [(title, blocks) for title, some in steps.items() if (blocks := list(some))]
-    for number, (title, blocks) in enumerate(filled, 1):
-        yield f"### {number}. {title}"
-        yield from blocks
+    number = 0
+    for title, step in steps.items():
+        if blocks := list(step):
+            number += 1
+            yield f"### {number}. {title}"
+            yield from blocks
 
 
-def _example(edit: Edit, number: int) -> str:
+def _example_address(edit: Edit, number: int) -> str:
     return f"{edit.type}.EXAMPLE_{number}_{re.sub(r'[^A-Za-z0-9]', '_', edit.name)}"
 
 
-def _save(lost: Sequence[Before]) -> Iterator[str]:
+def _save_step(lost: Sequence[Before]) -> Iterator[str]:
     yield (
         "If Terraform activated the HSM, the state may have the only copy of its security domain,"
         " which the recovered HSM still needs. `state rm` discards it. These files are secret: keep"
@@ -128,48 +145,54 @@ def _save(lost: Sequence[Before]) -> Iterator[str]:
         " version of the state has no domain for an HSM of that name: check which name it has."
     )
     # With noclobber, a second attempt can't overwrite them after `state rm`.
-    lines = [f"(umask 077; set -C; terraform state pull > {_SAVED})"]
-    for name in dict.fromkeys(one.name for one in lost):
+    lines = [f"(umask 077; set -C; terraform state pull > {_SAVED_STATE})"]
+    for name in dict.fromkeys(hsm.name for hsm in lost):
         query = (
             f".resources[] | select(.type == {hcl(HSM)}) | .instances[].attributes"
             f" | select((.name | ascii_downcase) == {hcl(name.lower())})"
             " | .security_domain_encrypted_data // empty"
         )
         domain = f"{name}.security-domain.json"
-        lines.append(command("(umask 077; set -C; jq -j {} {} > {})", query, _SAVED, domain))
-    yield _code("sh", lines)
+        lines.append(command("(umask 077; set -C; jq -j {} {} > {})", query, _SAVED_STATE, domain))
+    yield _code_block("sh", lines)
 
 
-def _remove(moved: Sequence[Edit]) -> Iterator[str]:
+def _remove_step(moved: Sequence[Edit]) -> Iterator[str]:
     if moved:
         yield "This changes nothing in Azure."
-        yield _code("sh", (command("terraform state rm {}", one.address) for one in moved))
+        yield _code_block("sh", (command("terraform state rm {}", edit.address) for edit in moved))
 
 
-def _imports(edits: Iterable[Edit]) -> Iterator[str]:
+def _import_step(edits: Iterable[Edit]) -> Iterator[str]:
     lines = [
         line
-        for one in edits
-        for line in ("import {", f"  to = {one.address}", f"  id = {hcl(one.new_id)}", "}")
+        for edit in edits
+        for line in ("import {", f"  to = {edit.address}", f"  id = {hcl(edit.new_id)}", "}")
     ]
     if lines:
         yield "Put these into a new file of the root module. They need Terraform 1.5 or OpenTofu."
-        yield _code("hcl", lines)
+        yield _code_block("hcl", lines)
 
 
-def _changes(lost: Sequence[Before], now: Now, coded: Sequence[Edit]) -> Iterator[str]:
+def _change_code_step(
+    lost: Sequence[Before], current: Now, in_state: Sequence[Edit]
+) -> Iterator[str]:
     snippets: dict[tuple[str, str], list[str]] = {}
-    for one in coded:
-        if one.twin:
-            text = f"The state has the new one as `{one.twin}`. Delete this resource from the code,"
-            snippets[f"{text} and refer to that.", ""] = [one.address]
-        elif one.new_id and (lines := _snippet(one)):
-            snippets.setdefault((one.note, _code("hcl", lines)), []).append(one.address)
-    if renamed := list(_renamed(lost, now)):
+    for edit in in_state:
+        if edit.twin:
+            text = (
+                f"The state has the new one as `{edit.twin}`. Delete this resource from the code,"
+            )
+            snippets[f"{text} and refer to that.", ""] = [edit.address]
+        elif edit.new_id:
+            lines = _snippet(edit)
+            if lines:
+                snippets.setdefault((edit.note, _code_block("hcl", lines)), []).append(edit.address)
+    if renamed := list(_changed_hsm_ids(lost, current)):
         yield "Wherever the code or its variables spell out an old value, write the new one:"
-        yield _table(("", "old", "new"), renamed)
-    for name in dict.fromkeys(one.name for one in lost):
-        if any(f'["{name}"]' in one.address for one in coded if one.has_moved):
+        yield _markdown_table(("", "old", "new"), renamed)
+    for name in dict.fromkeys(hsm.name for hsm in lost):
+        if any(f'["{name}"]' in edit.address for edit in in_state if edit.has_moved):
             yield (
                 f"Some addresses have the key `{name}`. If you change that key, change it in the"
                 " `import` blocks, too."
@@ -180,8 +203,8 @@ def _changes(lost: Sequence[Before], now: Now, coded: Sequence[Edit]) -> Iterato
             " `lifecycle` lines to the resource's block, or to its own `lifecycle` if it has one."
         )
     for (note, snippet), addresses in snippets.items():
-        yield _lines(f"#### `{address}`" for address in addresses)
-        yield from filter(None, (_lines([note]), snippet))
+        yield _join_lines(f"#### `{address}`" for address in addresses)
+        yield from filter(None, (_join_lines([note]), snippet))
 
 
 def _snippet(edit: Edit) -> list[str]:
@@ -200,9 +223,9 @@ def _lifecycle(instances: Sequence[Edit]) -> list[str]:
     return ["lifecycle {", *lines, "}"] if lines else []
 
 
-def _modules(coded: Sequence[Edit], *, has_state: bool) -> Iterator[str]:
-    """Yield what replaces the edits in a module that is downloaded: inputs, then override files."""
-    edits = [edit for edit in coded if edit.new_id and not edit.twin]
+def _module_step(in_state: Sequence[Edit], *, has_state: bool) -> Iterator[str]:
+    """Yield how to change a downloaded module, which can't be edited: inputs, then overrides."""
+    edits = [edit for edit in in_state if edit.new_id and not edit.twin]
     if has_state:
         edits = [edit for edit in edits if edit.address.startswith("module.")]
     else:
@@ -213,18 +236,18 @@ def _modules(coded: Sequence[Edit], *, has_state: bool) -> Iterator[str]:
         for argument, value in {**edit.arguments, **edit.actual}.items()
     ]
     if rows:
-        yield _INPUTS
-        yield _table(("resource", "argument", "value"), rows)
+        yield _INPUTS_TEXT
+        yield _markdown_table(("resource", "argument", "value"), rows)
     if any(tag_argument(PREDECESSOR_TAG) in edit.actual for edit in edits):
-        yield _TAGS
+        yield _TAGS_TEXT
     overrides = _overrides(edits)
     if overrides:
-        yield _OVERRIDES
-        yield _OVERRIDE_LIMITS
+        yield _OVERRIDES_TEXT
+        yield _OVERRIDE_LIMITS_TEXT
     for module, lines in overrides.items():
-        yield _lines([f"#### The file `{_override_file(module)}`"])
-        yield _code("hcl", lines)
-        yield _code("sh", [_install_override(module)])
+        yield _join_lines([f"#### The file `{_override_file(module)}`"])
+        yield _code_block("hcl", lines)
+        yield _code_block("sh", [_install_override_command(module)])
 
 
 def _overrides(edits: Sequence[Edit]) -> dict[str, list[str]]:
@@ -248,57 +271,60 @@ def _override_file(module: str) -> str:
     return f"{module}.override.hcl"
 
 
-def _install_override(module: str) -> str:
+def _install_override_command(module: str) -> str:
     query = f".Modules[] | select(.Key == {hcl(module)}) | .Dir"
     find_folder = command("jq -er {} .terraform/modules/modules.json", query)
     copy = command("cp {}", _override_file(module))
     return f'folder=$({find_folder}) && {copy} "$folder/drengine_override.tf"'
 
 
-def _missing(now: Now, missing: Sequence[Edit]) -> Iterator[str]:
-    def effect(one: Edit) -> str:
-        if one.type in now.unread or one.type not in ROWS:
+def _missing_step(current: Now, missing: Sequence[Edit]) -> Iterator[str]:
+    def effect(edit: Edit) -> str:
+        if edit.type in current.unread or edit.type not in ROWS:
             return "its new id is not known: if it exists, import it"
-        return ROWS[one.type].if_missing
+        return ROWS[edit.type].if_missing
 
     if missing:
-        yield _lines(f"- `{one.address}`: {effect(one)}." for one in missing)
+        yield _join_lines(f"- `{edit.address}`: {effect(edit)}." for edit in missing)
 
 
-def _elsewhere(edits: Sequence[Edit]) -> Iterator[str]:
-    if rows := [(_title(one.type), one.new_id) for one in edits if one.new_id]:
+def _other_states_step(edits: Sequence[Edit]) -> Iterator[str]:
+    if rows := [(_type_title(edit.type), edit.new_id) for edit in edits if edit.new_id]:
         yield (
             "They have changed, too, and this state doesn't have them. If another state does, run"
             " mhsm-protect-again again with that one. If a refresh has dropped them, import them."
         )
-        yield _table(("resource", "id"), rows)
+        yield _markdown_table(("resource", "id"), rows)
 
 
-def _renamed(lost: Sequence[Before], now: Now) -> Iterator[tuple[str, str, str]]:
+def _changed_hsm_ids(lost: Sequence[Before], current: Now) -> Iterator[tuple[str, str, str]]:
+    """Yield a title, the old and the new value for each HSM id and URI that has changed."""
     for before in lost:
-        for row in (("HSM id", before.id, now.hsm.id), ("HSM URI", before.uri, now.uri)):
-            if row[1].lower() != row[2].lower():
-                yield row
+        if before.id.lower() != current.hsm.id.lower():
+            yield "HSM id", before.id, current.hsm.id
+        if before.uri.lower() != current.uri.lower():
+            yield "HSM URI", before.uri, current.uri
 
 
-def _bicep(lost: Sequence[Before], now: Now, edits: Sequence[Edit]) -> Iterator[str]:
-    rows = [*_renamed(lost, now)]
-    for one in edits:
-        title = f"{_title(one.type)} {one.name}"
-        if one.type == HSM:
-            rows += [(f"HSM {name}", "", hcl(value)) for name, value in one.arguments.items()]
-            if "admin_object_ids" in one.ignored:
-                rows.append(("HSM initialAdminObjectIds", "", hcl(sorted(now.hsm.admins))))
-        elif one.type == KEY and (version := now.keys.get(one.name)):
-            rows.append((title, f"{one.old_id}/{version}", f"{one.new_id}/{version}"))
-        elif one.type == PROTECTOR:
-            rows += [(title, "", uri) for uri in one.arguments.values() if isinstance(uri, str)]
-        elif one.has_moved and one.type != LOCAL_ROLE and one.new_id.startswith("/"):
-            rows.append((title, _arm_id(one.old_id), _arm_id(one.new_id)))
+def _bicep_section(lost: Sequence[Before], current: Now, edits: Sequence[Edit]) -> Iterator[str]:
+    rows = [*_changed_hsm_ids(lost, current)]
+    for edit in edits:
+        title = f"{_type_title(edit.type)} {edit.name}"
+        if edit.type == HSM:
+            rows += [(f"HSM {name}", "", hcl(value)) for name, value in edit.arguments.items()]
+            if "admin_object_ids" in edit.ignored:
+                rows.append(("HSM initialAdminObjectIds", "", hcl(sorted(current.hsm.admins))))
+        elif edit.type == KEY and current.keys.get(edit.name):
+            version = current.keys[edit.name]
+            rows.append((title, f"{edit.old_id}/{version}", f"{edit.new_id}/{version}"))
+        elif edit.type == PROTECTOR:
+            rows += [(title, "", uri) for uri in edit.arguments.values() if isinstance(uri, str)]
+        elif edit.has_moved and edit.type != LOCAL_ROLE and edit.new_id.startswith("/"):
+            rows.append((title, _arm_id(edit.old_id), _arm_id(edit.new_id)))
     if rows:
         yield "Bicep has no state. Change the parameters; key versions are the same as before."
-        yield _table(("", "old", "new"), rows)
-    if any(one.type == AZURE_ROLE and one.new_id for one in edits):
+        yield _markdown_table(("", "old", "new"), rows)
+    if any(edit.type == AZURE_ROLE and edit.new_id for edit in edits):
         yield "Give each role assignment its new name: Azure refuses the same role under another."
     yield (
         "Run `az deployment group what-if`. It must create no HSM and no key, and change no TDE"
@@ -307,26 +333,38 @@ def _bicep(lost: Sequence[Before], now: Now, edits: Sequence[Edit]) -> Iterator[
 
 
 def _arm_id(resource: str) -> str:
-    """Return Azure's own id: the provider has another form for a diagnostic setting."""
+    """Return the Resource Manager id. The provider has its own form for a diagnostic setting."""
     return resource.replace("|", "/providers/Microsoft.Insights/diagnosticSettings/")
 
 
-def _title(kind: str) -> str:
+def _type_title(kind: str) -> str:
     return ROWS[kind].title if kind in ROWS else kind
 
 
-def _lines(lines: Iterable[str]) -> str:
-    """Join lines. A line break in a value from an inventory must not begin a command."""
-    return "\n".join("".join(c if c.isprintable() else " " for c in line) for line in lines)
+def _join_lines(lines: Iterable[str]) -> str:
+    """Join lines, and replace the characters in them that aren't printable with spaces.
+
+    A line break in a value from an inventory must not begin a command.
+    """
+
+    def clean(line: str) -> str:
+        return "".join(character if character.isprintable() else " " for character in line)
+
+    return "\n".join(map(clean, lines))
 
 
-def _code(language: str, lines: Iterable[str]) -> str:
-    return f"```{language}\n{_lines(lines)}\n```"
+def _code_block(language: str, lines: Iterable[str]) -> str:
+    return f"```{language}\n{_join_lines(lines)}\n```"
 
 
-def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def _markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a Markdown table. In the rows, every cell but the first is formatted as code."""
+
     def line(cells: Iterable[str]) -> str:
         return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |"
 
-    body = (line((first, *(f"`{one}`" if one else "" for one in rest))) for first, *rest in rows)
-    return _lines((line(head), line("---" for _ in head), *body))
+    lines = [line(head), line("---" for _ in head)]
+    for title, *cells in rows:
+        code_cells = [f"`{cell}`" if cell else "" for cell in cells]
+        lines.append(line((title, *code_cells)))
+    return _join_lines(lines)

@@ -30,19 +30,24 @@ from drengine.model.resources import Change, ConsumerChange, Next
 
 
 async def serving_key_changes(ctx: StepContext) -> list[Change]:
-    """Return the protectors that were on a lost or the serving HSM; each must be on the latter."""
+    """Check that each instance that used a lost or the production HSM has its key from the latter.
+
+    Raises:
+        AzureError: transient; the network or throttling kept an instance from being read.
+    """
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx))
-    compare = partial(_compare_hsm, reader)
+    compare = partial(_compare_protector, reader)
     changes = await of_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
     reader.raise_if_passing()
     return changes
 
 
-async def _compare_hsm(
+async def _compare_protector(
     reader: KeyStateReader, ctx: StepContext, recorded: InstanceEntry
 ) -> list[Change]:
-    before = recorded.get("protector")
-    uri = str(before.get("uri")) if isinstance(before, dict) else ""
+    """Return the state of an instance's TDE protector; nothing if it was on an unrelated HSM."""
+    protector = recorded.get("protector")
+    uri = str(protector.get("uri")) if isinstance(protector, dict) else ""
     if not any(hsm.holds(uri) for hsm in (*lost_hsms(ctx), ctx.target)):
         return []
     instance = str(recorded["id"])

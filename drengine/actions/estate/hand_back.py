@@ -40,121 +40,145 @@ _BESIDE_THE_HSM: Final = (code.PROTECTOR, code.ENDPOINT, code.GROUP)
 
 
 async def discover_addresses(ctx: StepContext) -> list[dict[str, str]]:
-    """Return the addresses and ids of a state that may belong to the HSMs. The file isn't stored.
+    """Return the resources of a Terraform state that may belong to the HSMs.
+
+    Only their addresses and ids go into the plan; the file isn't stored.
 
     Raises:
-        InputFileError: it can't be read, or is no state.
+        InputFileError: the file can't be read, or is not a Terraform state.
     """
     path = Path(str(ctx.values["file"]))
     data = read_file(path, "Terraform's state", max_bytes=_MAX_BYTES, allow_pipe=True)
     try:
-        found = managed_resources(data)
+        resources = managed_resources(data)
     except InputFileError as error:
         raise InputFileError(f"reading {path}: {error.message}", hint=error.hint) from None
     names = [str(ctx.values[name]).lower() for name in ("source_hsm", "target_hsm")]
-    earlier: Any = ctx.values.get("earlier") or ()
-    names += [str(one["hsm"]).lower() for one in earlier]
+    earlier_losses: Any = ctx.values.get("earlier") or ()
+    names += [str(loss["hsm"]).lower() for loss in earlier_losses]
     return [
-        asdict(one)
-        for one in found
-        if one.type in _BESIDE_THE_HSM or any(name in one.id.lower() for name in names)
+        asdict(resource)
+        for resource in resources
+        if resource.type in _BESIDE_THE_HSM or any(name in resource.id.lower() for name in names)
     ]
 
 
 @dataclass(frozen=True, slots=True)
-class _Reader:
-    """Reads Azure. What can't be read is noted, and never keeps the instructions from people."""
+class _EstateReader:
+    """Reads the recovered HSM's estate. A failed read is noted in `unread`, and doesn't raise."""
 
     ctx: StepContext
     hsm: HsmResource
     inventory: Inventory
     unread: dict[str, str] = field(default_factory=dict)
 
-    async def now(self, state: Sequence[Managed]) -> code.Now:
+    async def read(self, state: Sequence[Managed]) -> code.Now:
         data = self.ctx.cloud.hsm(self.hsm.uri)
-        versions = await self._or(code.KEY, data.keys(), ())
-        keys = {one.name: one.version for one in sorted(versions, key=lambda k: k.created or 0)}
-        roles = await self._or(code.LOCAL_ROLE, data.role_assignments(*sorted(keys)), ())
+        versions = await self._read_or_default(code.KEY, data.keys(), ())
+        oldest_first = sorted(versions, key=lambda key: key.created or 0)
+        keys = {key.name: key.version for key in oldest_first}
+        roles = await self._read_or_default(
+            code.LOCAL_ROLE, data.role_assignments(*sorted(keys)), ()
+        )
         protectors, groups, documents = await gather(
             self._protectors(state),
-            self._or(code.GROUP, self._groups(), ()),
+            self._read_or_default(code.GROUP, self._groups(), ()),
             self._documents(state),
         )
         unread = dict(sorted(self.unread.items()))
         return code.Now(self.hsm, keys, roles, protectors, groups, documents, unread)
 
-    async def _or(self, kind: str, read: Awaitable[T], otherwise: T) -> T:
+    async def _read_or_default(self, kind: str, read: Awaitable[T], default: T) -> T:
         try:
             return await read
         except AzureError as error:
             self.unread[kind] = error.message
-            return otherwise
+            return default
 
     async def _protectors(self, state: Sequence[Managed]) -> dict[str, Protector]:
         sql = self.ctx.cloud.sql
 
         async def read(instance: str) -> dict[str, Protector]:
-            found = await sql.protector(instance)
-            return {instance: found if found.uri else found.with_row(await sql.keys(instance))}
+            protector = await sql.protector(instance)
+            if not protector.uri:
+                protector = protector.with_row(await sql.keys(instance))
+            return {instance: protector}
 
-        ids = [one.id.rsplit("/", 2)[0] for one in state if one.type == code.PROTECTOR]
-        ids += [str(one["id"]) for one in self.inventory.get("instances") or ()]
-        unique = {one.lower(): one for one in ids}.values()
-        seen = await each(lambda one: self._or(code.PROTECTOR, read(one), {}), unique)
-        return {instance: one for some in seen for instance, one in some.items()}
+        ids = [
+            resource.id.rsplit("/", 2)[0] for resource in state if resource.type == code.PROTECTOR
+        ]
+        ids += [str(instance["id"]) for instance in self.inventory.get("instances") or ()]
+        unique_ids = {instance.lower(): instance for instance in ids}.values()
+        by_instance = await each(
+            lambda instance: self._read_or_default(code.PROTECTOR, read(instance), {}), unique_ids
+        )
+        protectors: dict[str, Protector] = {}
+        for of_instance in by_instance:
+            protectors |= of_instance
+        return protectors
 
     async def _groups(self) -> Sequence[FailoverGroup]:
         recorded = self.inventory.get("failover_groups") or ()
-        ids = sorted({str(one[role]) for one in recorded for role in ("primary", "secondary")})
-        instances = [one for one in await each(self.ctx.cloud.sql.get, ids) if one]
+        ids = sorted({str(group[role]) for group in recorded for role in ("primary", "secondary")})
+        instances = [instance for instance in await each(self.ctx.cloud.sql.get, ids) if instance]
         return await self.ctx.cloud.sql.failover_groups(instances) if instances else ()
 
     async def _documents(self, state: Sequence[Managed]) -> dict[str, list[dict[str, Any]]]:
         recorded = map(Endpoint.from_json, self.inventory.get("endpoints") or ())
-        zones = [zone for one in recorded for zone in one.records]
-        zones += [one.id.rsplit("/", 2)[0] for one in state if one.type == code.RECORD]
+        zones = [zone for endpoint in recorded for zone in endpoint.records]
+        zones += [
+            resource.id.rsplit("/", 2)[0] for resource in state if resource.type == code.RECORD
+        ]
         records = {zone.lower(): f"{zone}/A/{self.hsm.name.lower()}" for zone in zones}
         reads: dict[str, Callable[[], Awaitable[list[dict[str, Any]]]]] = {
-            code.ENDPOINT: partial(self._existing, self.hsm.private_endpoints),
-            code.RECORD: partial(self._existing, list(records.values())),
+            code.ENDPOINT: partial(self._read_existing, self.hsm.private_endpoints),
+            code.RECORD: partial(self._read_existing, list(records.values())),
             **{kind: partial(self._on_the_hsm, path) for kind, path in _ON_THE_HSM.items()},
         }
-        found = await each(lambda kind: self._or(kind, reads[kind](), []), reads)
-        return dict(zip(reads, found, strict=True))
+        documents = await each(lambda kind: self._read_or_default(kind, reads[kind](), []), reads)
+        return dict(zip(reads, documents, strict=True))
 
-    async def _existing(self, ids: Sequence[str]) -> list[dict[str, Any]]:
-        found = await each(self.ctx.cloud.resources.get, ids)
-        return [{**doc, "id": one} for one, doc in zip(ids, found, strict=True) if doc]
+    async def _read_existing(self, ids: Sequence[str]) -> list[dict[str, Any]]:
+        documents = await each(self.ctx.cloud.resources.get, ids)
+        return [
+            {**doc, "id": resource_id}
+            for resource_id, doc in zip(ids, documents, strict=True)
+            if doc
+        ]
 
     async def _on_the_hsm(self, kind: str) -> list[dict[str, Any]]:
+        """Return the HSM's own locks, diagnostic settings or role assignments."""
         path = f"{self.hsm.id}/providers/{kind}"
-        listed = await self.ctx.cloud.resources.children(path)  # also those that it inherits
-        return [one for one in listed if str(one["id"]).lower().startswith(path.lower())]
+        listed = await self.ctx.cloud.resources.children(path)  # includes inherited resources
+        return [doc for doc in listed if str(doc["id"]).lower().startswith(path.lower())]
 
 
-def _lost(ctx: StepContext, hsm: HsmResource, state: Sequence[Managed]) -> list[code.Before]:
+def _lost_hsms(ctx: StepContext, hsm: HsmResource, state: Sequence[Managed]) -> list[code.Before]:
     """Return each HSM that the code may still describe, in the order of their losses."""
 
-    def before(name: str, inventory: Inventory) -> code.Before:
+    def describe(name: str, inventory: Inventory) -> code.Before:
         uri = f"https://{name.lower()}.{ctx.where.hsm_suffix}"
         recorded = (inventory.get("hsm") or {}).get("id")
-        return code.Before(name, str(recorded or _lost_id(name, hsm, state)), uri, inventory)
+        return code.Before(
+            name, str(recorded or _find_lost_hsm_id(name, hsm, state)), uri, inventory
+        )
 
-    last = before(ctx.source.name, inventory_if_any(ctx))
-    found = {last.id.lower(): last}
+    last_lost = describe(ctx.source.name, inventory_if_any(ctx))
+    by_id = {last_lost.id.lower(): last_lost}
     for loss in earlier_losses(ctx):
-        one = before(loss["hsm"], earlier_inventory(ctx, loss["inventory"]))
-        if one.id.lower() != hsm.id.lower():
-            found.setdefault(one.id.lower(), one)
-    return [*reversed(found.values())]
+        earlier = describe(loss["hsm"], earlier_inventory(ctx, loss["inventory"]))
+        if earlier.id.lower() != hsm.id.lower():
+            by_id.setdefault(earlier.id.lower(), earlier)
+    return [*reversed(by_id.values())]
 
 
-def _lost_id(name: str, hsm: HsmResource, state: Sequence[Managed]) -> str:
-    end = f"/providers/Microsoft.KeyVault/managedHSMs/{name}"
-    known = (
-        one for one in (*(one.id for one in state), hsm.id) if one.lower().endswith(end.lower())
-    )
-    return next(known, f"/subscriptions/{code.UNKNOWN}/resourceGroups/{code.UNKNOWN}{end}")
+def _find_lost_hsm_id(name: str, hsm: HsmResource, state: Sequence[Managed]) -> str:
+    """Return the id of a lost HSM that no inventory records; with placeholders if it is unknown."""
+    suffix = f"/providers/Microsoft.KeyVault/managedHSMs/{name}"
+    for resource_id in (*(resource.id for resource in state), hsm.id):
+        if resource_id.lower().endswith(suffix.lower()):
+            return resource_id
+    return f"/subscriptions/{code.UNKNOWN}/resourceGroups/{code.UNKNOWN}{suffix}"
 
 
 class HandBack(ReadAction):
@@ -166,21 +190,22 @@ class HandBack(ReadAction):
         Raises:
             GuardError: the HSM doesn't exist.
         """
-        if (hsm := await target_hsm(ctx)) is None:
+        hsm = await target_hsm(ctx)
+        if hsm is None:
             raise GuardError(f"{ctx.target.name} doesn't exist", hint="Keep the pipelines paused.")
-        given: Any = ctx.values.get("addresses")
-        state = None if given is None else [Managed(**one) for one in given]
+        addresses: Any = ctx.values.get("addresses")
+        state = None if addresses is None else [Managed(**resource) for resource in addresses]
         inventory = inventory_if_any(ctx)
-        now = await _Reader(ctx, hsm, inventory).now(state or ())
-        first, *later = _lost(ctx, hsm, state or ())
-        sha256 = ctx.objects.put_object(instructions(first, now, state, later).encode())
+        current = await _EstateReader(ctx, hsm, inventory).read(state or ())
+        first, *later = _lost_hsms(ctx, hsm, state or ())
+        sha256 = ctx.objects.put_object(instructions(first, current, state, later).encode())
         path = ctx.objects.object_path(sha256)
         findings = [ok(_RULE, f"the instructions for Terraform and Bicep are in {path}")]
         findings += [
             warn(
                 _RULE, f"the instructions may lack a {code.ROWS[kind].title}: {why}", **{BRIEF: ""}
             )
-            for kind, why in now.unread.items()
+            for kind, why in current.unread.items()
         ]
         task = (
             f"platform team: if Terraform or Bicep deploys {hsm.name} or its users, follow these"

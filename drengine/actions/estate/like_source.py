@@ -18,30 +18,37 @@ from drengine.model.resources import one_line
 
 
 async def discover_like_source(ctx: StepContext) -> dict[str, Any]:
-    """Find the source's retention and attachable identities, and whether it had an audit log."""
+    """Plan which of the source's identities a new HSM gets, and its soft-delete retention.
+
+    The result also says whether the source had diagnostic settings.
+    """
     values: Any = ctx.values
     inventory = read_inventory(ctx.objects, values["inventory"]) if values.get("inventory") else {}
     recorded = (inventory.get("hsm") or {}).get("identities")
-    ids = {str(one).lower(): str(one) for one in recorded} if isinstance(recorded, list) else {}
-    chosen = str(values.get("identity") or "").lower()
-    others = [one for key, one in sorted(ids.items()) if key != chosen]
+    identities: dict[str, str] = {}
+    if isinstance(recorded, list):
+        identities = {str(identity).lower(): str(identity) for identity in recorded}
+    storage_identity = str(values.get("identity") or "").lower()
+    others = [
+        identity for lowered, identity in sorted(identities.items()) if lowered != storage_identity
+    ]
 
     async def obstacle(identity: str) -> str:
         # A backup request names no identity, so only a combination that has worked is repeated.
-        if chosen and chosen not in ids:
+        if storage_identity and storage_identity not in identities:
             return "storage_identity replaces it, and the HSM might use either one for backups"
-        return await _obstacle(ctx, identity)
+        return await _identity_obstacle(ctx, identity)
 
     reasons = dict(zip(others, await each(obstacle, others), strict=True))
     return {
-        "identities": [one for one, why in reasons.items() if not why],
-        "left_out": [{"id": one, "why": why} for one, why in reasons.items() if why],
+        "identities": [identity for identity, why in reasons.items() if not why],
+        "left_out": [{"id": identity, "why": why} for identity, why in reasons.items() if why],
         "retention": retention_in(inventory),
         "has_diagnostics": bool(inventory.get(DiagnosticSetting.MEMBER)),
     }
 
 
-async def _obstacle(ctx: StepContext, identity: str) -> str:
+async def _identity_obstacle(ctx: StepContext, identity: str) -> str:
     """Return why Azure might refuse to create an HSM with an identity; empty if it won't."""
     if subscription_of_identity(identity) is None:
         return "that is not the id of a user-assigned identity"
@@ -57,9 +64,12 @@ async def _obstacle(ctx: StepContext, identity: str) -> str:
 
 async def observe_diagnostics(ctx: StepContext) -> dict[str, Any]:
     """Which recorded diagnostic settings are missing, and can this principal create them?"""
-    found = await survey(ctx, "diagnostics")
-    missing = [{"title": x.title, "why": x.why, "commands": one_line([x])} for x in found.missing]
-    return {"missing": missing, **ctx.signed.mark(found.missing)}
+    missing = (await survey(ctx, "diagnostics")).missing
+    settings = [
+        {"title": change.title, "why": change.why, "commands": one_line([change])}
+        for change in missing
+    ]
+    return {"missing": settings, **ctx.signed.mark(missing)}
 
 
 FACTS: Final = (

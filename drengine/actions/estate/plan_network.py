@@ -52,66 +52,80 @@ _TIMEOUT_SECONDS: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Planned:
-    """An endpoint of the target.
+class _PlannedEndpoint:
+    """A private endpoint that the target HSM should have.
 
     Attributes:
-        why: why it is left out; empty if it isn't.
-        old: the address of the endpoint of an earlier HSM that has its id now, if one was found.
+        why: why the plan leaves it out; empty if it doesn't.
+        old_address: if an endpoint of an earlier HSM has its id now, the address of that endpoint.
         free_addresses: of its subnet, if that is known and the endpoint needs one of them.
     """
 
     endpoint: Endpoint
     why: str = ""
-    old: str | None = None
+    old_address: str | None = None
     free_addresses: int | None = None
 
     def left_out(self, hsm_id: str) -> dict[str, Any]:
-        """Return its entry in the plan."""
-        one = self.endpoint
-        commands = commands_for(hsm_id, one)
-        return {"id": one.id, "why": self.why, "commands": commands, "endpoint": one.to_json()}
+        """Return the endpoint as the plan lists it under `left_out`, with its commands."""
+        commands = commands_for(hsm_id, self.endpoint)
+        return {
+            "id": self.endpoint.id,
+            "why": self.why,
+            "commands": commands,
+            "endpoint": self.endpoint.to_json(),
+        }
 
 
 async def discover_network(ctx: StepContext) -> dict[str, Any]:
-    """Find the firewall and the private endpoints that the target is to have.
+    """Plan the firewall and the private endpoints of the target HSM.
 
     Raises:
-        InputError: the firewall doesn't take one of the addresses.
+        InputError: the HSM's firewall doesn't accept one of the operator's addresses.
     """
     values: Any = ctx.values
-    for given in values.get("only_from") or ():
+    for operator_address in values.get("only_from") or ():
         try:
-            firewall_range(given)
+            firewall_range(operator_address)
         except ValueError as error:
             raise InputError(f"operator_addresses: {error}", hint=PUBLIC_ADDRESSES) from None
     inventory = read_inventory(ctx.objects, values["inventory"]) if values.get("inventory") else {}
-    source, name = inventory.get("hsm") or await _listed_source(ctx), str(values["hsm"])
+    source = inventory.get("hsm") or await _read_written_off_source(ctx)
+    name = str(values["hsm"])
     hsm_id = str(source.get("id") or "")
     if group := values.get("resource_group"):
-        place = group_id(ctx.where.subscription, group)
-        hsm_id = f"{place}/providers/Microsoft.KeyVault/managedHSMs/{name}"
-    lost = _lost_regions(ctx, inventory)
+        group_scope = group_id(ctx.where.subscription, group)
+        hsm_id = f"{group_scope}/providers/Microsoft.KeyVault/managedHSMs/{name}"
+    lost_regions = _lost_regions(ctx, inventory)
     recorded = await _recorded_endpoints(ctx, inventory, source)
     equivalents = await _find_equivalents(ctx, recorded)
 
-    async def plan(one: Endpoint) -> _Planned:
-        if region_key(one.location) in lost:
-            return _Planned(one.for_hsm(name), f"its region {one.location} is lost")
-        if one.unread:
-            return _Planned(one, one.unread)
-        return await _examine(ctx, equivalents.get(one.id) or one.for_hsm(name))
+    async def plan_successor(old: Endpoint) -> _PlannedEndpoint:
+        if region_key(old.location) in lost_regions:
+            return _PlannedEndpoint(old.for_hsm(name), f"its region {old.location} is lost")
+        if old.unread:
+            return _PlannedEndpoint(old, old.unread)
+        return await _check_dependencies(ctx, equivalents.get(old.id) or old.for_hsm(name))
 
-    planned = await each(plan, recorded)
+    planned = await each(plan_successor, recorded)
+    endpoints = [new.endpoint for new in planned if not new.why]
     # Of several zone groups in one zone, the last one decides where the record points.
-    endpoints = sorted((one.endpoint for one in planned if not one.why), key=lambda e: e.in_dns)
-    firewall = _firewall(source, values)
+    endpoints.sort(key=lambda endpoint: endpoint.in_dns)
+
+    firewall = _inherited_firewall(source, values)
     has_address = values.get("only_from") is not None
     is_private = firewall is not None or values.get("public_access") is False
+    is_public_path_chosen = bool(has_address or values.get("allow_all_networks"))
+    has_ip_rules = bool(firewall and firewall["networkAcls"].get("ipRules"))
+
     # A network whose private zone has no record would lose the path that the person chose.
-    unknown = [one.name for one in endpoints if not one.zones and not one.records]
-    is_chosen = bool(has_address or values.get("allow_all_networks"))
-    why_not = f"no DNS record of {unknown[0]} is known" if unknown and is_chosen else ""
+    without_dns = [
+        endpoint.name for endpoint in endpoints if not endpoint.zones and not endpoint.records
+    ]
+    why_manual = ""
+    if without_dns and is_public_path_chosen:
+        why_manual = f"no DNS record of {without_dns[0]} is known"
+
     # Whether this machine comes through one of the source's IP rules isn't known.
     needs_endpoint = bool(endpoints) and is_private and not has_address
     first = choose_first_endpoints(
@@ -120,38 +134,51 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
         needs_endpoint=needs_endpoint,
         region=str(values.get("location") or ""),
     )
-    entries = [
-        Endpoint.from_json(entry)
-        for entry in inventory.get("endpoints") or ()
-        if not is_kept(inventory, entry.get("id"))  # it may be outdated
+    first_ids = [endpoint.id for endpoint in first]
+    later_ids = [endpoint.id for endpoint in endpoints if endpoint not in first]
+
+    in_inventory = [
+        Endpoint.from_json(doc)
+        for doc in inventory.get("endpoints") or ()
+        if not is_kept(inventory, doc.get("id"))  # it may be outdated
     ]
+    # If the undelete fails, the next plan must not need the old endpoints to read them.
+    deletes_early = bool(endpoints) and all(old in in_inventory for old in recorded)
     return {
         "id": hsm_id,
         "firewall": firewall,
-        "endpoints": [one.to_json() for one in endpoints],
-        "replaced": {
-            one.endpoint.id.lower(): address
-            for one in planned
-            if (address := one.endpoint.address or None if one.old is None else one.old) is not None
-        },
+        "endpoints": [endpoint.to_json() for endpoint in endpoints],
+        "replaced": _replaced_addresses(planned),
         **await _plan_addresses(ctx, recorded, planned, order=endpoints),
-        "left_out": [one.left_out(hsm_id) for one in planned if one.why],
-        "left_to_people": why_not,
-        "has_public_path": is_chosen or bool(firewall and firewall["networkAcls"].get("ipRules")),
+        "left_out": [new.left_out(hsm_id) for new in planned if new.why],
+        "left_to_people": why_manual,
+        "has_public_path": is_public_path_chosen or has_ip_rules,
         "endpoints_first": needs_endpoint,
-        "first_endpoints": [endpoint.id for endpoint in first],
-        "later_endpoints": [endpoint.id for endpoint in endpoints if endpoint not in first],
-        # If the undelete fails, the next plan must not need the old endpoints to read them.
-        "deletes_early": bool(endpoints) and all(one in entries for one in recorded),
+        "first_endpoints": first_ids,
+        "later_endpoints": later_ids,
+        "deletes_early": deletes_early,
     }
 
 
-async def _find_equivalents(ctx: StepContext, recorded: Sequence[Endpoint]) -> dict[str, Endpoint]:
-    """Return recorded id -> an endpoint that the target already has in that virtual network.
+def _replaced_addresses(planned: Sequence[_PlannedEndpoint]) -> dict[str, str]:
+    """Return endpoint id -> its earlier address, from Azure or else from the inventory."""
+    addresses = {}
+    for new in planned:
+        if new.old_address is not None:
+            addresses[new.endpoint.id.lower()] = new.old_address
+        elif new.endpoint.address:
+            addresses[new.endpoint.id.lower()] = new.endpoint.address
+    return addresses
 
-    People may have created it under a name of their own. Each stands for one recorded endpoint.
+
+async def _find_equivalents(ctx: StepContext, recorded: Sequence[Endpoint]) -> dict[str, Endpoint]:
+    """Return recorded id -> an endpoint that the target already has in the same virtual network.
+
+    People may have created such an endpoint under a name of their own. Each replaces only one
+    recorded endpoint. If Azure can't be read, the result has the matches found until then.
     """
-    name, group = str(ctx.values["hsm"]), ctx.values.get("resource_group")
+    name = str(ctx.values["hsm"])
+    group = ctx.values.get("resource_group")
     successors = {old.id: old.for_hsm(name) for old in recorded if not old.unread}
     equivalents: dict[str, Endpoint] = {}
     if not successors or not group:
@@ -159,13 +186,17 @@ async def _find_equivalents(ctx: StepContext, recorded: Sequence[Endpoint]) -> d
     with suppress(AzureError, TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             target = await ctx.cloud.hsms.get(str(group), name)
-            approved = {own.lower(): own for own in target.private_endpoints} if target else {}
-            absent = {
-                old_id: successor
-                for old_id, successor in successors.items()
-                if approved.pop(successor.id.lower(), None) is None
-            }
-            for spare in sorted(approved.values()) if absent else ():
+            approved_ids = target.private_endpoints if target else ()
+            unmatched = {endpoint_id.lower(): endpoint_id for endpoint_id in approved_ids}
+            absent: dict[str, Endpoint] = {}
+            for old_id, successor in successors.items():
+                if successor.id.lower() in unmatched:
+                    del unmatched[successor.id.lower()]
+                else:
+                    absent[old_id] = successor
+            if not absent:
+                return equivalents
+            for spare in sorted(unmatched.values()):
                 subnet = await _read_subnet_of(ctx, spare)
                 for old_id, successor in absent.items():
                     if old_id not in equivalents and is_same_network(subnet, successor.subnet):
@@ -187,13 +218,13 @@ async def _read_subnet_of(ctx: StepContext, endpoint_id: str) -> str:
 async def _plan_addresses(
     ctx: StepContext,
     recorded: Sequence[Endpoint],
-    planned: Sequence[_Planned],
+    planned: Sequence[_PlannedEndpoint],
     order: Sequence[Endpoint],
 ) -> dict[str, Any]:
-    """Find the endpoints for which their subnet has no address left, and how they can get one.
+    """Find the endpoints whose subnet has no free address, and which can reuse an old address.
 
-    An old endpoint is deleted for that only if it is Disconnected. Then it can't work again, even
-    if its HSM is recovered.
+    An old endpoint is deleted to free its address only if it is Disconnected. Then it can't work
+    again, even if its HSM is recovered.
     """
     predecessors = {
         new.endpoint.id: old.id
@@ -201,15 +232,15 @@ async def _plan_addresses(
         if not new.why and new.endpoint.name.lower() != old.name.lower()
     }
     free_addresses = {new.endpoint.id: new.free_addresses for new in planned}
-    taken: Counter[str] = Counter()
+    needed_in_subnet: Counter[str] = Counter()
     without_address: dict[str, int] = {}
     deletes_predecessor: list[str] = []
     for endpoint in order:
         free = free_addresses[endpoint.id]
         if free is None:
             continue
-        taken[endpoint.subnet.lower()] += 1
-        if taken[endpoint.subnet.lower()] <= free:
+        needed_in_subnet[endpoint.subnet.lower()] += 1
+        if needed_in_subnet[endpoint.subnet.lower()] <= free:
             continue
         without_address[endpoint.id] = free
         if old_id := predecessors.get(endpoint.id):
@@ -224,7 +255,7 @@ async def _plan_addresses(
 
 
 async def _find_resolved_endpoints(
-    ctx: StepContext, recorded: Sequence[Endpoint], planned: Sequence[_Planned]
+    ctx: StepContext, recorded: Sequence[Endpoint], planned: Sequence[_PlannedEndpoint]
 ) -> list[Endpoint]:
     """Return the successors of the endpoints to which this machine resolves the source's name.
 
@@ -247,71 +278,85 @@ async def _recorded_endpoints(
 ) -> list[Endpoint]:
     """Return the source's endpoints. What the inventory could not read is read from Azure."""
     name = str(hsm.get("name"))
-    recorded = [Endpoint.from_json(entry) for entry in inventory.get("endpoints") or ()]
+    recorded = [Endpoint.from_json(doc) for doc in inventory.get("endpoints") or ()]
     endpoints = {endpoint.id.lower(): endpoint for endpoint in recorded}
-    for named in map(str, hsm.get("private_endpoints") or ()):
-        unread = Endpoint(named, name, unread="Azure did not respond in time")
-        endpoints.setdefault(named.lower(), unread)
-    ids = [
+    for endpoint_id in map(str, hsm.get("private_endpoints") or ()):
+        unread = Endpoint(endpoint_id, name, unread="Azure did not respond in time")
+        endpoints.setdefault(endpoint_id.lower(), unread)
+    to_read = [
         endpoint.id
         for endpoint in endpoints.values()
         if endpoint.unread or has_unknown_dns(endpoint) or is_kept(inventory, endpoint.id)
     ]
     with suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
-            for read in await read_endpoints(ctx.cloud, name, ctx.where.hsm_suffix, ids, recorded):
+            for read in await read_endpoints(
+                ctx.cloud, name, ctx.where.hsm_suffix, to_read, recorded
+            ):
                 before = endpoints[read.id.lower()]
-                own = replace(read, hsm=before.hsm)  # it may be a predecessor's
-                now = Endpoint.from_json(endpoint_entry(own))
+                for_recorded_hsm = replace(read, hsm=before.hsm)  # it may be a predecessor's
+                current = Endpoint.from_json(endpoint_entry(for_recorded_hsm))
                 is_outdated = is_kept(inventory, before.id)
-                endpoints[read.id.lower()] = _update(before, now, is_outdated=is_outdated)
-    return [endpoints[key] for key in sorted(endpoints)]
+                endpoints[read.id.lower()] = _update_endpoint(
+                    before, current, is_outdated=is_outdated
+                )
+    return [endpoints[endpoint_id] for endpoint_id in sorted(endpoints)]
 
 
-def _update(before: Endpoint, now: Endpoint, *, is_outdated: bool) -> Endpoint:
-    """Return a recorded endpoint with what was read now. The loss may have removed DNS records."""
+def _update_endpoint(before: Endpoint, current: Endpoint, *, is_outdated: bool) -> Endpoint:
+    """Return a recorded endpoint, updated with what Azure shows now.
+
+    Recorded DNS settings are kept, because the loss may have removed them in Azure.
+    """
     if before.unread:
-        return now
-    if now.unread:
+        return current
+    if current.unread:
         return before
     return replace(
-        now if is_outdated else before,
-        zone_group=now.zone_group or before.zone_group,
-        zones=now.zones or before.zones,
-        records={**before.records, **now.records},
-        in_dns=now.in_dns or before.in_dns,
+        current if is_outdated else before,
+        zone_group=current.zone_group or before.zone_group,
+        zones=current.zones or before.zones,
+        records={**before.records, **current.records},
+        in_dns=current.in_dns or before.in_dns,
     )
 
 
-async def _listed_source(ctx: StepContext) -> HsmEntry:
-    """Return the source if Azure still lists it, as it does when only its region is lost."""
-    if not (name := ctx.values.get("written_off")):
+async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
+    """Return a written-off source as Azure lists it after the loss of a region; else empty."""
+    name = ctx.values.get("written_off")
+    if not name:
         return {}
     listed = find_named(await ctx.cloud.hsms.all(), str(name))
     return hsm_entry(listed) if listed else {}
 
 
 def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
-    """Return the regions of the HSM and the instances that are written off."""
+    """Return the regions of the written-off HSM and instances, unless another instance is there."""
     names = {name.lower() for name in as_names(ctx.values.get("written_off_instances"))}
-    instances = inventory.get("instances") or ()
-    lost: list[InstanceEntry | HsmEntry] = [
-        one for one in instances if one["name"].lower() in names
-    ]
-    lost += [inventory["hsm"]] if inventory and ctx.values.get("written_off") else []
-    living = [one for one in instances if one["name"].lower() not in names]
-    regions = {region_key(str(one.get("location"))) for one in lost}
-    return regions - {region_key(str(one.get("location"))) for one in living}
+    written_off: list[InstanceEntry | HsmEntry] = []
+    working_regions = set()
+    for instance in inventory.get("instances") or ():
+        if instance["name"].lower() in names:
+            written_off.append(instance)
+        else:
+            working_regions.add(region_key(str(instance.get("location"))))
+    if inventory and ctx.values.get("written_off"):
+        written_off.append(inventory["hsm"])
+    regions = {region_key(str(resource.get("location"))) for resource in written_off}
+    return regions - working_regions
 
 
-async def _examine(ctx: StepContext, endpoint: Endpoint) -> _Planned:
-    """Check what an endpoint depends on. If that can't be read now, the run tries it anyway."""
+async def _check_dependencies(ctx: StepContext, endpoint: Endpoint) -> _PlannedEndpoint:
+    """Adapt an endpoint to what is left of its subnet, DNS zones and resource group.
+
+    Without its subnet, the endpoint is left out. If Azure can't be read, the run tries it anyway.
+    """
     resources = ctx.cloud.resources
     with suppress(AzureError, TimeoutError):
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             subnet = await _read_unless_gone(ctx, endpoint.subnet)
             if subnet is None:
-                return _Planned(endpoint, f"its subnet {endpoint.place} no longer exists")
+                return _PlannedEndpoint(endpoint, f"its subnet {endpoint.place} no longer exists")
             zones = (*endpoint.zones, *endpoint.records)
             gone = [zone for zone in zones if await _read_unless_gone(ctx, zone) is None]
             endpoint = replace(
@@ -320,18 +365,19 @@ async def _examine(ctx: StepContext, endpoint: Endpoint) -> _Planned:
                 records={zone: ttl for zone, ttl in endpoint.records.items() if zone not in gone},
             )
             if await _is_group_gone(ctx, endpoint.id):
-                rest = endpoint.id.removeprefix(group_of(endpoint.id))
-                endpoint = replace(endpoint, id=group_of(endpoint.subnet) + rest)
+                path_in_group = endpoint.id.removeprefix(group_of(endpoint.id))
+                endpoint = replace(endpoint, id=group_of(endpoint.subnet) + path_in_group)
             old = await resources.get(endpoint.id)
             if old is None:
-                return _Planned(endpoint, free_addresses=count_free_addresses(subnet))
+                return _PlannedEndpoint(endpoint, free_addresses=count_free_addresses(subnet))
             if connects_to(old, endpoint.hsm):
-                return _Planned(endpoint, old=await address_of(ctx.cloud, old) or endpoint.address)
-    return _Planned(endpoint)
+                address = await address_of(ctx.cloud, old) or endpoint.address
+                return _PlannedEndpoint(endpoint, old_address=address)
+    return _PlannedEndpoint(endpoint)
 
 
 async def _read_unless_gone(ctx: StepContext, resource: str) -> Mapping[str, Any] | None:
-    """Return a resource: None if Azure says that it doesn't exist, and empty if it is refused."""
+    """Return a resource: None if it doesn't exist, and empty if Azure refuses the read."""
     try:
         return await ctx.cloud.resources.get(resource)
     except AzureError as error:
@@ -351,13 +397,16 @@ async def _is_group_gone(ctx: StepContext, resource: str) -> bool:
     return False
 
 
-def _firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the rules of a private source; None if it was public, or a person chose others."""
-    is_chosen = values.get("only_from") is not None or values.get("public_access") is False
-    if not is_private_hsm(source) or is_chosen or values.get("allow_all_networks"):
+def _inherited_firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the firewall rules of a private source; None if the target doesn't get them."""
+    if not is_private_hsm(source):
+        return None
+    if values.get("only_from") is not None or values.get("public_access") is False:
+        return None  # a person chose other rules
+    if values.get("allow_all_networks"):
         return None
     rules = recorded_rules(source)
-    # It is by the default action that the built-in policy judges an HSM without public access.
+    # The built-in policy judges an HSM by its default action, even without public access.
     return {**rules, "networkAcls": {**rules["networkAcls"], "defaultAction": "Deny"}}
 
 
@@ -365,22 +414,22 @@ async def observe_endpoints(ctx: StepContext) -> dict[str, Any]:
     """Which planned endpoints and DNS records are missing, and can this principal create them?"""
     if not planned_endpoints(ctx).endpoints:
         return {"missing": [], "obstacles": []}
-    found = await survey_planned(ctx, "endpoints")
+    endpoints = await survey_planned(ctx, "endpoints")
     missing = [
         {
-            "title": one.title,
-            "replaces": one.next is Next.DELETE,
-            "deletes": one.deletes,
-            "why": one.why,
-            "commands": one_line([one]),
+            "title": change.title,
+            "replaces": change.next is Next.DELETE,
+            "deletes": change.deletes,
+            "why": change.why,
+            "commands": one_line([change]),
         }
-        for one in found.missing
+        for change in endpoints.missing
     ]
     return {
         "missing": missing,
-        "obstacles": list(found.obstacles),
-        "target_locks": await find_target_locks(ctx, found.due),
-        **ctx.signed.mark(found.missing),
+        "obstacles": list(endpoints.obstacles),
+        "target_locks": await find_target_locks(ctx, endpoints.due),
+        **ctx.signed.mark(endpoints.missing),
     }
 
 

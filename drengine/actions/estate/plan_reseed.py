@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
@@ -52,43 +54,58 @@ _SECONDARY_KEY_STEPS: Final = ("link-secondary", "switch-secondary")
 _HSM_KEY_ACTIONS: Final = ("hsm.restore", "hsm.recover_deleted")
 """The actions before which the production HSM has no keys."""
 
-_Key = tuple[str, frozenset[str]]
+_GroupKey = tuple[str, frozenset[str]]
 
 
-def _key(pair: Pair) -> _Key:
+def _group_key(pair: Pair) -> _GroupKey:
+    """Return what identifies a failover group, whichever instance is its primary."""
     return pair.group.lower(), frozenset({pair.primary.lower(), pair.secondary.lower()})
 
 
 async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
     """Find the failover groups that a recovery has left without their secondary.
 
-    `groups` are reseeded. `recorded` are all that the recovery or the inventory knows, each with
-    the reason if it is left to people. `written_off` are the instances that the recovery gave up.
-    After several losses in a row, only an earlier recovery may have read the roles.
+    Earlier recoveries are read, too: after several losses in a row, they may be the only ones that
+    have read a group's roles.
+
+    Returns:
+        `groups`: the groups that this run reseeds.
+        `recorded`: all groups that a recovery or the inventory knows, each with the reason if it
+        is left to people.
+        `written_off`: the instances that the recoveries wrote off.
     """
     runs = list(_with_children(ctx, str(ctx.values["run"])))
     earlier = [list(_with_children(ctx, run)) for run in as_names(ctx.values.get("earlier"))]
-    given = ctx.values.get("inventory")
-    inventory = read_inventory(ctx.objects, given) if given else {}
-    written_off = sorted(
-        {name for some in (runs, *earlier) for run in some for name in _written_off(run)}
-    )
-    found = _dated(_of_recovery(runs), inventory)
-    for some in sorted(earlier, key=lambda some: -some[0].state.created_ms):
+    inventory_input = ctx.values.get("inventory")
+    inventory = read_inventory(ctx.objects, inventory_input) if inventory_input else {}
+    written_off = sorted({name for run in chain(runs, *earlier) for name in _written_off_by(run)})
+
+    from_recoveries = _add_inventory_dates(_groups_of_recovery(runs), inventory)
+    for earlier_runs in sorted(earlier, key=lambda recovery: -recovery[0].state.created_ms):
         # A later inventory would not show that a primary was replaced between the two losses.
-        own = earlier_inventory(ctx, _inputs(some[0]).get("inventory"))
-        for key, read in _dated(_of_recovery(some), own).items():
-            found[key] = _joined(read, found[key]) if key in found else read
-    known = _dated(_of_inventory(inventory), inventory)
-    for key, read in found.items():
-        known[key] = replace(read, policy=known[key].policy if key in known else {})
-    often = Counter(name for name, _ in known)
-    pairs = [
-        replace(one, name=f"{one.group}-{short_name(one.primary)}") if often[name] > 1 else one
-        for (name, _), one in known.items()
-    ]
-    pairs.sort(key=lambda one: one.name)
-    planned = await each(lambda one: _planned(ctx, one, written_off), pairs)
+        its_inventory = earlier_inventory(ctx, _inputs(earlier_runs[0]).get("inventory"))
+        for key, pair in _add_inventory_dates(
+            _groups_of_recovery(earlier_runs), its_inventory
+        ).items():
+            if key in from_recoveries:
+                from_recoveries[key] = _join_readings(pair, from_recoveries[key])
+            else:
+                from_recoveries[key] = pair
+
+    # A recovery's reading replaces the inventory's, but only the inventory records the policy.
+    groups = _add_inventory_dates(_groups_of_inventory(inventory), inventory)
+    for key, pair in from_recoveries.items():
+        groups[key] = replace(pair, policy=groups[key].policy if key in groups else {})
+
+    name_counts = Counter(name for name, _ in groups)
+    pairs = []
+    for (name, _), pair in groups.items():
+        if name_counts[name] > 1:
+            pairs.append(replace(pair, name=f"{pair.group}-{short_name(pair.primary)}"))
+        else:
+            pairs.append(pair)
+    pairs.sort(key=lambda pair: pair.name)
+    planned = await each(lambda pair: _plan_group(ctx, pair, written_off), pairs)
     return {
         "groups": [pair.to_json() for pair, is_due in planned if is_due],
         "recorded": [pair.to_json() for pair, _ in planned],
@@ -96,9 +113,15 @@ async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-def _dated(pairs: Mapping[_Key, Pair], inventory: Inventory) -> dict[_Key, Pair]:
-    """Return the pairs with the inventory's dates, and whether it has other roles for them."""
-    dates, recorded = _creation_dates(inventory), _of_inventory(inventory)
+def _add_inventory_dates(
+    pairs: Mapping[_GroupKey, Pair], inventory: Inventory
+) -> dict[_GroupKey, Pair]:
+    """Return the pairs with the creation dates and the primary that an inventory records.
+
+    A pair has failed over if the inventory records another primary.
+    """
+    dates = _creation_dates(inventory)
+    recorded = _groups_of_inventory(inventory)
     dated = {}
     for key, pair in pairs.items():
         has_other_roles = key in recorded and not is_same_id(recorded[key].primary, pair.primary)
@@ -106,14 +129,14 @@ def _dated(pairs: Mapping[_Key, Pair], inventory: Inventory) -> dict[_Key, Pair]
             pair,
             originals=dates.get(pair.primary.lower(), {}),
             replicas=dates.get(pair.secondary.lower(), {}),
-            recorded_at=_last_read(inventory, pair),
+            recorded_at=_oldest_reading(inventory, pair),
             recorded_primary=recorded[key].primary if key in recorded else "",
             failed_over=pair.failed_over or has_other_roles,
         )
     return dated
 
 
-def _last_read(inventory: Inventory, pair: Pair) -> str:
+def _oldest_reading(inventory: Inventory, pair: Pair) -> str:
     """Return the time of the oldest value that an inventory has of a group and its databases."""
     members = (pair.primary, pair.secondary)
     times = [last_read_at(inventory, member, "databases") for member in members]
@@ -125,8 +148,11 @@ def _last_read(inventory: Inventory, pair: Pair) -> str:
     return min(times)
 
 
-def _joined(earlier: Pair, later: Pair) -> Pair:
-    """Return a group that two recoveries have read. Its copies may date from the earlier loss."""
+def _join_readings(earlier: Pair, later: Pair) -> Pair:
+    """Combine what two recoveries have read of a group.
+
+    Its copies may date from the earlier loss, so the earlier times count.
+    """
     oldest = min(earlier, later, key=lambda pair: pair.recorded_at)
     joined = replace(
         later,
@@ -157,51 +183,63 @@ def _inputs(run: PastRun) -> Mapping[str, Any]:
     return dict(inputs)
 
 
-def _written_off(run: PastRun) -> list[str]:
+def _written_off_by(run: PastRun) -> list[str]:
+    """Return the instances that a run's inputs or plan wrote off."""
     lost = given_object(run.plan, "lost").get("instances")
     return [*as_names(_inputs(run).get("written_off_instances")), *as_names(lost)]
 
 
-def _of_recovery(runs: Sequence[PastRun]) -> dict[_Key, Pair]:
+def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:
     """Return each group with the roles that the recovery read last while the group existed.
 
-    Its plan counts as a reading: an undelete has no other, and a late heal may remove the group
-    before the step that reads the roles.
+    The recovery's plan counts as a reading: an undelete has no other, and a late auto-heal may
+    remove the group before the step that reads the roles.
     """
     began_ms = runs[0].state.created_ms
     incident_ms = instant_ms(_inputs(runs[0]).get("incident_at")) or began_ms
     since = utc_seconds(min(began_ms, incident_ms))
-    found: dict[_Key, Pair] = {}
+    groups: dict[_GroupKey, Pair] = {}
     for run in runs:
         planned: Any = run.plan.get("groups") or ()
         for group in planned:
-            if pair := _as_planned(group, since):
+            if pair := _parse_planned_group(group, since):
                 seen_lost = _seen_lost(group, run.state.created_ms)
-                found.setdefault(_key(pair), replace(pair, seen_lost=seen_lost))
+                groups.setdefault(_group_key(pair), replace(pair, seen_lost=seen_lost))
     for action in (READ_ROLES, FAIL_OVER.spec.name):
         for run in runs:
-            own, step = given_object(_inputs(run), "group"), run.by_action.get(action)
-            if step is None or not (pair := _as_planned(own, since)):
+            group_input = given_object(_inputs(run), "group")
+            step = run.by_action.get(action)
+            if step is None:
                 continue
-            pair, primary = found.get(_key(pair), pair), str(step.outputs.get("primary") or "")
+            pair = _parse_planned_group(group_input, since)
+            if pair is None:
+                continue
+            pair = groups.get(_group_key(pair), pair)
+            primary = str(step.outputs.get("primary") or "")
             if is_same_id(primary, pair.secondary):
-                pair = replace(pair, primary=pair.secondary, secondary=pair.primary)
-                pair = replace(pair, failed_over=True)
+                pair = replace(
+                    pair, primary=pair.secondary, secondary=pair.primary, failed_over=True
+                )
             elif action != READ_ROLES and step.may_have_changed:
                 pair = replace(pair, failed_over=True)
-            found[_key(pair)] = pair
-    began = [step.began_ms for run in runs for step in run.state.steps.values() if step.began_ms]
-    recovered_at = utc_text(max(began)) if began else ""
+            groups[_group_key(pair)] = pair
+    step_starts_ms = [
+        step.began_ms for run in runs for step in run.state.steps.values() if step.began_ms
+    ]
+    recovered_at = utc_text(max(step_starts_ms)) if step_starts_ms else ""
     return {
         key: replace(
             pair, key_absent_until=_key_absent_until(runs, pair), recovered_at=recovered_at
         )
-        for key, pair in found.items()
+        for key, pair in groups.items()
     }
 
 
 def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
-    """Return the copies that a run's plan read as inaccessible. A plan is older than its run."""
+    """Return name -> time for each copy that a run's plan read as inaccessible.
+
+    The time is that of the run's creation, because a plan is older than its run.
+    """
     return {
         str(database["name"]).lower(): utc_text(run_created_ms)
         for member in group["members"]
@@ -212,7 +250,7 @@ def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
 
 
 def _key_absent_until(runs: Sequence[PastRun], pair: Pair) -> str:
-    """Return the last time at which the journals show the secondary without its key, if any."""
+    """Return the last time at which the journals show the secondary without its key; or empty."""
     steps: list[StepState] = []
     for run in runs:
         for action in _HSM_KEY_ACTIONS:
@@ -222,11 +260,12 @@ def _key_absent_until(runs: Sequence[PastRun], pair: Pair) -> str:
         access = run.by_action.get(READ_ACCESS)
         if access is not None and _shows_no_access(access.outputs.get("access"), pair.secondary):
             steps.append(access)
-        group = _as_planned(given_object(_inputs(run), "group"), "")
-        if group is not None and _key(group) == _key(pair):
-            sent = [run.state.steps.get(step_id) for step_id in _SECONDARY_KEY_STEPS]
+        group = _parse_planned_group(given_object(_inputs(run), "group"), "")
+        if group is not None and _group_key(group) == _group_key(pair):
+            key_steps = [run.state.steps.get(step_id) for step_id in _SECONDARY_KEY_STEPS]
+            sent = [step for step in key_steps if step is not None and step.sends]
             # A link may be enough for the secondary to use the key, so the first request counts.
-            steps += [step for step in sent if step is not None and step.sends][:1]
+            steps += sent[:1]
     times = [step.began_ms for step in steps if step.began_ms is not None]
     return utc_text(max(times)) if times else ""
 
@@ -242,70 +281,76 @@ def _shows_no_access(access: Any, instance: str) -> bool:
     return is_every_key_unusable or bool(rows[0]["lacks"])
 
 
-def _as_planned(group: Mapping[str, Any], since: str) -> Pair | None:
-    """Return a group of `sqlmi.groups`; None for an instance that is alone."""
-    members = sorted(group.get("members") or (), key=lambda one: one.get("role") == SECONDARY)
+def _parse_planned_group(group: Mapping[str, Any], since: str) -> Pair | None:
+    """Return a group that the discovery `sqlmi.groups` found; None for a standalone instance."""
+    members = sorted(group.get("members") or (), key=lambda member: member.get("role") == SECONDARY)
     if not group.get("failover_group") or not members or members[-1].get("role") != SECONDARY:
         return None
-    name, (primary, secondary) = str(group["failover_group"]["name"]), members
-    copies = sorted(str(one["name"]).lower() for one in secondary.get("databases") or ())
+    name = str(group["failover_group"]["name"])
+    primary, secondary = members
+    copies = sorted(str(copy["name"]).lower() for copy in secondary.get("databases") or ())
     return Pair(name, name, primary["id"], secondary["id"], since=since, read_as_copies=copies)
 
 
-def _of_inventory(inventory: Inventory) -> dict[_Key, Pair]:
-    """Return the groups of an inventory."""
+def _groups_of_inventory(inventory: Inventory) -> dict[_GroupKey, Pair]:
     pairs = {}
     for view in primary_views(inventory):
-        name, policy = view["name"], group_policy(view.get("policy"))
+        name = view["name"]
+        policy = group_policy(view.get("policy"))
         pair = Pair(name, name, view["primary"], view["secondary"], policy=policy)
-        pairs[_key(pair)] = pair
+        pairs[_group_key(pair)] = pair
     return pairs
 
 
-def _instances(inventory: Inventory) -> list[InstanceEntry]:
+def _recorded_instances(inventory: Inventory) -> list[InstanceEntry]:
+    """Return the instances of an inventory that have a valid id."""
     listed = objects_in(inventory.get("instances"))
-    return [one for one in listed if INSTANCE_ID.fullmatch(str(one.get("id")))]
+    return [instance for instance in listed if INSTANCE_ID.fullmatch(str(instance.get("id")))]
 
 
 def _creation_dates(inventory: Inventory) -> dict[str, dict[str, str]]:
+    """Return instance id -> database name -> creation date, with ids and names in lower case."""
     return {
         instance["id"].lower(): {
-            str(one.get("name")).lower(): str(one.get("created") or "")
-            for one in objects_in(instance.get("databases"))
+            str(database.get("name")).lower(): str(database.get("created") or "")
+            for database in objects_in(instance.get("databases"))
         }
-        for instance in _instances(inventory)
+        for instance in _recorded_instances(inventory)
     }
 
 
-async def _located(ctx: StepContext, pair: Pair) -> Pair:
+async def _add_regions(ctx: StepContext, pair: Pair) -> Pair:
     """Return the pair with its regions.
 
     Raises:
         AzureError: an instance can't be read, or no longer exists.
     """
-    first, second = await each(ctx.cloud.sql.get, (pair.primary, pair.secondary))
-    if first is None or second is None:
-        gone = short_name(pair.secondary if first else pair.primary)
+    primary, secondary = await each(ctx.cloud.sql.get, (pair.primary, pair.secondary))
+    if primary is None or secondary is None:
+        gone = short_name(pair.secondary if primary else pair.primary)
         hint = "Create a new partner instance, and then the failover group."
         raise AzureError(f"the instance {gone} no longer exists", hint=hint, status=404)
-    return replace(pair, location=first.location, partner_location=second.location)
+    return replace(pair, location=primary.location, partner_location=secondary.location)
 
 
 def _with_endpoints(ctx: StepContext, pair: Pair) -> Pair:
     """Return the pair with the private endpoints through which its secondary may reach the HSM.
 
-    Those are the ones in its region. If there is none, it may use any, through a peered network.
+    These are the endpoints in the secondary's region. If there is none, the secondary may use any
+    endpoint, through a peered network.
     """
     network: Any = ctx.values.get("network") or {}
     hsm = short_name(str(network.get("id") or ""))
-    entries = [*network.get("endpoints", ())]
-    entries += [left_out["endpoint"] for left_out in network.get("left_out", ())]
-    recorded = [Endpoint.from_json(entry) for entry in entries]
+    documents = [*network.get("endpoints", ())]
+    documents += [left_out["endpoint"] for left_out in network.get("left_out", ())]
+    recorded = [Endpoint.from_json(document) for document in documents]
     region = region_key(pair.partner_location)
     usable = recorded
     if any(region_key(endpoint.location) == region for endpoint in recorded):
         # The region of an endpoint that could not be read isn't known.
-        usable = [each for each in recorded if region_key(each.location) in (region, "")]
+        usable = [
+            endpoint for endpoint in recorded if region_key(endpoint.location) in (region, "")
+        ]
     accepted = accepted_ids(ctx.values.get("accept"))
     unwanted = [
         endpoint
@@ -328,7 +373,7 @@ def _planned_endpoints(ctx: StepContext) -> list[str]:
 
 
 async def _endpoint_obstacles(
-    ctx: StepContext, pair: Pair, coming: Sequence[str] = ()
+    ctx: StepContext, pair: Pair, planned_ids: Sequence[str] = ()
 ) -> list[Obstacle]:
     """Return the secondary's missing private endpoints, except those that the run will create."""
     return [
@@ -337,11 +382,11 @@ async def _endpoint_obstacles(
             remedy=command("az network private-endpoint show --ids {}", endpoint),
         )
         for endpoint in await missing_endpoints(ctx, pair)
-        if endpoint not in coming
+        if endpoint not in planned_ids
     ]
 
 
-def _needs_partner(pair: Pair, lost: str) -> str:
+def _advise_new_partner(pair: Pair, lost: str) -> str:
     survivor = pair.secondary if lost == pair.primary else pair.primary
     create = command("az sql mi create --dns-zone-partner {}", survivor)
     return (
@@ -358,8 +403,10 @@ def _was_failed_back(pair: Pair, seen: Seen) -> bool:
 
     A group that is gone shows no roles, but a late heal, which removes it, works only on a primary.
     """
-    if not pair.failed_over or (seen.groups and not seen.has_turned):
+    if not pair.failed_over:
         return False
+    if seen.groups and not seen.has_turned:
+        return False  # the group still has the roles that the recovery read
     is_primary_down = all(database.status == INACCESSIBLE for database in seen.originals.values())
     statuses_on_secondary = {database.status for database in seen.replicas.values()}
     return is_primary_down and statuses_on_secondary == {ONLINE}
@@ -380,33 +427,47 @@ def _with_swapped_roles(pair: Pair) -> Pair:
     )
 
 
-async def _planned(ctx: StepContext, pair: Pair, written_off: Sequence[str]) -> tuple[Pair, bool]:
-    """Return the pair with what is to be done, and whether this run does it."""
-    if lost := [one for one in (pair.primary, pair.secondary) if is_among(one, written_off)]:
-        return replace(pair, why=_needs_partner(pair, lost[0])), False
+async def _plan_group(
+    ctx: StepContext, pair: Pair, written_off: Sequence[str]
+) -> tuple[Pair, bool]:
+    """Return the pair with the copies to drop, and whether this run reseeds it.
+
+    If the run doesn't, `why` has the reason. It is empty for a group that needs nothing.
+    """
+    for member in (pair.primary, pair.secondary):
+        if is_among(member, written_off):
+            return replace(pair, why=_advise_new_partner(pair, member)), False
     try:
-        pair = await _located(ctx, pair)
+        pair = await _add_regions(ctx, pair)
         seen = await read_pair(ctx, pair)
         if _was_failed_back(pair, seen):
             pair = _with_swapped_roles(pair)
             seen = await read_pair(ctx, pair)
         pair = _with_endpoints(ctx, pair)
-        copies = [one.name for one in seen.replicas.values() if one.status == INACCESSIBLE]
-        if seen.groups and not copies:
-            return pair, False
-        if copies:
+
+        lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
+        if seen.groups and not lost_copies:
+            return pair, False  # the group exists, and has lost nothing
+        if lost_copies:
             pair = replace(pair, discards_writes=await has_discard_tag(ctx, pair))
-        due = replace(pair, copies=copies, replaces=bool(seen.groups))
-        if own := [one for one in seen.here if pair.is_group(one) and one.policy]:
-            due = replace(due, policy=own[0].policy)  # people may have changed it on purpose
-        found = await obstacles(ctx, due, seen) or await refusals(ctx, due)
-        if copies:
-            found += await _endpoint_obstacles(ctx, due, _planned_endpoints(ctx))
-        if copies and not found and (await failovers_since_inventory(ctx, due)).logged:
-            due = replace(due, failed_over=True)  # so that the gate names it
+        due = replace(pair, copies=lost_copies, replaces=bool(seen.groups))
+        with_policy = [group for group in seen.here if pair.is_group(group) and group.policy]
+        if with_policy:
+            # The present policy replaces the recorded one: people may have changed it on purpose.
+            due = replace(due, policy=with_policy[0].policy)
+
+        blockers = await obstacles(ctx, due, seen)
+        if not blockers:
+            blockers = await refusals(ctx, due)
+        if lost_copies:
+            blockers += await _endpoint_obstacles(ctx, due, _planned_endpoints(ctx))
+        if blockers:
+            return replace(pair, why=format_reasons(blockers)), False
+        if lost_copies and (await failovers_since_inventory(ctx, due)).logged:
+            due = replace(due, failed_over=True)  # so that the gate names the failover
     except AzureError as error:
         return replace(pair, why=error.message), False
-    return (replace(pair, why=format_reasons(found)), False) if found else (due, True)
+    return due, True
 
 
 async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
@@ -414,36 +475,39 @@ async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
 
     This is the plan's list, which the run's own requests don't change. Each drop checks Azure.
     """
-    return [
-        {
+    groups = []
+    for pair in _due_groups(ctx):
+        group: dict[str, Any] = {
             "failover_group": pair.id,
             "primary": pair.primary,
             "secondary": pair.secondary,
             "drop": [pair.copy_id(name) for name in pair.copies],
             "delete_group_first": pair.replaces,
             "policy": pair.policy,
-            **({"discards_writes": True} if pair.discards_writes else {}),
-            **({"failed_over": True} if pair.failed_over and pair.copies else {}),
         }
-        for pair in _due(ctx)
-    ]
+        if pair.discards_writes:
+            group["discards_writes"] = True
+        if pair.failed_over and pair.copies:
+            group["failed_over"] = True
+        groups.append(group)
+    return groups
 
 
-def _due(ctx: StepContext) -> list[Pair]:
+def _due_groups(ctx: StepContext) -> list[Pair]:
     """Return the groups that this run reseeds."""
-    return [Pair.from_json(one) for one in ctx.plan["reseed"]["groups"]]
+    return [Pair.from_json(group) for group in ctx.plan["reseed"]["groups"]]
 
 
-def _lost(ctx: StepContext) -> list[str]:
+def _written_off_instances(ctx: StepContext) -> list[str]:
     """Return the instances that the recoveries wrote off."""
     return as_names(ctx.plan["reseed"]["written_off"])
 
 
 async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
-    """Return whether a recovery wrote an instance off, and nothing shows that it is back.
+    """Return whether a recovery wrote an instance off, and nothing shows that it is online again.
 
     Azure lists the last known state of a lost region's instances. Only a failover group that is in
-    sync shows that one is back.
+    sync shows that such an instance is online.
     """
     plan = given_object(ctx.plan, "reseed")
     if not is_among(instance, as_names(plan.get("written_off"))):
@@ -458,23 +522,27 @@ async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
 async def group_changes(ctx: StepContext) -> list[Change]:
     """Compare each recorded failover group with Azure, and check every database, also new ones."""
     plan: Any = ctx.plan["reseed"]
-    pairs = [Pair.from_json(one) for one in plan["recorded"]]
-    groups = await each(lambda one: _group_change(ctx, one), pairs)
-    reseeded = {pair.copy_id(name).lower() for pair in _due(ctx) for name in pair.copies}
-    instances = [*_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
-    lost = [one["id"] for one in instances if await is_still_written_off(ctx, one["id"])]
-    databases = await each(lambda one: _database_changes(ctx, one, lost, reseeded), instances)
-    paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
-    alone = [
-        _lost_instance(one)
-        for one in instances
-        if one["id"] in lost and one["id"].lower() not in paired
+    pairs = [Pair.from_json(group) for group in plan["recorded"]]
+    groups = await each(partial(_group_change, ctx), pairs)
+    reseeded = {pair.copy_id(name).lower() for pair in _due_groups(ctx) for name in pair.copies}
+    instances = [*_recorded_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
+    lost = [
+        instance["id"] for instance in instances if await is_still_written_off(ctx, instance["id"])
     ]
-    return [*groups, *alone, *(one for some in databases for one in some)]
+    databases = await each(
+        lambda instance: _database_changes(ctx, instance, lost, reseeded), instances
+    )
+    paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
+    standalone = [
+        _lost_instance(instance)
+        for instance in instances
+        if instance["id"] in lost and instance["id"].lower() not in paired
+    ]
+    return [*groups, *standalone, *chain.from_iterable(databases)]
 
 
 def _lost_instance(recorded: InstanceEntry) -> Change:
-    """Return an instance that was written off and has no partner, whatever Azure lists for it."""
+    """Return the manual task for a written-off instance without a partner, whatever Azure lists."""
     instance = str(recorded["id"])
     why = (
         "the recovery wrote it off, and it has no partner. Unless its region returns, create a new"
@@ -488,93 +556,118 @@ def _lost_instance(recorded: InstanceEntry) -> Change:
 
 
 async def _group_change(ctx: StepContext, pair: Pair) -> Change:
-    name, title = f"{group_of(pair.primary)}/{pair.group}", f"the failover group {pair.group}"
+    """Compare a failover group with Azure. A group that can't be read is a manual task."""
+    group_id = f"{group_of(pair.primary)}/{pair.group}"  # its real id needs its region
+    title = f"the failover group {pair.group}"
     try:
-        pair = pair if pair.location else await _located(ctx, pair)
-        name, seen = pair.id, await read_pair(ctx, pair)
-        due, why, commands = await _compared(ctx, pair, seen)
+        if not pair.location:
+            pair = await _add_regions(ctx, pair)
+        group_id = pair.id
+        seen = await read_pair(ctx, pair)
+        needs, why, commands = await _decide_group_change(ctx, pair, seen)
     except AzureError as error:
-        due, why = Next.PEOPLE, pair.why or f"it can't be read: {error.message}"
+        needs = Next.PEOPLE
+        why = pair.why or f"it can't be read: {error.message}"
         commands = (list_command(pair.primary), list_command(pair.secondary))
-    return Change(name, title, _TEAM, due, commands=commands, why=why)
+    return Change(group_id, title, _TEAM, needs, commands=commands, why=why)
 
 
-async def _compared(ctx: StepContext, pair: Pair, seen: Seen) -> tuple[Next, str, tuple[str, ...]]:
+async def _decide_group_change(
+    ctx: StepContext, pair: Pair, seen: Seen
+) -> tuple[Next, str, tuple[str, ...]]:
     """Return what a group needs, why, and the commands. Either instance may be its primary."""
-    own = [one for one in seen.groups if pair.is_group(one)]
-    lost = [one.name for one in seen.replicas.values() if one.status == INACCESSIBLE]
-    if not own or lost:
-        return await _without_secondary(ctx, pair, seen, lost, exists=bool(own))
+    views = [group for group in seen.groups if pair.is_group(group)]
+    lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
+    if not views or lost_copies:
+        return await _decide_broken_group_change(ctx, pair, seen, lost_copies, exists=bool(views))
     text = "az sql instance-failover-group show -g {} -l {} -n {}"
     show = (command(text, group_of(pair.primary), pair.location, pair.group),)
-    if any(map(is_seeding, own)):
+    if any(map(is_seeding, views)):
         return Next.WAIT, "it is still seeding", show
-    if not all(map(is_in_sync, own)):
-        state = next(one.state for one in own if not is_in_sync(one)) or "unknown"
+    if not all(map(is_in_sync, views)):
+        state = next(view.state for view in views if not is_in_sync(view)) or "unknown"
         return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
     if seen.has_turned:
         pair = _with_swapped_roles(pair)
     elif absent := sorted(seen.originals.keys() - seen.replicas.keys()):
         commands = show if seen.replicas else reseed_commands(pair, seen, ())
         return Next.PEOPLE, f"its secondary has no copy of {absent[0]}", commands
-    if any(own[0].policy.get(part) != value for part, value in pair.policy.items()):
+    if any(
+        views[0].policy.get(part) != recorded_value for part, recorded_value in pair.policy.items()
+    ):
         return Next.PEOPLE, "its policy differs from the inventory's", (create_command(pair),)
     return Next.NOTHING, "", ()
 
 
-async def _without_secondary(
-    ctx: StepContext, pair: Pair, seen: Seen, lost: Sequence[str], *, exists: bool
+async def _decide_broken_group_change(
+    ctx: StepContext, pair: Pair, seen: Seen, lost_copies: Sequence[str], *, exists: bool
 ) -> tuple[Next, str, tuple[str, ...]]:
-    """Return the same for a group that is gone, or whose secondary has lost copies."""
-    found = await obstacles(ctx, replace(pair, copies=lost), seen)
-    state = "its secondary has inaccessible databases" if exists else "it does not exist"
-    if not found and any(one.name == pair.name for one in _due(ctx)):
-        return Next.LATER, "", reseed_commands(pair, seen, found)
-    if any(is_among(one, _lost(ctx)) for one in (pair.primary, pair.secondary)):
+    """Return what a group needs that is gone or has lost copies, why, and the commands."""
+    blockers = await obstacles(ctx, replace(pair, copies=lost_copies), seen)
+    if not blockers and any(due.name == pair.name for due in _due_groups(ctx)):
+        return Next.LATER, "", reseed_commands(pair, seen, blockers)  # this run reseeds it
+
+    why = "its secondary has inaccessible databases" if exists else "it does not exist"
+    if any(
+        is_among(member, _written_off_instances(ctx)) for member in (pair.primary, pair.secondary)
+    ):
         lists = list_command(pair.primary), list_command(pair.secondary)
-        return Next.PEOPLE, f"{state}; {pair.why}", lists
-    if not any(one.endangers for one in found):
-        found += await refusals(ctx, replace(pair, copies=lost, replaces=exists))
-        found += await _endpoint_obstacles(ctx, pair)
-    if reason := format_reasons(found) or pair.why:
-        state += f", and drengine does not reseed it, because {reason}"
-    return Next.PEOPLE, state, reseed_commands(pair, seen, found)
+        return Next.PEOPLE, f"{why}; {pair.why}", lists
+    if not any(blocker.endangers for blocker in blockers):
+        blockers += await refusals(ctx, replace(pair, copies=lost_copies, replaces=exists))
+        blockers += await _endpoint_obstacles(ctx, pair)
+    if reason := format_reasons(blockers) or pair.why:
+        why += f", and drengine does not reseed it, because {reason}"
+    return Next.PEOPLE, why, reseed_commands(pair, seen, blockers)
 
 
 async def _database_changes(
     ctx: StepContext, recorded: InstanceEntry, written_off: Sequence[str], reseeded: set[str]
 ) -> list[Change]:
-    instance, listed = str(recorded["id"]), dict[str, str]()
+    """Return a change for each recorded or listed database of an instance; each must be online.
+
+    Parameters:
+        reseeded: the ids of the copies that this run replaces, in lower case.
+    """
+    instance = str(recorded["id"])
     names = {
-        str(one.get("name")).lower(): one.get("name")
-        for one in objects_in(recorded.get("databases"))
+        str(database.get("name")).lower(): database.get("name")
+        for database in objects_in(recorded.get("databases"))
     }
-    why = "the recovery wrote its instance off" if is_among(instance, written_off) else ""
-    try:
-        for one in () if why else await ctx.cloud.sql.databases(instance):
-            listed[one.name.lower()] = one.status
-            names.setdefault(one.name.lower(), one.name)
-    except AzureError as error:
-        why = error.message
-    is_online = not why and all(status == ONLINE for status in listed.values())
-    if not is_online and not is_among(instance, written_off):
+    statuses: dict[str, str] = {}
+    why_unread = ""
+    is_written_off = is_among(instance, written_off)
+    if is_written_off:
+        why_unread = "the recovery wrote its instance off"
+    else:
+        try:
+            for listed in await ctx.cloud.sql.databases(instance):
+                statuses[listed.name.lower()] = listed.status
+                names.setdefault(listed.name.lower(), listed.name)
+        except AzureError as error:
+            why_unread = error.message
+
+    is_online = not why_unread and all(status == ONLINE for status in statuses.values())
+    if not is_online and not is_written_off:
         if await is_stopped_now(ctx.cloud, instance):
             return []  # the comparison of its protector names it
         if not names:
             title = f"the databases of {short_name(instance)}"
-            return [Change(instance, title, _TEAM, Next.PEOPLE, why=why)]
-    found = []
+            return [Change(instance, title, _TEAM, Next.PEOPLE, why=why_unread)]
+
+    changes = []
     for name in map(str, names.values()):
-        status = listed.get(name.lower(), "not listed")
+        status = statuses.get(name.lower(), "not listed")
         title = f"the database {short_name(instance)}/{name}"
         change = Change(f"{instance}/databases/{name}", title, _TEAM, Next.NOTHING)
-        if status != ONLINE and change.id.lower() in reseeded:
-            change = replace(change, next=Next.LATER, commands=(list_command(instance),))
-        elif status != ONLINE:
-            commands, reason = (list_command(instance),), why or f"it is {status}"
-            change = replace(change, next=Next.PEOPLE, commands=commands, why=reason)
-        found.append(change)
-    return found
+        if status != ONLINE:
+            change = replace(change, commands=(list_command(instance),))
+            if change.id.lower() in reseeded:
+                change = replace(change, next=Next.LATER)
+            else:
+                change = replace(change, next=Next.PEOPLE, why=why_unread or f"it is {status}")
+        changes.append(change)
+    return changes
 
 
 DISCOVERIES: Final = (

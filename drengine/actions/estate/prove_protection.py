@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
@@ -24,30 +25,38 @@ from drengine.shell import command
 
 _RULE: Final = "protected"
 _ADMINISTRATOR: Final = "HSM administrator"
-_LISTED: Final = 200
-"""So many items are listed; a journal record has no room for thousands."""
+_MAX_LISTED: Final = 200
+"""The number of missing items that are listed; a journal record has no room for thousands."""
 
 
-def _for_people(title: str, why: str, *commands: str) -> Change:
+def _manual_task(title: str, why: str, *commands: str) -> Change:
     return Change("", title, _ADMINISTRATOR, Next.PEOPLE, commands=commands, why=why)
 
 
-async def _compared(ctx: StepContext, kind: str) -> list[tuple[str, Change]]:
+async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]:
+    """Return the kind with each of its resources. A kind that can't be read is a manual task."""
     try:
-        found = await survey(ctx, kind)
-        why = "; ".join(found.obstacles)
-        changes = [replace(one, why=one.why or why) for one in found.changes]
+        resources = await survey(ctx, kind)
+        why = "; ".join(resources.obstacles)
+        changes = [replace(change, why=change.why or why) for change in resources.changes]
     except AzureError as error:
         if error.transient:
             raise
-        changes = [_for_people(KINDS[kind].title, f"can't be read: {error.message}")]
-    return [(kind, one) for one in changes]
+        changes = [_manual_task(KINDS[kind].title, f"can't be read: {error.message}")]
+    return [(kind, change) for change in changes]
 
 
-def _databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
-    """Count the databases; one needs no change only if it is online."""
-    found = [one for kind, one in compared if kind == FAILOVER_GROUPS and "/databases/" in one.id]
-    return {"online": sum(one.next is Next.NOTHING for one in found), "total": len(found)}
+def _count_databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
+    """Count the databases, and those that are online: only these need no change."""
+    databases = [
+        change
+        for kind, change in compared
+        if kind == FAILOVER_GROUPS and "/databases/" in change.id
+    ]
+    return {
+        "online": sum(change.next is Next.NOTHING for change in databases),
+        "total": len(databases),
+    }
 
 
 def _count_consumers(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
@@ -61,55 +70,75 @@ def _is_stopped(change: Change) -> bool:
     return isinstance(change, ConsumerChange) and change.state.cause is Cause.STOPPED
 
 
-def _describe(change: Change) -> str:
+def _describe_missing(change: Change) -> str:
     """Return what is missing and why; for a consumer, also what would help."""
     remarks = [change.why]
     if isinstance(change, ConsumerChange):
         # A switch that this run has tried in vain has no command left, and isn't advised again.
         has_failed = change.state.cause is Cause.ON_LOST_HSM and not change.commands
-        remarks = [change.why or change.state.reason, IF_REFUSED if has_failed else change.advice]
+        advice = IF_REFUSED if has_failed else change.advice
+        remarks = [change.why or change.state.reason, advice]
     why = "; ".join(filter(None, remarks))
     if "(" in why:  # such as around the second command for a stopped instance
         return f"{change.title}: {why}"
     return f"{change.title} ({why})" if why else change.title
 
 
-def _task(change: Change) -> str:
-    parts = (change.team, f"restore {_describe(change)}", one_line([change]))
+def _format_task(change: Change) -> str:
+    parts = (change.team, f"restore {_describe_missing(change)}", one_line([change]))
     return ": ".join(filter(None, parts))
 
 
-async def _missing_records(ctx: StepContext, earlier_backup: str) -> list[tuple[str, Change]]:
-    """Return the backup and the inventory, unless their steps have them. No one can waive these."""
-    found = []
+async def _missing_backup_and_inventory(
+    ctx: StepContext, earlier_backup: str
+) -> list[tuple[str, Change]]:
+    """Return a task if the run has no current backup, and another if it has no new inventory.
+
+    No one can accept that these are missing.
+    """
+    tasks = []
     for kind, action, output in (
         ("backup", BACK_UP_SERVING, "folder"),
         ("inventory", INVENTORY_OF_SERVING, "sha256"),
     ):
         step = ctx.by_action.get(action.spec.name)
         outputs = step.outputs if step and step.status is StepStatus.SUCCEEDED else {}
-        taken = str(outputs.get(output) or "")
-        why = str(outputs.get("problem") or ("" if taken else "none was taken"))
-        if kind == "backup" and not why:  # a seeding can have taken days since
-            why = await why_not_current(ctx, taken, is_own=taken != earlier_backup)
+        reference = str(outputs.get(output) or "")
+        if outputs.get("problem"):
+            why = str(outputs["problem"])
+        elif not reference:
+            why = "none was taken"
+        elif kind == "backup":  # a seeding can have taken days since
+            why = await why_not_current(ctx, reference, is_own=reference != earlier_backup)
+        else:
+            why = ""
         if why:
             title = f"a new {kind} of {ctx.target.name}"
-            found.append((kind, _for_people(title, why, action.manual(ctx))))
-    return found
+            tasks.append((kind, _manual_task(title, why, action.manual(ctx))))
+    return tasks
 
 
 def _whole_comparison(why: str) -> Change:
-    return _for_people("a comparison with the earlier estate", why)
+    return _manual_task("a comparison with the earlier estate", why)
 
 
 def whole_comparison_as_done() -> tuple[str, Change]:
-    """Return the item that is missing without an inventory, for when one has turned up since."""
+    """Return the item that stands for a missing inventory, marked as done.
+
+    Its id can then still be accepted after an inventory has turned up.
+    """
     return "inventory", replace(_whole_comparison(""), next=Next.NOTHING)
 
 
 def unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[str]]:
-    """Return what can't be compared: the items that count as missing, and sentences on the rest."""
-    if not (inventory := inventory_if_any(ctx)):
+    """Return what the inventory doesn't record, and so can't be compared.
+
+    Returns:
+        The items that count as missing, each with its kind, and a sentence on each kind that
+        doesn't count.
+    """
+    inventory = inventory_if_any(ctx)
+    if not inventory:
         why = "no inventory from before the loss was found, so compare it with your own records"
         return [("inventory", _whole_comparison(why))], []
     missing, not_checked = [], []
@@ -119,16 +148,21 @@ def unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[str]]:
         # An inventory has null where it could not read, and no such member if it is older.
         if kind.member in inventory and not kind.is_often_unread:
             why = "the inventory could not read them, so compare them with your own records"
-            missing.append((name, _for_people(f"a comparison of {kind.title}", why)))
+            missing.append((name, _manual_task(f"a comparison of {kind.title}", why)))
         else:
             not_checked.append(f"The inventory doesn't record {kind.title}.")
     return missing, not_checked
 
 
-def _entry(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:
-    item = item_id(kind, change)
-    entry = {"kind": kind, "what": _describe(change), "command": one_line([change])}
-    return {**entry, "id": item if item in acceptable else ""}
+def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:
+    """Return a missing item for the step's outputs. It has an id only if it can be accepted."""
+    missing_id = item_id(kind, change)
+    return {
+        "kind": kind,
+        "what": _describe_missing(change),
+        "command": one_line([change]),
+        "id": missing_id if missing_id in acceptable else "",
+    }
 
 
 class ProveProtection(ReadAction):
@@ -136,32 +170,40 @@ class ProveProtection(ReadAction):
 
     async def verify(self, ctx: StepContext) -> Verified:
         recovery: Any = ctx.plan["recovery"]
-        by_kind = await each(lambda kind: _compared(ctx, kind), KINDS)
-        compared = [one for some in by_kind for one in some]
-        lacking = [(kind, one) for kind, one in compared if one.next is not Next.NOTHING]
-        unknown, not_checked = unrecorded(ctx)
+        by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
+        compared = [*chain.from_iterable(by_kind)]
+        lacking = [(kind, change) for kind, change in compared if change.next is not Next.NOTHING]
+        not_comparable, not_checked = unrecorded(ctx)
+
         # A consumer that is stopped on purpose stays a task, and doesn't count against the result.
         stopped = [change for _, change in lacking if _is_stopped(change)]
         not_checked += [f"{change.title}, because it is stopped." for change in stopped]
-        lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)] + unknown
-        items = {item_id(*one) for one in lacking}
+        lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)]
+        lacking += not_comparable
+
+        # An item that the plan accepts as missing doesn't count either.
+        acceptable_ids = {item_id(kind, change) for kind, change in lacking}
         approved: Any = given_object(ctx.plan, "changes").get("accepted") or ()
-        accepted = {one["id"]: one for one in approved if one["id"] in items}
-        lacking = [one for one in lacking if item_id(*one) not in accepted]
-        lacking = [*await _missing_records(ctx, recovery["backup"]), *lacking]
-        if more := len(lacking[_LISTED:]):
-            rest = _for_people(counted(more, "further item"), "the next run lists them")
-            lacking[_LISTED:] = [("more", rest)]
-        missing = [_entry(kind, change, items) for kind, change in lacking]
-        tasks = [_task(change) for change in (*(change for _, change in lacking), *stopped)]
+        accepted = {waiver["id"]: waiver for waiver in approved if waiver["id"] in acceptable_ids}
+        lacking = [
+            (kind, change) for kind, change in lacking if item_id(kind, change) not in accepted
+        ]
+
+        lacking = [*await _missing_backup_and_inventory(ctx, recovery["backup"]), *lacking]
+        if len(lacking) > _MAX_LISTED:
+            title = counted(len(lacking) - _MAX_LISTED, "further item")
+            lacking[_MAX_LISTED:] = [("more", _manual_task(title, "the next run lists them"))]
+        missing = [_missing_item(kind, change, acceptable_ids) for kind, change in lacking]
+        tasks = [_format_task(change) for _, change in lacking]
+        tasks += map(_format_task, stopped)
         outputs = {
             "protected": not missing,
             "missing": missing,
             "accepted": [*accepted.values()],
             "not_checked": not_checked,
             # The recovery's own tasks about these kinds leave the checklist.
-            "compared": [*dict.fromkeys(kind for kind, one in compared if one.id)],
-            "databases": _databases(compared),
+            "compared": [*dict.fromkeys(kind for kind, change in compared if change.id)],
+            "databases": _count_databases(compared),
             "consumers": _count_consumers(compared),
             "recovery": recovery["run"],
             "incident_at": recovery["incident_at"],
@@ -169,7 +211,8 @@ class ProveProtection(ReadAction):
         }
         if not missing:
             text = f"{ctx.target.name} is protected as before"
-            text += f", except for {counted(len(accepted), 'accepted item')}" if accepted else ""
+            if accepted:
+                text += f", except for {counted(len(accepted), 'accepted item')}"
             return Verified((ok(_RULE, text),), outputs)
         text = f"not protected; missing: {named([change.title for _, change in lacking])}"
         return Verified((warn(_RULE, text, "The manual tasks have the commands."),), outputs)

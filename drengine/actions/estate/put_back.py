@@ -1,7 +1,8 @@
 """Put recorded resources back: read each one, create it if it is absent, and read it back.
 
-`KINDS` has a row for each kind. What exists and differs is never overwritten. It becomes a manual
-task, as does everything that the operator lacks a permission for: these permissions are optional.
+`KINDS` lists the kinds of resources. A resource that exists and differs is never overwritten, but
+becomes a manual task. So does a resource for which the operator lacks a permission: these
+permissions are optional.
 """
 
 from __future__ import annotations
@@ -80,11 +81,11 @@ _BUSY_CODES: Final = ("AnotherOperationInProgress", "ConflictError", "RetryableE
 _AT_ONCE: Final = 8
 _MANY: Final = 200
 _NOT_APPROVED: Final = "it wasn't among the approved changes; the next follow-up run can restore it"
-_SENDS: Final = (Next.PUT, Next.DELETE)
+_NEEDS_REQUEST: Final = (Next.PUT, Next.DELETE)
 
 
 async def send_to_resource_manager(ctx: StepContext, request: JsonObject) -> Operation | None:
-    """Send a request with the members `id`, `next` and `body`, and perhaps `deletes`."""
+    """Send a PUT or DELETE that `_build_request` has described."""
     resources, body = ctx.cloud.resources, cast("JsonObject", request["body"])
     if request["next"] == Next.DELETE:
         return await resources.delete_resource(str(request.get("deletes") or request["id"]))
@@ -92,23 +93,22 @@ async def send_to_resource_manager(ctx: StepContext, request: JsonObject) -> Ope
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ResourceKind:
     """A kind of recorded resource.
 
     Attributes:
-        title: what they are, such as "private endpoints".
-        compare: returns its resources in the order in which they are created. It also runs while
+        title: the name of the kind in messages, such as "private endpoints".
+        compare: returns the resources in the order in which they are created. It also runs while
             planning, when there is no run yet.
-        left_out: returns those that the plan left to people. They block no other.
-        member: the member of the inventory that records them, if earlier inventories lack it.
-        is_often_unread: the documented roles of the daily job can't read them, so that doesn't
-            count against the protection.
+        left_out: returns the resources that the plan left to people. They block no others.
+        member: the inventory's member that records the kind, if older inventories lack it.
+        is_often_unread: the documented roles of the daily job can't read this kind, so a missing
+            record doesn't count against the protection.
         send: sends one request.
-        is_batched: its resources are independent and can be thousands. All are sent together, and
+        is_batched: the resources are independent and can be thousands. All are sent together, and
             read back instead of polled.
-        is_all_or_nothing: one missing permission leaves all of them to people.
-        is_checked_only: other steps restore them; they are only listed and proved.
-        has_own_gate: another gate than that of the planned changes approves them.
+        is_all_or_nothing: one missing permission leaves all resources of the kind to people.
+        has_own_gate: the gate for the planned changes doesn't approve this kind; another gate does.
     """
 
     title: str
@@ -122,78 +122,87 @@ class Kind:
     )
     is_batched: bool = False
     is_all_or_nothing: bool = False
-    is_checked_only: bool = False
     has_own_gate: bool = False
 
 
-KINDS: Final[Mapping[str, Kind]] = {
+# Other steps restore the firewall, the HSM's tags and identities, consumers, failover groups, TDE
+# protectors, standbys and regions. These kinds are only compared, for the plan and for the proof.
+KINDS: Final[Mapping[str, ResourceKind]] = {
     # With its first endpoint, an HSM's name becomes an alias into the private zone, and stops
     # resolving in each network whose zone has no record. So half of them can be worse than none.
-    "endpoints": Kind(
+    "endpoints": ResourceKind(
         "private endpoints", endpoint_changes, left_out=left_out_changes, is_all_or_nothing=True
     ),
-    "firewall": Kind("the firewall", firewall_changes, is_checked_only=True),
+    "firewall": ResourceKind("the firewall", firewall_changes),
     # The HSM's resource
-    "tags-and-identities": Kind(
-        "the HSM's tags and identities", tag_and_identity_changes, is_checked_only=True
+    "tags-and-identities": ResourceKind("the HSM's tags and identities", tag_and_identity_changes),
+    "diagnostics": ResourceKind(
+        "diagnostic settings", diagnostic_changes, member="diagnostic_settings"
     ),
-    "diagnostics": Kind("diagnostic settings", diagnostic_changes, member="diagnostic_settings"),
-    "azure-roles": Kind("Azure role assignments", azure_role_changes, member="azure_roles"),
-    "locks": Kind("locks", lock_changes, member="locks"),
-    # Inside the HSM, and other users of its keys
-    "hsm-settings": Kind(
+    "azure-roles": ResourceKind("Azure role assignments", azure_role_changes, member="azure_roles"),
+    "locks": ResourceKind("locks", lock_changes, member="locks"),
+    # Inside the HSM, and other consumers of its keys
+    "hsm-settings": ResourceKind(
         "the HSM's settings",
         setting_changes,
         member="hsm_settings",
         is_often_unread=True,
         send=send_setting,
     ),
-    CONSUMERS: Kind("other users of the keys", consumer_changes, is_checked_only=True),
-    "server-rotation": Kind(
+    CONSUMERS: ResourceKind("other users of the keys", consumer_changes),
+    "server-rotation": ResourceKind(
         "automatic key rotation of SQL servers", rotation_changes, send=send_rotation
     ),
     # Failover groups
-    FAILOVER_GROUPS: Kind(
-        "failover groups and databases", group_changes, is_checked_only=True, has_own_gate=True
+    FAILOVER_GROUPS: ResourceKind(
+        "failover groups and databases", group_changes, has_own_gate=True
     ),
     # Settings of databases and instances
-    "protectors": Kind("TDE protectors", serving_key_changes, is_checked_only=True),
-    "retention": Kind(
+    "protectors": ResourceKind("TDE protectors", serving_key_changes),
+    "retention": ResourceKind(
         "the backup retention of every database",
         retention_changes,
         member="retention_known",
         send=send_retention,
         is_batched=True,
     ),
-    "database-tags": Kind("tags of databases", tag_changes, send=send_tags, is_batched=True),
-    "rotation": Kind(
+    "database-tags": ResourceKind(
+        "tags of databases", tag_changes, send=send_tags, is_batched=True
+    ),
+    "rotation": ResourceKind(
         "automatic rotation of managed instances", protector_changes, send=send_protector
     ),
     # Standby and regions
-    "standby": Kind("standbys", standby_changes, member="standbys", is_checked_only=True),
-    "regions": Kind("the second region", region_changes, is_checked_only=True),
+    "standby": ResourceKind("standbys", standby_changes, member="standbys"),
+    "regions": ResourceKind("the second region", region_changes),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """The resources of a kind, and why all that are missing are left to people."""
+    """The resources of one kind, compared with Azure.
+
+    Attributes:
+        obstacles: why all missing resources are left to people; empty if they aren't.
+    """
 
     changes: Sequence[Change]
     obstacles: Sequence[str] = ()
 
     @property
     def missing(self) -> list[Change]:
-        """Those that are not in place."""
-        return [one for one in self.changes if one.next is not Next.NOTHING]
+        """The resources that are not in place."""
+        return [change for change in self.changes if change.next is not Next.NOTHING]
 
     @property
     def due(self) -> list[Change]:
-        """Those that can get their request now."""
-        return [] if self.obstacles else [one for one in self.changes if one.next in _SENDS]
+        """The resources whose request can be sent now."""
+        if self.obstacles:
+            return []
+        return [change for change in self.changes if change.next in _NEEDS_REQUEST]
 
 
-def _kind(name: str) -> Kind:
+def _find_kind(name: str) -> ResourceKind:
     if name not in KINDS:
         raise InputError(f"'{name}' is no kind of resource", hint=f"Use: {', '.join(KINDS)}")
     return KINDS[name]
@@ -201,7 +210,8 @@ def _kind(name: str) -> Kind:
 
 async def survey(ctx: StepContext, name: str) -> Survey:
     """Compare the resources of a kind, and find out which of the missing ones can be created."""
-    planned, left_out = await survey_planned(ctx, name), _kind(name).left_out
+    planned = await survey_planned(ctx, name)
+    left_out = _find_kind(name).left_out
     changes = [await explain_failure(ctx, change) for change in planned.changes]
     if left_out:
         changes += await left_out(ctx)
@@ -209,9 +219,12 @@ async def survey(ctx: StepContext, name: str) -> Survey:
 
 
 async def explain_failure(ctx: StepContext, change: Change) -> Change:
-    """Return a change as a manual task. If this run has tried it, its command would fail, too."""
+    """Return a change with what a person needs to make it manually.
+
+    A switch that this run has tried in vain loses its command, which would fail, too.
+    """
     change = await unlock_target(ctx, await add_remedy(ctx, change))
-    if change.next not in _SENDS or change.why:
+    if change.next not in _NEEDS_REQUEST or change.why:
         return change
     if not isinstance(change, ConsumerChange) or change.id not in (_approved_ids(ctx) or ()):
         return change
@@ -227,40 +240,45 @@ def _approved_ids(ctx: StepContext) -> set[str] | None:
     planned = ctx.plan.get("changes")
     if not isinstance(planned, Mapping) or "by_run" not in planned:
         return None
-    return {entry["id"] for entry in planned["by_run"]}
+    return {change["id"] for change in planned["by_run"]}
 
 
 async def survey_planned(ctx: StepContext, name: str) -> Survey:
-    """Do the same without the resources that the plan left out."""
-    kind = _kind(name)
+    """Compare the resources of a kind as `survey` does, without those that the plan left out."""
+    kind = _find_kind(name)
     changes = await kind.compare(ctx)
-    changes = _left_to_people(changes, given_up(ctx))
+    changes = _leave_to_people(changes, given_up(ctx))
     if not kind.has_own_gate:
         changes = await _leave_unapproved_to_people(ctx, kind, changes)
-    possible = [one for one in changes if one.next not in (Next.NOTHING, Next.PEOPLE)]
+    possible = [change for change in changes if change.next not in (Next.NOTHING, Next.PEOPLE)]
     if not possible or (ctx.sends and kind.is_all_or_nothing):
         return Survey(changes)
-    refusals, locks = await _refusals(ctx, possible)
-    changes = [around_locks(one, locks) for one in changes]
+    refusals, locks = await _find_refusals(ctx, possible)
+    changes = [around_locks(change, locks) for change in changes]
     if not kind.is_all_or_nothing:
-        return Survey(_left_to_people(changes, {key: named(why) for key, why in refusals.items()}))
-    differing = [f"{one.title}: {one.why}" for one in changes if one.next is Next.PEOPLE]
+        reasons = {change_id: named(why) for change_id, why in refusals.items()}
+        return Survey(_leave_to_people(changes, reasons))
+    differing = [
+        f"{change.title}: {change.why}" for change in changes if change.next is Next.PEOPLE
+    ]
     if differing and planned_network(ctx).get("has_public_path"):
         return Survey(changes, differing)
     return Survey(changes, _all_reasons(refusals))
 
 
-def _left_to_people(changes: Iterable[Change], reasons: Mapping[str, str]) -> list[Change]:
-    return [
-        replace(one, next=Next.PEOPLE, why=reasons[one.id])
-        if one.id in reasons and one.next is not Next.NOTHING
-        else one
-        for one in changes
-    ]
+def _leave_to_people(changes: Iterable[Change], reasons: Mapping[str, str]) -> list[Change]:
+    """Return the changes; each missing resource whose id has a reason becomes a manual task."""
+    updated = []
+    for change in changes:
+        if change.id in reasons and change.next is not Next.NOTHING:
+            updated.append(replace(change, next=Next.PEOPLE, why=reasons[change.id]))
+        else:
+            updated.append(change)
+    return updated
 
 
 async def _leave_unapproved_to_people(
-    ctx: StepContext, kind: Kind, changes: list[Change]
+    ctx: StepContext, kind: ResourceKind, changes: list[Change]
 ) -> list[Change]:
     """Leave the changes to people that a gate didn't list, if the plan has such a list.
 
@@ -269,80 +287,92 @@ async def _leave_unapproved_to_people(
     approved = _approved_ids(ctx)
     if approved is None:
         return changes
-    due = [change for change in changes if change.next in _SENDS]
+    due = [change for change in changes if change.next in _NEEDS_REQUEST]
     unapproved = [change for change in due if change.id not in approved]
-    refusals, locks = await _refusals(ctx, unapproved)
+    refusals, locks = await _find_refusals(ctx, unapproved)
     shared = _all_reasons(refusals) if kind.is_all_or_nothing else []
     reasons = {
         change.id: "; ".join(refusals.get(change.id, shared)) or _NOT_APPROVED
         for change in unapproved
     }
-    return _left_to_people([around_locks(change, locks) for change in changes], reasons)
+    return _leave_to_people([around_locks(change, locks) for change in changes], reasons)
 
 
 def _all_reasons(refusals: Mapping[str, Sequence[str]]) -> list[str]:
     return [*dict.fromkeys(why for reasons in refusals.values() for why in reasons)]
 
 
-async def _refusals(
+async def _find_refusals(
     ctx: StepContext, changes: Sequence[Change]
 ) -> tuple[dict[str, list[str]], list[JsonObject]]:
-    """Return for each change why Azure would refuse it, and the locks among those causes."""
-    wanted: dict[str, tuple[str, ...]] = {}
-    for scope, action in dict.fromkeys(pair for one in changes for pair in one.permissions):
-        wanted[scope] = (*wanted.get(scope, ()), action)
-    if not wanted:
+    """Return change id -> why Azure would refuse it, and the locks that are among the causes."""
+    needed: dict[str, tuple[str, ...]] = {}
+    for scope, action in dict.fromkeys(pair for change in changes for pair in change.permissions):
+        needed[scope] = (*needed.get(scope, ()), action)
+    if not needed:
         return {}, []
-    seen = await check_permissions(ctx, wanted)
+    access = await check_permissions(ctx, needed)
     why = {
         (scope, action): f"the operator lacks the permission {action} on {scope}"
-        for scope, action in seen["lacking"]
+        for scope, action in access["lacking"]
     }
-    for one in seen["restricted"]:
-        for scope, action in () if one["may_be_excluded"] else one["refuses"]:
-            why[scope, action] = f"{one['name']} ({one['kind']}) refuses {action}"
-    found = {one.id: [why[pair] for pair in one.permissions if pair in why] for one in changes}
-    locks = [one for one in seen["restricted"] if one["kind"] != DENY_ASSIGNMENT]
-    return {key: reasons for key, reasons in found.items() if reasons}, locks
+    for restriction in access["restricted"]:
+        if restriction["may_be_excluded"]:
+            continue
+        for scope, action in restriction["refuses"]:
+            why[scope, action] = f"{restriction['name']} ({restriction['kind']}) refuses {action}"
+    by_change = {
+        change.id: [why[pair] for pair in change.permissions if pair in why] for change in changes
+    }
+    locks = [
+        restriction
+        for restriction in access["restricted"]
+        if restriction["kind"] != DENY_ASSIGNMENT
+    ]
+    return {change_id: reasons for change_id, reasons in by_change.items() if reasons}, locks
 
 
-def _requests(ctx: StepContext) -> list[JsonObject]:
+def _recorded_requests(ctx: StepContext) -> list[JsonObject]:
     """Return the requests of the step's last intent."""
     batch: Any = ctx.before.get("batch")
-    found: Any = decode(ctx.objects.get_object(batch)) if batch else ctx.before.get("requests")
-    return list(found or ())
+    requests: Any = decode(ctx.objects.get_object(batch)) if batch else ctx.before.get("requests")
+    return list(requests or ())
 
 
 def _build_request(change: Change) -> JsonObject:
     body = change.body if change.next is Next.PUT else {}
     request: JsonObject = {"id": change.id, "next": str(change.next), "body": body}
-    return {**request, "deletes": change.deletes} if change.deletes else request
+    if change.deletes:
+        return {**request, "deletes": change.deletes}
+    return request
 
 
 async def _with_remedies(ctx: StepContext, missing: Sequence[Change]) -> Sequence[Change]:
-    """Return the changes that the step leaves, as the run's later steps will list them."""
+    """Return the missing resources with their remedies, as the run's later steps will list them."""
     if not any(find_known_code(change.why) for change in missing):
         return missing
-    # This step no longer compares what it has given up, but a remedy depends on what is there.
+    # This step no longer compares the resources that it has abandoned, but a remedy depends on
+    # their state.
     later = await survey(replace(ctx, step=""), str(ctx.values["kind"]))
     tasks = {change.id: change for change in later.missing}
     return [tasks.get(change.id, change) for change in missing]
 
 
-def _limited(reasons: Mapping[str, str]) -> dict[str, str]:
+def _limit_reasons(reasons: Mapping[str, str]) -> dict[str, str]:
     """Return as many reasons as a journal record has room for."""
-    return {key: why[:300] for key, why in list(reasons.items())[:_MANY]}
+    return {resource_id: why[:300] for resource_id, why in list(reasons.items())[:_MANY]}
 
 
-async def _of_step(ctx: StepContext) -> Survey:
+async def _survey_for_step(ctx: StepContext) -> Survey:
     """Return the resources that the step works on."""
-    found = await survey_planned(ctx, str(ctx.values["kind"]))
+    resources = await survey_planned(ctx, str(ctx.values["kind"]))
     if ctx.values.get("only_first"):
         # An obstacle to any of the endpoints still counts, because the survey covers them all.
-        return replace(found, changes=first_endpoint_changes(ctx, found.changes))
+        return replace(resources, changes=first_endpoint_changes(ctx, resources.changes))
     if not ctx.values.get("only_delete"):
-        return found
-    return replace(found, changes=[x for x in found.changes if x.next in (Next.DELETE, Next.WAIT)])
+        return resources
+    deletions = [change for change in resources.changes if change.next in (Next.DELETE, Next.WAIT)]
+    return replace(resources, changes=deletions)
 
 
 class PutBack(Action):
@@ -351,27 +381,30 @@ class PutBack(Action):
     async def probe(self, ctx: StepContext) -> ProbeResult:
         if known := await known_operation(ctx, self):
             return known
-        found = await _of_step(ctx)
-        if busy := [one for one in found.changes if one.next is Next.WAIT]:
+        resources = await _survey_for_step(ctx)
+        if busy := [change for change in resources.changes if change.next is Next.WAIT]:
             return Busy(f"Azure is working on {busy[0].title}")
-        if not found.due:
+        if not resources.due:
             return Present({}, "nothing is left that this run can create", by_anyone=True)
         hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
         if hsm is not None and hsm.provisioning_state.lower() == "updating":
             return Busy(f"{hsm.name} is being updated")
-        return Absent(f"{found.due[0].title} is missing")
+        return Absent(f"{resources.due[0].title} is missing")
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Record the requests, so that the journal has each id and body."""
         name = str(ctx.values["kind"])
-        due = (await _of_step(ctx)).due[: None if _kind(name).is_batched else 1]
+        due = (await _survey_for_step(ctx)).due
+        if not _find_kind(name).is_batched:
+            due = due[:1]
         requests = [_build_request(change) for change in due]
         if len(requests) > 1:
             return {"batch": ctx.objects.put_object(encode(requests)), "count": len(requests)}
         return {"requests": requests, "commands": one_line(due)}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        kind, requests = _kind(str(ctx.values["kind"])), _requests(ctx)
+        kind = _find_kind(str(ctx.values["kind"]))
+        requests = _recorded_requests(ctx)
         refused: dict[str, str] = {}
 
         async def send(request: JsonObject) -> Operation | None:
@@ -386,10 +419,10 @@ class PutBack(Action):
         operations = await each(send, requests, at_once=_AT_ONCE)
         if len(operations) == 1 and operations[0] is not None:
             return operations[0]
-        return {GIVEN_UP: _limited({**given_up(ctx), **refused})}
+        return {GIVEN_UP: _limit_reasons({**given_up(ctx), **refused})}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation. One that fails counts as ended, so that the others still follow."""
+        """Follow the operation. A failure counts as its end, so that the step continues."""
         status = await super().poll(ctx, operation)
         return status if status.error_code in _BUSY_CODES else ended(status)
 
@@ -397,36 +430,44 @@ class PutBack(Action):
         return problem_of(status) if status.error_code else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        sent = {(str(one["id"]), str(one["next"])) for one in _requests(ctx)}
+        sent = {(str(request["id"]), str(request["next"])) for request in _recorded_requests(ctx)}
         problem = (ctx.outputs.get(ctx.step) or {}).get(_PROBLEM)
-        failed = {**given_up(ctx), **{key: str(problem) for key, _ in sent if problem}}
-        here = replace(ctx, outputs={**ctx.outputs, ctx.step: {GIVEN_UP: failed}})
-        found = await _of_step(here)
-        for one in found.changes:
-            if one.next is Next.WAIT or (one.id, one.next) in sent:
-                again_ms = 5_000 if len(found.changes) < _MANY else 60_000
-                return Verified((block(_RULE, f"{one.title} is not ready yet"),), again_ms=again_ms)
-        left = {one.id: one.why for one in found.changes if one.next is Next.PEOPLE}
-        outputs: JsonObject = {GIVEN_UP: _limited({**failed, **left}), _PROBLEM: ""}
-        done = [one for one in found.changes if one.next is Next.NOTHING]
-        text = f"{len(done)} of {counted(len(found.changes), 'resource')} in place"
+        failed = dict(given_up(ctx))
+        if problem:
+            failed |= {resource_id: str(problem) for resource_id, _ in sent}
+        with_failures = replace(ctx, outputs={**ctx.outputs, ctx.step: {GIVEN_UP: failed}})
+        resources = await _survey_for_step(with_failures)
+        for change in resources.changes:
+            if change.next is Next.WAIT or (change.id, change.next) in sent:
+                again_ms = 5_000 if len(resources.changes) < _MANY else 60_000
+                return Verified(
+                    (block(_RULE, f"{change.title} is not ready yet"),), again_ms=again_ms
+                )
+        manual = {
+            change.id: change.why for change in resources.changes if change.next is Next.PEOPLE
+        }
+        outputs: JsonObject = {GIVEN_UP: _limit_reasons({**failed, **manual}), _PROBLEM: ""}
+        done = [change for change in resources.changes if change.next is Next.NOTHING]
+        text = f"{len(done)} of {counted(len(resources.changes), 'resource')} in place"
         if ctx.values.get("only_delete"):  # the step that creates them reports what is in the way
-            text = f"{counted(len(found.changes) + len(failed), 'unusable resource')} left"
-            return Verified((ok(_RULE, text),), outputs, more=bool(found.due))
-        if found.due:
+            text = f"{counted(len(resources.changes) + len(failed), 'unusable resource')} left"
+            return Verified((ok(_RULE, text),), outputs, more=bool(resources.due))
+        if resources.due:
             return Verified((ok(_RULE, text),), outputs, more=True)
-        evidence = {"resources": [one.id for one in done[:_MANY]]}
-        if not found.missing:
-            finding = ok(_RULE, f"{text}: {named([one.title for one in done])}")
+        evidence = {"resources": [change.id for change in done[:_MANY]]}
+        if not resources.missing:
+            finding = ok(_RULE, f"{text}: {named([change.title for change in done])}")
         else:
-            missing = await _with_remedies(here, found.missing)
-            why = [*found.obstacles] or [f"{one.title}: {one.why}" for one in missing if one.why]
+            missing = await _with_remedies(with_failures, resources.missing)
+            why = [*resources.obstacles] or [
+                f"{change.title}: {change.why}" for change in missing if change.why
+            ]
             finding = warn(_RULE, f"not created: {named(why)}; {text}", one_line(missing[:10]))
         return Verified((finding,), outputs, evidence)
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep them, and name them."""
-        ids = [one.id for one in await _kind(str(ctx.values["kind"])).compare(ctx)]
+        """Refuse to remove the resources, because something may already use them."""
+        ids = [change.id for change in await _find_kind(str(ctx.values["kind"])).compare(ctx)]
         return Kept(f"something may already use these: {named(ids)}")
 
     def manual(self, ctx: StepContext) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
@@ -29,17 +30,18 @@ from drengine.shell import command
 
 
 async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
-    """Read the recovery that this run follows.
+    """Read the recovery that this follow-up run continues.
 
     Raises:
-        InputError: it recovered another HSM, or that HSM is gone again.
+        InputError: the recovery was for another HSM, or its HSM is gone again.
     """
-    past, name = ctx.past_run(str(ctx.values["run"])), str(ctx.values["hsm"])
-    given = past.state.first_record["inputs"]
-    run = past.state.run
-    if str(given["target_hsm"]).lower() != name.lower():
+    recovery = ctx.past_run(str(ctx.values["run"]))
+    name = str(ctx.values["hsm"])
+    inputs = recovery.state.first_record["inputs"]
+    run = recovery.state.run
+    if str(inputs["target_hsm"]).lower() != name.lower():
         raise InputError(
-            f"run {run} recovered {given['target_hsm']}, not {name}; nothing was sent",
+            f"run {run} recovered {inputs['target_hsm']}, not {name}; nothing was sent",
             hint="Leave the input target_hsm out: it is taken from that run.",
         )
     hsms = await ctx.cloud.hsms.all()
@@ -50,23 +52,30 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
             " it; nothing was sent",
             hint=command("If it is lost again: drengine recover --hsm {}", name),
         )
-    last = ctx.past_run(str(ctx.values["follow_up"])) if ctx.values.get("follow_up") else past
-    backup = last.by_action.get("recovery.backup")
-    outputs = backup.outputs if backup else {}
+    last_run = recovery
+    if ctx.values.get("follow_up"):
+        last_run = ctx.past_run(str(ctx.values["follow_up"]))
+    backup = last_run.by_action.get("recovery.backup")
+    backup_folder = ""
+    if backup and not backup.outputs.get("problem"):
+        backup_folder = str(backup.outputs.get("folder") or "")
+    tags = inputs.get("tags") or {}
     return {
         "run": str(run),
-        "incident_at": past.incident_at,
-        "earlier": [_loss(ctx, one) for one in as_names(ctx.values.get("earlier"))],
+        "incident_at": recovery.incident_at,
+        "earlier": [
+            _describe_loss(ctx, earlier) for earlier in as_names(ctx.values.get("earlier"))
+        ],
         "hsm_id": hsm.id,
-        "lost_region": declared_region(past, hsms),
-        "removed_tags": [key for key, value in (given.get("tags") or {}).items() if value is None],
-        "sd_file": (given.get("sd_file") or {}).get("path", ""),
-        "backup": "" if outputs.get("problem") else str(outputs.get("folder") or ""),
+        "lost_region": declared_region(recovery, hsms),
+        "removed_tags": [tag for tag, value in tags.items() if value is None],
+        "sd_file": (inputs.get("sd_file") or {}).get("path", ""),
+        "backup": backup_folder,
     }
 
 
 def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
-    """Return the region that a recovery treated as lost; empty if it treated none so."""
+    """Return the region that a recovery treated as lost; empty if there is none."""
     if region := given_object(recovery.plan, "lost").get("region"):
         return str(region)
     # A rebuild or a takeover names no region. It writes off its source, or the instances there.
@@ -83,19 +92,22 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     return str(consumers.get("lost_region", source.all_regions[0]) or "")
 
 
-def _loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
+def _describe_loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
+    """Return the name and the inventory of the HSM that was lost before a recovery."""
     inputs = ctx.past_run(recovery).state.first_record["inputs"]
     lost = inputs.get("source_hsm") or inputs["target_hsm"]
     return {"hsm": lost, "inventory": inputs.get("inventory")}
 
 
-def _accepted(ids: set[str], compared: Sequence[tuple[str, Change]]) -> list[dict[str, str]]:
+def _find_accepted_items(
+    ids: set[str], compared: Sequence[tuple[str, Change]]
+) -> list[dict[str, str]]:
     """Return the items with these ids that are missing now.
 
     Raises:
         InputError: no item has one of the ids.
     """
-    if unknown := sorted(ids - {item_id(*one) for one in compared}):
+    if unknown := sorted(ids - {item_id(kind, change) for kind, change in compared}):
         missing = [
             item_id(kind, change) for kind, change in compared if change.next is not Next.NOTHING
         ]
@@ -107,13 +119,13 @@ def _accepted(ids: set[str], compared: Sequence[tuple[str, Change]]) -> list[dic
         )
     return [
         {
-            "id": item_id(kind, one),
+            "id": item_id(kind, change),
             "kind": kind,
-            "what": f"{one.title} ({one.why})" if one.why else one.title,
-            "resource": one.id,
+            "what": f"{change.title} ({change.why})" if change.why else change.title,
+            "resource": change.id,
         }
-        for kind, one in compared
-        if item_id(kind, one) in ids and one.next is not Next.NOTHING
+        for kind, change in compared
+        if item_id(kind, change) in ids and change.next is not Next.NOTHING
     ]
 
 
@@ -126,37 +138,46 @@ def _find_waiting_for_region(
         for kind, change in compared
         if kind == CONSUMERS and change.next is Next.LATER
     }
-    return [entry for entry in planned if entry["item"] in waiting]
+    return [planned_change for planned_change in planned if planned_change["item"] in waiting]
 
 
 async def discover_changes(ctx: StepContext) -> dict[str, Any]:
     """Compare the estate with the inventory, and list what the run and what people will change."""
     values: Any = ctx.values
-    here = replace(ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"]))
-    found = await each(lambda kind: survey(here, kind), KINDS)
+    planning = replace(ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"]))
+    surveys = dict(zip(KINDS, await each(partial(survey, planning), KINDS), strict=True))
+    compared = [(name, change) for name in KINDS for change in surveys[name].changes]
     ids = accepted_ids(values.get("accept"))
-    compared = [(name, it) for name, one in zip(KINDS, found, strict=True) for it in one.changes]
-    accepted = _accepted(ids, [*compared, *unrecorded(here)[0], whole_comparison_as_done()])
+    not_comparable, _ = unrecorded(planning)
+    accepted = _find_accepted_items(ids, [*compared, *not_comparable, whole_comparison_as_done()])
+
     by_run: list[dict[str, str]] = []
     by_people: list[dict[str, str]] = []
-    for (name, kind), one in zip(KINDS.items(), found, strict=True):
-        for change in (it for it in one.missing if item_id(name, it) not in ids):
-            entry = {
+    for name, kind in KINDS.items():
+        for change in surveys[name].missing:
+            if item_id(name, change) in ids:
+                continue
+            planned = {
                 "kind": name,
                 "id": change.id,
                 "item": item_id(name, change),
                 "what": change.title,
             }
-            if why := change.why or "; ".join(one.obstacles):
-                by_people.append({**entry, "why": why})
-            elif change.next is not Next.PEOPLE and not kind.has_own_gate:
-                by_run.append({**entry, "replaces": "yes"} if change.next is Next.DELETE else entry)
-    if not any(entry["kind"] == "regions" for entry in by_run):
+            if why := change.why or "; ".join(surveys[name].obstacles):
+                by_people.append({**planned, "why": why})
+            elif change.next is Next.PEOPLE or kind.has_own_gate:
+                continue
+            elif change.next is Next.DELETE:
+                by_run.append({**planned, "replaces": "yes"})
+            else:
+                by_run.append(planned)
+
+    if not any(planned["kind"] == "regions" for planned in by_run):
         waiting = _find_waiting_for_region(by_run, compared)
-        by_run = [entry for entry in by_run if entry not in waiting]
-        by_people += [{**entry, "why": "this run doesn't add that region"} for entry in waiting]
-    kinds = {name: any(one["kind"] == name for one in by_run) for name in KINDS}
-    new = ctx.signed.mark(it for one in found for it in one.missing)
+        by_run = [planned for planned in by_run if planned not in waiting]
+        by_people += [{**planned, "why": "this run doesn't add that region"} for planned in waiting]
+    kinds = {name: any(planned["kind"] == name for planned in by_run) for name in KINDS}
+    new = ctx.signed.mark(change for name in KINDS for change in surveys[name].missing)
     return {"by_run": by_run, "by_people": by_people, "accepted": accepted, "kinds": kinds, **new}
 
 
@@ -167,18 +188,22 @@ async def observe_changes(ctx: StepContext) -> dict[str, Any]:
     for change in planned["by_run"]:
         verb = "replace" if change.get("replaces") else "restore"
         changes.append(with_item_id(f"{verb} {change['what']}", change))
-    left = [
+    manual = [
         f"{with_item_id(change['what'], change)}: {change['why']}"
         for change in planned["by_people"]
     ]
-    new = {"new": planned["new"]} if "new" in planned else {}
-    return {"hsm": ctx.inputs["target_hsm"], "changes": changes, "left_to_people": left, **new}
+    facts = {"hsm": ctx.inputs["target_hsm"], "changes": changes, "left_to_people": manual}
+    if "new" in planned:
+        facts["new"] = planned["new"]
+    return facts
 
 
 async def observe_accepted(ctx: StepContext) -> list[dict[str, str]]:
     """Which missing items will not count against the protection?"""
     planned: Any = ctx.plan["changes"]
-    return [{"item": one["what"], "resource": one["resource"]} for one in planned["accepted"]]
+    return [
+        {"item": waiver["what"], "resource": waiver["resource"]} for waiver in planned["accepted"]
+    ]
 
 
 FACTS: Final = (

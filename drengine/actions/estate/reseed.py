@@ -119,81 +119,107 @@ def _pair(ctx: StepContext) -> Pair:
     return Pair.from_json(ctx.values["pair"])
 
 
-def _copies_kept(pair: Pair, seen: Seen) -> list[str]:
-    """Return the approved copies that still exist. One that was seeded since is another one."""
-    return [
-        name
-        for name in pair.copies
-        if (copy := seen.replicas.get(name.lower()))
-        and (not copy.created or is_same_time(copy.created, pair.replicas.get(name.lower(), "")))
-    ]
+def _existing_copies(pair: Pair, seen: Seen) -> list[str]:
+    """Return the approved copies that still exist."""
+    existing = []
+    for name in pair.copies:
+        copy = seen.replicas.get(name.lower())
+        if copy is None:
+            continue
+        if copy.created and not is_same_time(copy.created, pair.replicas.get(name.lower(), "")):
+            continue  # it was seeded since, so it is another database with the same name
+        existing.append(name)
+    return existing
 
 
-def _copies_left(pair: Pair, seen: Seen) -> list[str]:
+def _copies_still_lost(pair: Pair, seen: Seen) -> list[str]:
     """Return the approved copies that were neither dropped nor have healed."""
     return [
-        name for name in _copies_kept(pair, seen) if seen.replicas[name.lower()].status != ONLINE
+        name
+        for name in _existing_copies(pair, seen)
+        if seen.replicas[name.lower()].status != ONLINE
     ]
 
 
 def _has_healed_without_group(pair: Pair, seen: Seen) -> bool:
-    """Whether the copies are online again, but the group is gone, as a late heal can leave them."""
-    return bool(_copies_kept(pair, seen)) and not _copies_left(pair, seen) and not seen.groups
+    """Whether the copies are online again but the group is gone, as after a late auto-heal."""
+    return (
+        bool(_existing_copies(pair, seen))
+        and not _copies_still_lost(pair, seen)
+        and not seen.groups
+    )
 
 
-def _refusal(ctx: StepContext, seen: Seen, found: Sequence[Obstacle]) -> Undecidable:
+def _refuse_reseeding(ctx: StepContext, seen: Seen, blockers: Sequence[Obstacle]) -> Undecidable:
+    """Return the result that stops a step because of obstacles, with what a person can do next."""
     pair = _pair(ctx)
     then = command("Then: drengine resume {}", ctx.root)
-    if remedies(found):
-        advice = f"Run: {remedies(found)}   {then}{relocking(found)}"
-    elif needs_owners_decision(found):
+    if remedies(blockers):
+        advice = f"Run: {remedies(blockers)}   {then}{relocking(blockers)}"
+    elif needs_owners_decision(blockers):
         # Resuming doesn't help: the decision counts only in a plan whose gate has warned of it.
         cancel = command("drengine cancel {} --reason TEXT", ctx.root)
         advice = (
-            f"{caution(found)} The database owner decides that in a new run of mhsm-protect-again."
-            f" First end this one: {cancel}"
+            f"{caution(blockers)} The database owner decides that in a new run of"
+            f" mhsm-protect-again. First end this one: {cancel}"
         )
-    elif lacks_only_group(seen, found):
+    elif lacks_only_group(seen, blockers):
         advice = f"Create the group manually: {create_command(pair)}   {then}"
     else:
         lists = f"{list_command(pair.primary)} && {list_command(pair.secondary)}"
-        advice = f"{caution(found)} Check the databases: {lists}   {then}   {MANUAL_PROCEDURE}"
-    return Undecidable(f"{pair.group} is not reseeded, because {format_reasons(found)}", advice)
+        advice = f"{caution(blockers)} Check the databases: {lists}   {then}   {MANUAL_PROCEDURE}"
+    return Undecidable(f"{pair.group} is not reseeded, because {format_reasons(blockers)}", advice)
 
 
-def _raise_unless_absent(result: ProbeResult) -> None:
-    """Stop a request whose conditions no longer hold.
+def _raise_unless_absent(probe_result: ProbeResult) -> None:
+    """Raise unless the probe's result is `Absent`, the only one that allows a request.
 
     Raises:
         GuardError: a person must decide.
         AzureError: transient; the step is probed again.
     """
-    if isinstance(result, Undecidable):
-        raise GuardError(f"{result.why}; nothing was sent", hint=result.advice)
-    if not isinstance(result, Absent):
+    if isinstance(probe_result, Undecidable):
+        raise GuardError(f"{probe_result.why}; nothing was sent", hint=probe_result.advice)
+    if not isinstance(probe_result, Absent):
         hint = "Wait until the instance has finished, then resume the run."
-        raise AzureError(f"{result.why}; nothing was sent", hint=hint, transient=True)
+        raise AzureError(f"{probe_result.why}; nothing was sent", hint=hint, transient=True)
 
 
 async def refusals(ctx: StepContext, pair: Pair) -> list[Obstacle]:
-    """Return why Azure would refuse a later request, as far as that can be read."""
+    """Return why Azure would refuse a request of the reseeding, as far as that can be read.
+
+    This covers missing permissions, locks, deny assignments and the requirements of a new group.
+    """
     if pair.copies and not ctx.cloud.sql.tries_keys():
         return [_CANNOT_TEST]
-    wanted: dict[str, tuple[str, ...]] = {}
-    for member in (pair.primary, pair.secondary):
-        wanted |= {group_of(member): (f"{GROUPS}/write",), member: (f"{_INSTANCES}/write",)}
-        wanted[group_of(member)] += DELETE_GROUP.spec.permissions.optional if pair.replaces else ()
-    for action in (REVALIDATE_COPIES, DROP_COPIES) if pair.copies else ():
-        wanted[pair.secondary] += action.spec.permissions.optional
-    # A lock on one database, or on the group, is only found at that resource's own id.
-    wanted |= dict.fromkeys(map(pair.copy_id, pair.copies), DROP_COPIES.spec.permissions.optional)
-    wanted |= {pair.id: DELETE_GROUP.spec.permissions.optional} if pair.replaces else {}
-    seen = await check_permissions(ctx, wanted)
-    return [
-        *(_missing_permission(scope, action) for scope, action in seen["lacking"]),
-        *(_restriction(one) for one in seen["restricted"] if not one["may_be_excluded"]),
-        *await unmet_requirements(ctx, pair),
+    access = await check_permissions(ctx, _needed_permissions(pair))
+    blockers = [_missing_permission(scope, action) for scope, action in access["lacking"]]
+    blockers += [
+        _restriction_obstacle(restriction)
+        for restriction in access["restricted"]
+        if not restriction["may_be_excluded"]
     ]
+    blockers += await unmet_requirements(ctx, pair)
+    return blockers
+
+
+def _needed_permissions(pair: Pair) -> dict[str, tuple[str, ...]]:
+    """Return scope -> the permissions that reseeding a pair needs there."""
+    needed: dict[str, tuple[str, ...]] = {}
+    for member in (pair.primary, pair.secondary):
+        needed[group_of(member)] = (f"{GROUPS}/write",)
+        needed[member] = (f"{_INSTANCES}/write",)
+        if pair.replaces:
+            needed[group_of(member)] += DELETE_GROUP.spec.permissions.optional
+    if pair.copies:
+        needed[pair.secondary] += REVALIDATE_COPIES.spec.permissions.optional
+        needed[pair.secondary] += DROP_COPIES.spec.permissions.optional
+    # A lock on one database, or on the group, is only found at that resource's own id.
+    for name in pair.copies:
+        needed[pair.copy_id(name)] = DROP_COPIES.spec.permissions.optional
+    if pair.replaces:
+        needed[pair.id] = DELETE_GROUP.spec.permissions.optional
+    return needed
 
 
 def _missing_permission(scope: str, action: str) -> Obstacle:
@@ -204,15 +230,17 @@ def _missing_permission(scope: str, action: str) -> Obstacle:
     return Obstacle(f"{action} is missing on {short_name(scope)}", advice=advice)
 
 
-def _restriction(found: Mapping[str, Any]) -> Obstacle:
-    text = f"{found['name']} ({found['kind']}) on {short_name(found['scope'])} refuses"
-    is_lock = found["kind"] != DENY_ASSIGNMENT
-    remedy, relock = lock_commands(found) if is_lock else ("", "")
-    return Obstacle(f"{text} {found['refuses'][0][1]}", remedy=remedy, relock=relock)
+def _restriction_obstacle(restriction: Mapping[str, Any]) -> Obstacle:
+    """Return a lock or deny assignment as an obstacle; a lock with the commands to lift it."""
+    scope = short_name(restriction["scope"])
+    text = f"{restriction['name']} ({restriction['kind']}) on {scope} refuses"
+    is_lock = restriction["kind"] != DENY_ASSIGNMENT
+    remedy, relock = lock_commands(restriction) if is_lock else ("", "")
+    return Obstacle(f"{text} {restriction['refuses'][0][1]}", remedy=remedy, relock=relock)
 
 
 @dataclass(frozen=True, slots=True)
-class _Examined:
+class _Examination:
     """The decision about a pair's copies, with what is needed to act on it."""
 
     decision: DropDecision
@@ -221,10 +249,10 @@ class _Examined:
     untested_keys: Sequence[str] = ()
 
 
-class _LastResort(Action):
-    """A step that tries to heal the copies first, one request at a time.
+class _HealFirstAction(Action):
+    """A step that first tries to heal the lost copies, one request at a time.
 
-    A subclass adds what happens once they may be dropped.
+    A subclass defines what is deleted once `decide_drop` allows it.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
@@ -234,16 +262,17 @@ class _LastResort(Action):
 
     async def before(self, ctx: StepContext) -> JsonObject:
         """Check every condition again, directly before the request."""
-        result, examined = await self._check(ctx)
-        _raise_unless_absent(result)
+        probe_result, examined = await self._check(ctx)
+        _raise_unless_absent(probe_result)
         if examined.decision.move is Move.TEST_KEY:
-            return await _key_test(ctx, examined.untested_keys[0])
+            return await _plan_key_test(ctx, examined.untested_keys[0])
         if examined.decision.move is Move.REVALIDATE:
             return {_REVALIDATES: True}
         return self.deletion(_pair(ctx), examined.seen)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        sql, secondary = ctx.cloud.sql, _pair(ctx).secondary
+        sql = ctx.cloud.sql
+        secondary = _pair(ctx).secondary
         try:
             if _AS_PROTECTOR in ctx.before:
                 operation = await ctx.cloud.consumers.start_revalidate(secondary)
@@ -274,10 +303,11 @@ class _LastResort(Action):
         return _outputs_for(status.error_code)
 
     async def verify(self, ctx: StepContext) -> Verified:
+        """Read a deletion back; or record a finished key test or revalidation, and decide again."""
         if "id" in ctx.before:
             verified = await self.verify_result(ctx)
             return replace(verified, outputs={**verified.outputs, _ANSWERED: False})
-        learned = _learned(ctx)
+        learned = _outputs_of_finished_request(ctx)
         own_outputs = {**ctx.outputs.get(ctx.step, {}), **learned}
         ctx = replace(ctx, outputs={**ctx.outputs, ctx.step: own_outputs})
         decision = (await self.examine(ctx)).decision
@@ -296,7 +326,7 @@ class _LastResort(Action):
     def manual(self, ctx: StepContext) -> str:
         secondary = _pair(ctx).secondary
         if _AS_PROTECTOR in ctx.before:
-            return _protector_command(secondary)
+            return _revalidate_protector_command(secondary)
         if _TESTED_KEY in ctx.before:
             url = f"{secondary}/validateAzureKeyVaultEncryptionKey?api-version=2025-01-01"
             body = json.dumps({"tdeKeyUri": ctx.before[_TESTED_KEY]})
@@ -305,37 +335,40 @@ class _LastResort(Action):
             return revalidate_instance_command(secondary)
         return self.own_command(ctx)
 
-    async def examine(self, ctx: StepContext) -> _Examined:
+    async def examine(self, ctx: StepContext) -> _Examination:
         """Read everything that the decision depends on, and decide."""
         pair = _pair(ctx)
         seen = await read_pair(ctx, pair)
-        left = _copies_left(pair, seen)
-        if not left or not self.is_needed(seen):
-            return _Examined(decide_drop(DropFacts(now_ms=ctx.now_ms, copies=())), seen)
+        lost_names = _copies_still_lost(pair, seen)
+        if not lost_names or not self.is_needed(seen):
+            return _Examination(decide_drop(DropFacts(now_ms=ctx.now_ms, copies=())), seen)
         proof = await read_key_proof(ctx, pair)
-        found = await obstacles(ctx, pair, seen)
+        blockers = await obstacles(ctx, pair, seen)
         if not ctx.cloud.sql.tries_keys():
-            found.append(_CANNOT_TEST)
+            blockers.append(_CANNOT_TEST)
         elif proof.first_ms is None and not proof.untested:
-            found.append(Obstacle("neither instance has a customer-managed key to test"))
-        copies = [seen.replicas[name.lower()] for name in left]
+            blockers.append(Obstacle("neither instance has a customer-managed key to test"))
+        copies = [seen.replicas[name.lower()] for name in lost_names]
         facts = DropFacts(
             now_ms=ctx.now_ms,
             copies=await read_lost_copies(ctx, pair, copies),
-            obstacles=found,
-            missing_endpoints=[short_name(each) for each in await missing_endpoints(ctx, pair)],
+            obstacles=blockers,
+            missing_endpoints=[
+                short_name(endpoint) for endpoint in await missing_endpoints(ctx, pair)
+            ],
             key_proved_ms=proof.first_ms,
             is_key_proof_fresh=not proof.untested,
             revalidated_ms=latest_time_ms(ctx, REVALIDATED),
             accepted_ms=latest_time_ms(ctx, ACCEPTED),
         )
-        # These only forbid the deletion: the copies still get their chance to heal.
+        # These obstacles only forbid the deletion, so they are read last: the copies still get
+        # their chance to heal.
         if decide_drop(facts).move is Move.DROP:
             facts = replace(facts, obstacles=await self.deletion_obstacles(ctx, seen))
-        return _Examined(decide_drop(facts), seen, facts.obstacles, proof.untested)
+        return _Examination(decide_drop(facts), seen, facts.obstacles, proof.untested)
 
-    async def _check(self, ctx: StepContext) -> tuple[ProbeResult, _Examined]:
-        """Return the decision as a probe's result.
+    async def _check(self, ctx: StepContext) -> tuple[ProbeResult, _Examination]:
+        """Return the decision as a probe's result, with the examination that it rests on.
 
         Raises:
             AzureError: transient; another step of the run may be creating the private endpoints.
@@ -350,7 +383,7 @@ class _LastResort(Action):
         if busy:
             return Busy(f"{short_name(secondary)} is working on {named(busy)}"), examined
         if decision.move is Move.BLOCKED:
-            return _refusal(ctx, examined.seen, examined.obstacles), examined
+            return _refuse_reseeding(ctx, examined.seen, examined.obstacles), examined
         if decision.move is Move.WAIT_FOR_ENDPOINTS:
             raise _endpoint_error(ctx, decision)
         if decision.move is Move.WAIT_FOR_HEALING:
@@ -367,7 +400,7 @@ class _LastResort(Action):
         return decision.move is Move.DONE
 
     async def deletion_obstacles(self, ctx: StepContext, seen: Seen) -> list[Obstacle]:
-        """Return what forbids the step's deletion, although the copies won't heal."""
+        """Return what forbids the step's deletion after it is clear that the copies won't heal."""
         del ctx, seen
         return []
 
@@ -378,15 +411,19 @@ class _LastResort(Action):
 
     @abstractmethod
     async def verify_result(self, ctx: StepContext) -> Verified:
-        """Read back what the step is for."""
+        """Check the step's own result, after a deletion or when nothing is left to send."""
 
     @abstractmethod
     def own_command(self, ctx: StepContext) -> str:
-        """Return the command that does it manually."""
+        """Return the command with which a person can send the step's own request."""
 
 
-async def _key_test(ctx: StepContext, key: str) -> JsonObject:
-    """Return how a key is tested. One that is the protector already need not pass as a new key."""
+async def _plan_key_test(ctx: StepContext, key: str) -> JsonObject:
+    """Return the intent for a key test.
+
+    If Azure has refused the key as a new one although it is the protector already, the protector
+    is revalidated instead.
+    """
     if _was_refused_as_new(ctx):
         protector = await ctx.cloud.sql.protector(_pair(ctx).secondary)
         if protector.uri.lower() == key.lower():
@@ -414,8 +451,8 @@ def _outputs_for(error_code: str) -> JsonObject:
     return {_ANSWERED: True, _DECLINED: error_code in _STAYS_LOST}
 
 
-def _learned(ctx: StepContext) -> dict[str, Any]:
-    """Return the outputs that record the test or the revalidation that has just finished."""
+def _outputs_of_finished_request(ctx: StepContext) -> dict[str, Any]:
+    """Return the outputs that record a finished key test or revalidation; else nothing."""
     own_outputs = ctx.outputs.get(ctx.step, {})
     if not own_outputs.get(_ANSWERED):
         return {}
@@ -441,7 +478,7 @@ def _endpoint_error(ctx: StepContext, decision: DropDecision) -> AzureError:
     return error
 
 
-def _protector_command(instance: str) -> str:
+def _revalidate_protector_command(instance: str) -> str:
     url = f"{instance}/encryptionProtector/current/revalidate?api-version=2025-01-01"
     return command("az rest --method post --url {}", url)
 
@@ -466,7 +503,7 @@ async def _remedy_for(ctx: StepContext, error_code: str) -> str:
             + command("drengine resume {}", ctx.root)
         )
     if error_code == _NEEDS_KEY:
-        return await _how_to_give_key(ctx)
+        return await _advise_linking_key(ctx)
     if error_code == _HAS_LOST_COPIES and ctx.before.get("id") == _pair(ctx).id:
         return command(
             "Drop no database while the group exists, although Azure suggests it: after a failover,"
@@ -477,7 +514,7 @@ async def _remedy_for(ctx: StepContext, error_code: str) -> str:
     return ""
 
 
-class RevalidateCopies(_LastResort):
+class RevalidateCopies(_HealFirstAction):
     """Test the secondary's key, revalidate its copies, and wait for as long as they may heal."""
 
     stays = "it only made the instance check its key"
@@ -494,7 +531,7 @@ class RevalidateCopies(_LastResort):
         return revalidate_instance_command(_pair(ctx).secondary)
 
 
-async def _how_to_give_key(ctx: StepContext) -> str:
+async def _advise_linking_key(ctx: StepContext) -> str:
     """Return what to do if Azure refuses a drop because it can't take a last backup."""
     pair = _pair(ctx)
     try:
@@ -503,7 +540,7 @@ async def _how_to_give_key(ctx: StepContext) -> str:
         kid = ""
     commands = (
         link_command(pair.secondary, kid or "KEY_URI"),
-        _protector_command(pair.secondary),
+        _revalidate_protector_command(pair.secondary),
         revalidate_instance_command(pair.secondary),
     )
     return (
@@ -514,7 +551,7 @@ async def _how_to_give_key(ctx: StepContext) -> str:
     )
 
 
-class DropCopies(_LastResort):
+class DropCopies(_HealFirstAction):
     """Drop the approved copies on the secondary, one request after the other."""
 
     stays = "a dropped copy is replaced by seeding"
@@ -523,23 +560,27 @@ class DropCopies(_LastResort):
         pair = _pair(ctx)
         if seen.groups:
             return [Obstacle("the group still exists, and could fail over during the drop")]
-        if len(_copies_left(pair, seen)) < len(pair.copies):
+        if len(_copies_still_lost(pair, seen)) < len(pair.copies):
             return []  # this was checked before the first drop
         return await refusals(ctx, replace(pair, replaces=False))
 
     def deletion(self, pair: Pair, seen: Seen) -> JsonObject:
-        name = _copies_left(pair, seen)[0]
+        name = _copies_still_lost(pair, seen)[0]
         return {"database": name, "id": pair.copy_id(name)}
 
     async def verify_result(self, ctx: StepContext) -> Verified:
         pair = _pair(ctx)
         seen = await read_pair(ctx, pair)
-        left, kept = _copies_left(pair, seen), _copies_kept(pair, seen)
-        if (sent := ctx.before.get("database")) in left:
+        still_lost = _copies_still_lost(pair, seen)
+        existing = _existing_copies(pair, seen)
+        sent = ctx.before.get("database")
+        if sent in still_lost:
             return Verified((block(_RULE, f"{pair.copy_id(str(sent))} still exists"),))
-        gone = [pair.copy_id(name) for name in pair.copies if name not in kept]
-        text = f"{len(gone)} of {counted(len(pair.copies), 'lost copy', 'lost copies')} dropped"
-        return Verified((ok(_RULE, text),), evidence={"dropped_copies": gone}, more=bool(left))
+        dropped = [pair.copy_id(name) for name in pair.copies if name not in existing]
+        text = f"{len(dropped)} of {counted(len(pair.copies), 'lost copy', 'lost copies')} dropped"
+        return Verified(
+            (ok(_RULE, text),), evidence={"dropped_copies": dropped}, more=bool(still_lost)
+        )
 
     def own_command(self, ctx: StepContext) -> str:
         if ctx.before.get("id"):
@@ -549,7 +590,7 @@ class DropCopies(_LastResort):
 
 # This comes before the drops: a failover during a drop would make it a drop on the primary, which
 # is replicated. Only the primary's region accepts the request, so it also confirms the roles.
-class DeleteGroup(_LastResort):
+class DeleteGroup(_HealFirstAction):
     """Delete a group whose copies may be dropped. Deleting a group drops no database."""
 
     stays = "a new plan creates the group again"
@@ -559,7 +600,9 @@ class DeleteGroup(_LastResort):
 
     async def deletion_obstacles(self, ctx: StepContext, seen: Seen) -> list[Obstacle]:
         pair = _pair(ctx)
-        return await refusals(ctx, replace(pair, copies=_copies_left(pair, seen), replaces=True))
+        return await refusals(
+            ctx, replace(pair, copies=_copies_still_lost(pair, seen), replaces=True)
+        )
 
     def deletion(self, pair: Pair, seen: Seen) -> JsonObject:
         del seen
@@ -568,7 +611,7 @@ class DeleteGroup(_LastResort):
     async def verify_result(self, ctx: StepContext) -> Verified:
         pair = _pair(ctx)
         seen = await read_pair(ctx, pair)
-        if seen.groups and _copies_left(pair, seen):
+        if seen.groups and _copies_still_lost(pair, seen):
             return Verified((block(_RULE, f"{pair.group} still exists"),))
         finding = ok(_RULE, f"no lost copy is in {pair.group} any more")
         if seen.groups:
@@ -593,7 +636,7 @@ async def _listener_advice(ctx: StepContext) -> str:
     return f"First, {listener.task}. Remove the cause, then: {resume}"
 
 
-def _healed_without_group(pair: Pair) -> Finding:
+def _warn_healed_without_group(pair: Pair) -> Finding:
     text = f"the copies on {short_name(pair.secondary)} have healed, but {pair.group} is gone"
     advice = "A new group needs an empty secondary, and this runbook drops no online database."
     return warn(_RULE, text, advice)
@@ -605,9 +648,9 @@ class CreateGroup(Action):
     stays = "applications may already use its listener"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        return await known_operation(ctx, self) or await self._due(ctx)
+        return await known_operation(ctx, self) or await self._check(ctx)
 
-    async def _due(self, ctx: StepContext) -> ProbeResult:
+    async def _check(self, ctx: StepContext) -> ProbeResult:
         pair = _pair(ctx)
         seen = await read_pair(ctx, pair)
         if any(map(pair.is_group, seen.groups)):
@@ -617,15 +660,18 @@ class CreateGroup(Action):
         if not ctx.sends and not _has_reported_listener(ctx):
             # A step that fails has no outputs, so the task is recorded before the request.
             return Present({}, f"the listener of {pair.group} is down", by_anyone=True)
-        found = await obstacles(ctx, pair, seen)
+        blockers = await obstacles(ctx, pair, seen)
         if seen.replicas:
-            found.append(Obstacle(f"{short_name(pair.secondary)} is not empty"))
-        found = found or await unmet_requirements(ctx, pair)
-        return _refusal(ctx, seen, found) if found else Absent(f"{pair.group} does not exist")
+            blockers.append(Obstacle(f"{short_name(pair.secondary)} is not empty"))
+        if not blockers:
+            blockers = await unmet_requirements(ctx, pair)
+        if blockers:
+            return _refuse_reseeding(ctx, seen, blockers)
+        return Absent(f"{pair.group} does not exist")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Check again that it is absent: the same request would change a group that exists."""
-        _raise_unless_absent(await self._due(ctx))
+        """Check again that the group is absent: the same request would change an existing group."""
+        _raise_unless_absent(await self._check(ctx))
         return {"id": _pair(ctx).id, "body": _pair(ctx).body}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -651,7 +697,7 @@ class CreateGroup(Action):
             return Verified((ok(_RULE, f"{pair.group} exists"),), no_tasks)
         tasks = listener_outputs([await lost_listener(ctx, pair.group, pair.primary)])
         if _has_healed_without_group(pair, seen):
-            return Verified((_healed_without_group(pair),), tasks)
+            return Verified((_warn_healed_without_group(pair),), tasks)
         if not ctx.sends and not _has_reported_listener(ctx):
             down = ok(_RULE, f"the listener of {pair.group} is down until seeding ends")
             return Verified((down,), tasks, more=True)
@@ -668,9 +714,9 @@ class ProveSeeded(ReadAction):
         pair = _pair(ctx)
         seen = await read_pair(ctx, pair)
         if _has_healed_without_group(pair, seen):
-            return Verified((_healed_without_group(pair),))
-        own = [one for one in seen.groups if pair.is_group(one)]
-        names = sorted({*seen.originals, *seen.replicas, *(one.lower() for one in pair.copies)})
+            return Verified((_warn_healed_without_group(pair),))
+        views = [group for group in seen.groups if pair.is_group(group)]
+        names = sorted({*seen.originals, *seen.replicas, *(name.lower() for name in pair.copies)})
         members = ((pair.primary, seen.originals), (pair.secondary, seen.replicas))
         waiting = [
             f"{short_name(instance)}/{name}"
@@ -678,27 +724,29 @@ class ProveSeeded(ReadAction):
             for name in names
             if name not in listed or listed[name].status != ONLINE
         ]
-        if own and all(map(is_in_sync, own)) and not waiting:
+        if views and all(map(is_in_sync, views)) and not waiting:
             text = (
                 f"{pair.group} is in sync: {counted(len(names), 'database')} online on both members"
             )
             return Verified((ok(_RULE, text),), evidence={"seeded": names})
-        text = f"{pair.group} is {named(sorted({one.state for one in own})) if own else 'gone'}"
-        text += f"; not online yet: {named(waiting)}" if waiting else ""
-        is_copying = any(one.status == "Creating" for one in seen.replicas.values())
-        patience = _SEEDING_MS if is_copying or any(map(is_seeding, own)) else None
+        state = named(sorted({view.state for view in views})) if views else "gone"
+        text = f"{pair.group} is {state}"
+        if waiting:
+            text += f"; not online yet: {named(waiting)}"
+        is_copying = any(copy.status == "Creating" for copy in seen.replicas.values())
+        settle_ms = _SEEDING_MS if is_copying or any(map(is_seeding, views)) else None
         finding = block(_RULE, text, list_command(pair.secondary))
-        return Verified((finding,), again_ms=300_000, settle_ms=patience)
+        return Verified((finding,), again_ms=300_000, settle_ms=settle_ms)
 
     def manual(self, ctx: StepContext) -> str:
         return list_command(_pair(ctx).secondary)
 
 
 async def observe_originals(ctx: StepContext) -> dict[str, Any]:
-    """Which databases does the primary lack that the copies were made from?"""
+    """For which copies does the primary have no accessible original?"""
     pair = _pair(ctx)
     listed = await ctx.cloud.sql.databases(pair.primary)
-    usable = {one.name.lower() for one in listed if one.status != INACCESSIBLE}
+    usable = {database.name.lower() for database in listed if database.status != INACCESSIBLE}
     missing = [name for name in pair.copies if name.lower() not in usable]
     return {"primary": short_name(pair.primary), "missing": missing}
 

@@ -27,7 +27,7 @@ _POINT_IN_TIME_MS: Final = 35 * _DAY_MS
 
 
 class Need(Enum):
-    """Whether a backup needs a version. Only its owners can decide about a `POSSIBLE` one."""
+    """Whether a backup needs a key version. Only the backup's owners can settle `POSSIBLE`."""
 
     NO = auto()
     POSSIBLE = auto()
@@ -36,10 +36,10 @@ class Need(Enum):
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What is known about one instance and one key version.
+    """What is known about an instance's use of one key version as its protector.
 
     Attributes:
-        was_linked: whether a link, or the version's tags, show that the instance had it.
+        was_linked: whether a link, or the version's tags, show that the instance had the version.
         changed_ms: the last known change of the protector; 0 if none is known.
         changed_by_ms: the latest time at which the version can have been the protector.
     """
@@ -50,14 +50,19 @@ class History:
 
 
 def could_protect(key: KeyVersion) -> bool:
-    """Whether SQL may accept a key as a protector. What is unknown doesn't rule it out."""
+    """Whether SQL may accept a key as a protector. An unknown type or size doesn't rule it out."""
     if key.kty and not key.kty.upper().startswith("RSA"):
         return False
     return key.bits in (0, *SQL_KEY_BITS)
 
 
 def judge_backup(backup: KeptBackup, key: KeyVersion, history: History) -> tuple[Need, str]:
-    """Return whether a backup needs a key version, and why. `NO` always rests on evidence."""
+    """Return whether a backup needs a key version to be restored, and why.
+
+    Azure doesn't show which key a backup was encrypted with. So the decision rests on the history
+    of the backup's own instance, and on nothing that other instances have linked. `NO` always rests
+    on evidence.
+    """
     created_ms = 1000 * (key.created or 0)
     taken_ms = instant_ms(backup.since)
     is_long_term = bool(backup.until)
@@ -72,7 +77,8 @@ def judge_backup(backup: KeptBackup, key: KeyVersion, history: History) -> tuple
         return Need.NO, "they are older than the key"
 
     oldest_data_ms = taken_ms if is_long_term else _first_full_backup_ms(backup, taken_ms)
-    if (instant_ms(backup.database_created) or 0) >= history.changed_by_ms > 0:
+    database_created_ms = instant_ms(backup.database_created) or 0
+    if history.changed_by_ms > 0 and database_created_ms >= history.changed_by_ms:
         return Need.NO, "the database was created after the protector changed"
     if oldest_data_ms >= history.changed_by_ms + _OLD_LOG_MS:
         return Need.NO, "they were taken long after the protector changed"
@@ -93,7 +99,7 @@ def _first_full_backup_ms(backup: KeptBackup, restore_point_ms: int) -> int:
 
 
 def needed_until(backup: KeptBackup, history: History) -> str:
-    """Return the UTC time by which Azure has deleted what needs the version."""
+    """Return the UTC time by which Azure has deleted every part of a backup that needs the key."""
     if backup.until:
         return backup.until
     return utc_seconds(history.changed_by_ms + _OLD_LOG_MS + _FULL_BACKUP_MS + _POINT_IN_TIME_MS)

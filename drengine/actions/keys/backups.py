@@ -32,7 +32,7 @@ from drengine.actions.keys.backup_needs import (
     needed_until,
 )
 from drengine.actions.keys.retiring import planned_users
-from drengine.actions.keys.unchecked_backups import unchecked_backups
+from drengine.actions.keys.unchecked_backups import _entry, unchecked_backups
 from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
@@ -54,7 +54,7 @@ OTHERS: Final = "other-instances"
 
 _TAG_LENGTH: Final = 256
 
-_LOGGED_MS: Final = 89 * 86_400_000
+_ACTIVITY_LOG_MS: Final = 89 * 86_400_000
 """Azure keeps the activity log for 90 days."""
 
 _LONG_TERM_MS: Final = 3653 * 86_400_000
@@ -64,12 +64,12 @@ _NO_BACKUP: Final = "none"
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
+class UseRecord:
     """What the tags of a key version say about its use as a protector.
 
     Attributes:
-        instances: the names of those that had it linked, in lower case.
-        unlinked_ms: it was no longer a protector at this time.
+        instances: the names of the instances that had the version linked, in lower case.
+        unlinked_ms: a time at which the version was no longer a protector.
         needed_until: UTC text of when Azure deletes the last backup that needs it; empty if none.
     """
 
@@ -78,13 +78,15 @@ class Use:
     needed_until: str
 
     @classmethod
-    def of(cls, key: KeyVersion) -> Use | None:
-        """Return the record of a version; None if it has none that is readable and its own."""
-        unlinked_ms, until = instant_ms(key.tags.get(UNLINKED_TAG)), key.tags.get(NEEDED_TAG)
+    def of(cls, key: KeyVersion) -> UseRecord | None:
+        """Return the record in a version's tags; None if it is missing, unreadable or inherited."""
+        unlinked_ms = instant_ms(key.tags.get(UNLINKED_TAG))
+        until = key.tags.get(NEEDED_TAG)
         names = frozenset(filter(None, key.tags.get(OF_TAG, "").lower().split(",")))
-        # A rotation copies the tags of the previous version to the new one.
-        if not names or unlinked_ms is None or unlinked_ms < 1000 * (key.created or 0):
+        if not names or unlinked_ms is None:
             return None
+        if unlinked_ms < 1000 * (key.created or 0):
+            return None  # a rotation copies the tags of the previous version to the new one
         until_ms = instant_ms(until)
         if until_ms is None and until != _NO_BACKUP:
             return None
@@ -92,27 +94,29 @@ class Use:
 
     @property
     def tags(self) -> dict[str, str]:
-        """The tags that say this."""
+        """The record as tags. `OTHERS` replaces the names that don't fit."""
         names = sorted(self.instances)
-        shown = names
-        while len(",".join(shown)) > _TAG_LENGTH:
+        in_tag = names
+        while len(",".join(in_tag)) > _TAG_LENGTH:
             names = names[:-1]
-            shown = sorted({*names, OTHERS})
+            in_tag = sorted({*names, OTHERS})
         return {
-            OF_TAG: ",".join(shown),
+            OF_TAG: ",".join(in_tag),
             UNLINKED_TAG: utc_seconds(self.unlinked_ms),
             NEEDED_TAG: self.needed_until or _NO_BACKUP,
         }
 
 
-async def _versions(ctx: StepContext, going: Retiring) -> list[KeyVersion]:
+async def _read_retiring_versions(ctx: StepContext, retiring: Retiring) -> list[KeyVersion]:
     """Return the versions that are retired, with their tags and public parts."""
-    data = ctx.cloud.hsm(going.hsm.uri)
-    found = await each(lambda version: data.version(going.key, version), sorted(going.versions))
-    return [one for one in found if one is not None]
+    data = ctx.cloud.hsm(retiring.hsm.uri)
+    keys = await each(
+        lambda version: data.version(retiring.key, version), sorted(retiring.versions)
+    )
+    return [key for key in keys if key is not None]
 
 
-def _linked_to(ctx: StepContext, key: KeyVersion) -> set[str]:
+def _instances_linking(ctx: StepContext, key: KeyVersion) -> set[str]:
     """Return the ids of the instances that had a version linked when the plan was made."""
     endings = (f"/keys/{key.name}/{key.version}".lower(), f"/keys/{key.name}".lower())
     rows = ctx.plan["retiring"]["rows"]
@@ -124,36 +128,36 @@ def _linked_to(ctx: StepContext, key: KeyVersion) -> set[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
+class _ProtectorChange:
     """When a protector last changed: the last known change, and the latest possible one."""
 
     known_ms: int
     latest_ms: int
 
 
-async def _read_change(ctx: StepContext, instance: Instance) -> _Change:
+async def _read_change(ctx: StepContext, instance: Instance) -> _ProtectorChange:
     """Read when an instance got its present protector."""
     seen = await with_keys(ctx, instance)
     protector = seen.protector.key_name.lower()
     rows = [row for row in seen.rows if row.name.lower() == protector]
     linked_ms = max((instant_ms(row.created) or 0 for row in rows), default=0)
-    log_begins_ms = ctx.now_ms - _LOGGED_MS
+    log_begins_ms = ctx.now_ms - _ACTIVITY_LOG_MS
     logged = await ctx.cloud.sql.protector_set(instance.id, utc_seconds(log_begins_ms))
     known_ms = max(linked_ms, instant_ms(logged) or 0)
     # A key can be linked long before it becomes the protector, and the log forgets that change.
-    return _Change(known_ms, max(known_ms, log_begins_ms))
+    return _ProtectorChange(known_ms, max(known_ms, log_begins_ms))
 
 
 @dataclass(frozen=True, slots=True)
-class _Backups:
+class _InstanceBackups:
     """The backups that Azure keeps of an instance, and when their protector last changed."""
 
     instance: Instance
     kept: Sequence[KeptBackup]
-    change: _Change
+    change: _ProtectorChange
 
 
-async def _read_backups(ctx: StepContext, instance: Instance, users: KeyUsers) -> _Backups:
+async def _read_backups(ctx: StepContext, instance: Instance, users: KeyUsers) -> _InstanceBackups:
     """Read an instance's backups, and the last change of its own or its partner's protector.
 
     The databases of a secondary are encrypted with the protector of its primary.
@@ -170,25 +174,28 @@ async def _read_backups(ctx: StepContext, instance: Instance, users: KeyUsers) -
     ]
     changes = await each(partial(_read_change, ctx), readable)
     if len(readable) < len(members):
-        changes.append(_Change(known_ms=0, latest_ms=ctx.now_ms))
-    change = _Change(
+        # The protector of a member that can't be read may have changed just now.
+        changes.append(_ProtectorChange(known_ms=0, latest_ms=ctx.now_ms))
+    change = _ProtectorChange(
         max(change.known_ms for change in changes), max(change.latest_ms for change in changes)
     )
-    return _Backups(instance, await ctx.cloud.sql.backups(instance), change)
+    return _InstanceBackups(instance, await ctx.cloud.sql.backups(instance), change)
 
 
 def _was_linked(ctx: StepContext, instance: Instance, key: KeyVersion) -> bool:
-    """Whether the plan or the version's tags show that an instance had it linked."""
-    if instance.id.lower() in _linked_to(ctx, key):
+    """Whether the plan or a version's tags show that an instance had that version linked."""
+    if instance.id.lower() in _instances_linking(ctx, key):
         return True
-    use = Use.of(key)
+    use = UseRecord.of(key)
     return use is not None and instance.name.lower() in use.instances
 
 
-def _history_of(ctx: StepContext, backups: _Backups, key: KeyVersion) -> History:
-    known_ms, latest_ms = backups.change.known_ms, backups.change.latest_ms
-    use = Use.of(key)
-    if use is not None and backups.instance.id.lower() not in _linked_to(ctx, key):
+def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) -> History:
+    """Return what an instance and the version's tags show about its time as the protector."""
+    known_ms = backups.change.known_ms
+    latest_ms = backups.change.latest_ms
+    use = UseRecord.of(key)
+    if use is not None and backups.instance.id.lower() not in _instances_linking(ctx, key):
         known_ms = min(known_ms, use.unlinked_ms)
         if not key.enabled:  # An enabled version may have been a protector again since.
             latest_ms = min(latest_ms, use.unlinked_ms)
@@ -196,12 +203,13 @@ def _history_of(ctx: StepContext, backups: _Backups, key: KeyVersion) -> History
 
 
 def _backups_with_need(
-    ctx: StepContext, backups: _Backups, keys: Iterable[KeyVersion], wanted: Need
+    ctx: StepContext, backups: _InstanceBackups, keys: Iterable[KeyVersion], wanted: Need
 ) -> dict[str, Any] | None:
-    """Describe the backups of an instance that have this need of some versions; None if none do."""
+    """Summarize an instance's backups whose need for any of the versions is `wanted`; or None."""
     databases: set[str] = set()
     reasons: set[str] = set()
-    changed_ms, until = 0, ""
+    changed_ms = 0
+    until = ""
     for key in keys:
         history = _history_of(ctx, backups, key)
         for backup in backups.kept:
@@ -223,7 +231,10 @@ def _backups_with_need(
 
 
 def _may_have_used(ctx: StepContext, instance: Instance, key: KeyVersion) -> bool:
-    """Whether an instance's backups must be checked. One that has left the HSM leaves no trace."""
+    """Whether an instance's backups must be checked for a key version.
+
+    An instance that has left the HSM leaves no trace, so any key that SQL accepts counts.
+    """
     return could_protect(key) or _was_linked(ctx, instance, key)
 
 
@@ -234,7 +245,7 @@ def _known_users(ctx: StepContext, users: KeyUsers) -> set[str]:
 
 
 async def observe_backups(ctx: StepContext) -> dict[str, Any]:
-    """Which backups that Azure keeps need the versions to be restored, and which might.
+    """Which backups need the retiring versions to be restored, and which might?
 
     Returns:
         `instances`: the backups that need a version, by instance.
@@ -245,16 +256,16 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     Raises:
         AzureError: a read failed, and may succeed later.
     """
-    going = Retiring.of(ctx, ctx.plan["retiring"])
-    keys = await _versions(ctx, going)
+    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    keys = await _read_retiring_versions(ctx, retiring)
     users = await planned_users(ctx)
     raise_if_passing(users)
     unread = _missing_instances(ctx, keys, users)
 
-    async def read(instance: Instance) -> _Backups | None:
+    async def read(instance: Instance) -> _InstanceBackups | None:
         if instance.is_stopped:
             why = f"it is stopped; to start it: {start_command(instance.id)}"
-            unread.append({"instance": instance.name, "until": "", "why": why})
+            unread.append(_entry(instance.name, why))
             return None
         try:
             return await _read_backups(ctx, instance, users)
@@ -262,7 +273,7 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
             if error.transient:
                 raise
             # This blocks a deletion, but doesn't keep a compromised key from being disabled.
-            unread.append({"instance": instance.name, "until": "", "why": gap_text(error)})
+            unread.append(_entry(instance.name, gap_text(error)))
             return None
 
     instances = [
@@ -286,13 +297,13 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
 def _missing_instances(
     ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers
 ) -> list[dict[str, str]]:
-    """Return the former users that were not found: long-term backups outlive their instance."""
+    """Return the former consumers that were not found: long-term backups outlive an instance."""
     until: dict[str, str] = {}
-    if any(could_protect(key) or _linked_to(ctx, key) for key in keys):
+    if any(could_protect(key) or _instances_linking(ctx, key) for key in keys):
         gone = _known_users(ctx, users) - {instance.id.lower() for instance in users.listed}
         until = {short_name(instance): "" for instance in gone}
     listed = {instance.name.lower() for instance in users.listed}
-    for use in filter(None, map(Use.of, keys)):
+    for use in filter(None, map(UseRecord.of, keys)):
         if use.needed_until > utc_seconds(ctx.now_ms):
             for name in use.instances - listed:
                 until[name] = max(until.get(name, ""), use.needed_until)
@@ -300,35 +311,40 @@ def _missing_instances(
     return [{"instance": name, "until": until[name], "why": why} for name in until]
 
 
-async def _records(ctx: StepContext) -> list[tuple[KeyVersion, Use]]:
-    """Return the linked versions whose tags say less than is known now, with what they must say."""
-    going = Retiring.of(ctx, ctx.plan["retiring"])
+async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, UseRecord]]:
+    """Return each linked version whose tags are missing or outdated, with its new record."""
+    retiring = Retiring.of(ctx, ctx.plan["retiring"])
     users = await planned_users(ctx)
-    ids = {str(row["instance"]).lower() for row in ctx.plan["retiring"]["rows"]}
-    instances = [instance for instance in users.listed if instance.id.lower() in ids]
+    linked_ids = {str(row["instance"]).lower() for row in ctx.plan["retiring"]["rows"]}
+    instances = [instance for instance in users.listed if instance.id.lower() in linked_ids]
     all_backups = await each(lambda instance: _read_backups(ctx, instance, users), instances)
     records = []
-    for key in await _versions(ctx, going):
-        linked, old = _linked_to(ctx, key), Use.of(key)
+    for key in await _read_retiring_versions(ctx, retiring):
+        linked = _instances_linking(ctx, key)
+        old = UseRecord.of(key)
         if not linked:
             continue
-        theirs = [backups for backups in all_backups if backups.instance.id.lower() in linked]
-        changed_ms = max((backups.change.known_ms for backups in theirs), default=0)
-        ends = [_last_need(ctx, backups, key) for backups in theirs]
-        if len(theirs) < len(linked):
+        of_linked = [backups for backups in all_backups if backups.instance.id.lower() in linked]
+        changed_ms = max((backups.change.known_ms for backups in of_linked), default=0)
+        ends = [_last_needed_at(ctx, backups, key) for backups in of_linked]
+        if len(of_linked) < len(linked):
             # An instance was deleted since the plan was made, so its backups can't be listed.
             ends.append(utc_seconds(ctx.now_ms + _LONG_TERM_MS))
-        new = Use(
-            frozenset(map(short_name, linked)) | (old.instances if old else frozenset()),
-            max(ctx.now_ms, changed_ms, 1000 * (key.created or 0)),
-            max([*ends, old.needed_until if old else ""]),
+        names = frozenset(map(short_name, linked))
+        if old is not None:
+            names |= old.instances
+            ends.append(old.needed_until)
+        new = UseRecord(
+            instances=names,
+            unlinked_ms=max(ctx.now_ms, changed_ms, 1000 * (key.created or 0)),
+            needed_until=max(ends, default=""),
         )
-        if not _says_as_much(old, new, changed_ms):
+        if not _is_up_to_date(old, new, changed_ms):
             records.append((key, new))
     return records
 
 
-def _last_need(ctx: StepContext, backups: _Backups, key: KeyVersion) -> str:
+def _last_needed_at(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) -> str:
     """Return when Azure deletes the last backup that may need a version; empty if none does."""
     history = _history_of(ctx, backups, key)
     ends = [
@@ -339,15 +355,21 @@ def _last_need(ctx: StepContext, backups: _Backups, key: KeyVersion) -> str:
     return max(ends, default="")
 
 
-def _says_as_much(old: Use | None, new: Use, changed_ms: int) -> bool:
-    if old is None or old.unlinked_ms // 1000 < changed_ms // 1000:
+def _is_up_to_date(old: UseRecord | None, new: UseRecord, changed_ms: int) -> bool:
+    """Whether the old record covers the new one. Times are compared in seconds, as tags have them.
+
+    Parameters:
+        changed_ms: the last known change of a protector of the instances that have the version.
+    """
+    if old is None:
         return False
-    has_names = OTHERS in old.instances or new.instances <= old.instances
-    return (
-        has_names
-        and (instant_ms(new.needed_until) or 0) // 1000
-        <= (instant_ms(old.needed_until) or 0) // 1000
-    )
+    if old.unlinked_ms // 1000 < changed_ms // 1000:
+        return False  # a protector has changed since the record was written
+    if OTHERS not in old.instances and not new.instances <= old.instances:
+        return False  # the record lacks an instance
+    needed_until_ms = instant_ms(new.needed_until) or 0
+    recorded_until_ms = instant_ms(old.needed_until) or 0
+    return needed_until_ms // 1000 <= recorded_until_ms // 1000
 
 
 class RecordUse(Action):
@@ -359,31 +381,34 @@ class RecordUse(Action):
     stays = "the tags do no harm, and still say which backups need the key"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        left = await _records(ctx)
-        return Absent(f"{len(left)} are left") if left else Present({}, "all are recorded")
+        outdated = await _find_outdated_records(ctx)
+        return Absent(f"{len(outdated)} are left") if outdated else Present({}, "all are recorded")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Keep in the intent what is written, so that the journal has the record, too."""
-        return {"tags": {key.version: use.tags for key, use in await _records(ctx)}}
+        """Put the new tags into the intent, so that the journal has the record, too."""
+        return {"tags": {key.version: use.tags for key, use in await _find_outdated_records(ctx)}}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        going, wanted = Retiring.of(ctx, ctx.plan["retiring"]), _wanted(ctx)
-        for key in await _versions(ctx, going):
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        wanted = _tags_to_write(ctx)
+        for key in await _read_retiring_versions(ctx, retiring):
             if key.version in wanted:
                 tags = {**key.tags, **wanted[key.version]}
-                await ctx.cloud.hsm(going.hsm.uri).put_key_tags(going.key, key.version, tags)
+                await ctx.cloud.hsm(retiring.hsm.uri).put_key_tags(retiring.key, key.version, tags)
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        keys, rule = await _versions(ctx, Retiring.of(ctx, ctx.plan["retiring"])), "key-record"
-        late = [
+        keys = await _read_retiring_versions(ctx, Retiring.of(ctx, ctx.plan["retiring"]))
+        rule = "key-record"
+        untagged = [
             key.version
             for key in keys
-            if not _wanted(ctx).get(key.version, {}).items() <= key.tags.items()
+            if not _tags_to_write(ctx).get(key.version, {}).items() <= key.tags.items()
         ]
-        if late:
-            return Verified((block(rule, f"not tagged yet: {named(late)}"),))
-        until = max((use.needed_until for key in keys if (use := Use.of(key))), default="")
+        if untagged:
+            return Verified((block(rule, f"not tagged yet: {named(untagged)}"),))
+        records = filter(None, map(UseRecord.of, keys))
+        until = max((record.needed_until for record in records), default="")
         need = f"backups need it until {until}" if until else "no backup needs it"
         return Verified((ok(rule, f"the key's tags name its instances, and say that {need}"),))
 
@@ -396,11 +421,12 @@ class RecordUse(Action):
                 *(ctx.target.name, ctx.plan["retiring"]["key"], version),
                 [f"{name}={value}" for name, value in tags.items()],
             )
-            for version, tags in (_wanted(ctx) or {"VERSION": example}).items()
+            for version, tags in (_tags_to_write(ctx) or {"VERSION": example}).items()
         )
 
 
-def _wanted(ctx: StepContext) -> Mapping[str, Mapping[str, str]]:
+def _tags_to_write(ctx: StepContext) -> Mapping[str, Mapping[str, str]]:
+    """Return version -> the tags that the step's intent has for it."""
     return ctx.before.get("tags") or {}
 
 

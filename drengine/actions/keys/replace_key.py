@@ -1,4 +1,4 @@
-"""Replace a key that is compromised: make a new version, and let it protect every instance."""
+"""Replace a compromised key: create a new version, and make it the protector of every instance."""
 
 from __future__ import annotations
 
@@ -33,23 +33,25 @@ from drengine.shell import command, new_version_command
 _STAYS: Final = "databases may be encrypted with the new version already"
 
 
-async def _new_version(ctx: StepContext, going: Retiring) -> KeyVersion | None:
-    """Return the newest version that stays and can be used; None where there is none."""
-    there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-    usable = [v for v in there if not why_unusable(v, ctx.now_ms)]
-    newest = max(reversed(usable), key=lambda one: one.created or 0, default=None)
-    return None if newest is None or newest.version in going.versions else newest
+async def _find_new_version(ctx: StepContext, retiring: Retiring) -> KeyVersion | None:
+    """Return the newest usable version; None if there is none, or if it is being retired."""
+    versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+    usable = [key for key in versions if not why_unusable(key, ctx.now_ms)]
+    newest = max(reversed(usable), key=lambda key: key.created or 0, default=None)
+    if newest is None or newest.version in retiring.versions:
+        return None
+    return newest
 
 
 async def _until_replicated_ms(ctx: StepContext, key: KeyVersion) -> int:
-    """Return how long a second region may still lack a version; 0 where there is no such region."""
+    """Return how long a second region may still lack a version; 0 if the HSM has one region."""
     hsm = await living_hsm(ctx)
     left_ms = 1000 * (key.created or 0) + REPLICATED_MS - ctx.now_ms
     return max(left_ms, 0) if hsm.regions else 0
 
 
 class NewVersion(Action):
-    """Make a new version of the key, if an instance or another consumer needs one.
+    """Create a new version of the key, if an instance or another consumer needs one.
 
     Source: POST /keys/{name}/create.
     """
@@ -57,8 +59,8 @@ class NewVersion(Action):
     stays = _STAYS
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Look for a newer version; who made it does not matter."""
-        if new := await _new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
+        """Check whether a new version exists, whoever created it, or whether none is needed."""
+        if new := await _find_new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
             return Present({}, f"there is the version {new.version}")
         use = await observe_use(ctx)
         if not (use["protects"] or use["consumers"]):
@@ -71,17 +73,17 @@ class NewVersion(Action):
         Raises:
             GuardError: the key is gone.
         """
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        data = ctx.cloud.hsm(going.hsm.uri)
-        newest = await data.newest(going.key)
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        data = ctx.cloud.hsm(retiring.hsm.uri)
+        newest = await data.newest(retiring.key)
         if newest is None:
             raise GuardError(
-                f"{going.hsm.name} has no key {going.key} now; nothing was sent",
+                f"{retiring.hsm.name} has no key {retiring.key} now; nothing was sent",
                 hint=command(
                     "If it was deleted: az keyvault key recover --hsm-name {} -n {}   then:"
                     " drengine resume {}",
-                    going.hsm.name,
-                    going.key,
+                    retiring.hsm.name,
+                    retiring.key,
                     ctx.root,
                 ),
             )
@@ -90,13 +92,15 @@ class NewVersion(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read the new version, and wait until each region of the HSM has it."""
-        if new := await _new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
+        if new := await _find_new_version(ctx, Retiring.of(ctx, ctx.plan["retiring"])):
             text = f"the new version is {new.version}"
             if new.exp is not None:
                 text += f", which expires at {utc_seconds(1000 * new.exp)}"
             if left_ms := await _until_replicated_ms(ctx, new):
-                found = block("new-version", f"{text}; the second region has it within six minutes")
-                return Verified((found,), again_ms=left_ms, watches=True)
+                waiting = block(
+                    "new-version", f"{text}; the second region has it within six minutes"
+                )
+                return Verified((waiting,), again_ms=left_ms, watches=True)
             return Verified((ok("new-version", text),))
         if ctx.sends:
             return Verified((block("new-version", "the new version is not listed yet"),))
@@ -109,77 +113,89 @@ class NewVersion(Action):
 
 
 class ReplaceProtector(Action):
-    """Let the new version protect a group: link it on each member, then switch the secondary first.
+    """Make the new version a group's protector: link it on each member, then switch them.
 
-    One request a send. Source: PUT {mi}/keys/{name}, PUT {mi}/encryptionProtector/current.
+    The secondary is switched first. The step sends one request at a time.
+    Source: PUT {mi}/keys/{name}, PUT {mi}/encryptionProtector/current.
     """
 
     stays = _STAYS
 
-    async def _next(self, ctx: StepContext) -> JsonObject:
-        """Return what is left to do first; nothing where no member needs what goes."""
-        going = Retiring.of(ctx, ctx.values["retiring"])
+    async def _next_request(self, ctx: StepContext) -> JsonObject:
+        """Return the next link or switch; empty if no member's protector is being retired.
+
+        Raises:
+            GuardError: the key has no new version.
+        """
+        retiring = Retiring.of(ctx, ctx.values["retiring"])
         roles = await roles_for_writes(ctx, ctx.values["group"])
         members = [roles[role] for role in (SECONDARY, PRIMARY) if roles.get(role)]
         protectors = await each(ctx.cloud.sql.protector, members)
-        using = {
+        to_switch = {
             member: protector
             for member, protector in zip(members, protectors, strict=True)
-            if going.protects(protector.uri)
+            if retiring.protects(protector.uri)
         }
-        if not using:
+        if not to_switch:
             return {}
-        first, protector = next(iter(using.items()))
-        new = await _new_version(ctx, going)
+        first, protector = next(iter(to_switch.items()))
+        new = await _find_new_version(ctx, retiring)
         if new is None:
             raise GuardError(
-                f"{short_name(first)}: the key {going.key} has no new version; nothing was sent",
+                f"{short_name(first)}: the key {retiring.key} has no new version; nothing was sent",
                 hint=command("drengine resume {}   # once there is one", ctx.root),
             )
-        kid = f"{going.hsm.uri}keys/{going.key}/{new.version}"
+        kid = f"{retiring.hsm.uri}keys/{retiring.key}/{new.version}"
         name = instance_key_name(kid)
         for member, rows in zip(members, await each(ctx.cloud.sql.keys, members), strict=True):
             if name.lower() not in {row.name.lower() for row in rows}:
                 return {"instance": member, "name": name, "link": kid}
-        rotates = {"rotates": True} if protector.auto_rotation else {}
-        return {"instance": first, "name": name, **rotates}
+        if protector.auto_rotation:
+            return {"instance": first, "name": name, "rotates": True}
+        return {"instance": first, "name": name}
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Read protectors and rows, and whether the instance is busy."""
+        """Check whether a request is left, and whether its instance is busy."""
         if known := await known_operation(ctx, self):
             return known
-        if not (left := await self._next(ctx)):
+        request = await self._next_request(ctx)
+        if not request:
             return Present({}, "no member needs what goes")
-        if busy := await ctx.cloud.sql.busy(left["instance"]):
-            return Busy(f"{short_name(left['instance'])} is busy: {', '.join(busy)}", 15_000)
-        return Absent(f"{short_name(left['instance'])} still needs what goes")
+        if busy := await ctx.cloud.sql.busy(request["instance"]):
+            return Busy(f"{short_name(request['instance'])} is busy: {', '.join(busy)}", 15_000)
+        return Absent(f"{short_name(request['instance'])} still needs what goes")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the row that is linked, or that becomes the protector."""
-        return await self._next(ctx)
+        """Record the key that is linked next, or that becomes the protector."""
+        return await self._next_request(ctx)
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        if not (todo := ctx.before):
+        request = ctx.before
+        if not request:
             return {}
-        if kid := todo.get("link"):
-            return await ctx.cloud.sql.put_key(todo["instance"], todo["name"], kid)
-        return await ctx.cloud.sql.put_protector(todo["instance"], todo["name"])
+        if kid := request.get("link"):
+            return await ctx.cloud.sql.put_key(request["instance"], request["name"], kid)
+        return await ctx.cloud.sql.put_protector(request["instance"], request["name"])
 
     async def verify(self, ctx: StepContext) -> Verified:
-        left, name = await self._next(ctx), ctx.values["group"]["name"]
-        if left and left == ctx.before:
-            text = f"{short_name(left['instance'])} does not have {left['name']} yet"
+        request = await self._next_request(ctx)
+        name = ctx.values["group"]["name"]
+        if request and request == ctx.before:
+            text = f"{short_name(request['instance'])} does not have {request['name']} yet"
             return Verified((block("new-protector", text),))
-        text = f"{name}: {'more is to be done' if left else 'no member needs what goes'}"
-        stopped = [no_longer_rotating(ctx.before["instance"])] if ctx.before.get("rotates") else []
-        return Verified((ok("new-protector", text), *stopped), more=bool(left))
+        text = f"{name}: {'more is to be done' if request else 'no member needs what goes'}"
+        findings = [ok("new-protector", text)]
+        if ctx.before.get("rotates"):
+            findings.append(no_longer_rotating(ctx.before["instance"]))
+        return Verified(tuple(findings), more=bool(request))
 
     def manual(self, ctx: StepContext) -> str:
         return "\n".join(
             command(
                 "az sql mi key create -g {} --mi {} -k KEY_ID && az sql mi tde-key set -g {} --mi"
                 " {} -t AzureKeyVault -k KEY_ID",
-                *(member["resource_group"], member["name"]) * 2,
+                *(member["resource_group"], member["name"]),
+                *(member["resource_group"], member["name"]),
             )
             for member in reversed(ctx.values["group"]["members"])
         )

@@ -1,7 +1,7 @@
 """Retire versions of a key: unlink and disable them, watch, and delete a key that is not needed.
 
-Azure deletes whole keys only. So single versions stay disabled for good. Everything but the
-deletion can be taken back, and is, if a database is lost meanwhile.
+Azure deletes only whole keys, so single versions stay disabled permanently. Everything but the
+deletion can be undone, and is undone if a database loses its key meanwhile.
 """
 
 from __future__ import annotations
@@ -38,35 +38,38 @@ from drengine.model.run import WORK_LEFT
 from drengine.rules.dropping import LOG_DELAY_MS
 from drengine.shell import command
 
-_LOOK_MS: Final = 300_000
-"""How often watched databases are read. They heal by themselves for 30 minutes."""
+_POLL_MS: Final = 300_000
+"""How often the watched databases are read. They can auto-heal for 30 minutes."""
 
-_SHOWN: Final = 100
-"""So many rows have their command in a record, which has a longest length."""
+_MAX_COMMANDS: Final = 100
+"""The number of rows whose command is listed. A journal record has a maximum length."""
 
 _COMPROMISED: Final = "the key is compromised, and stays disabled and unlinked"
 
 _LONGEST_MS: Final = 366 * 86_400_000
 
 
-async def _rows(
+async def _find_rows(
     ctx: StepContext, planned: Sequence[JsonObject], *, linked: bool
 ) -> dict[int, JsonObject]:
-    """Return the rows of the plan that are linked now, or those that are not, by their places."""
+    """Return index -> row for the planned key rows that are linked now, or for those that aren't.
+
+    The rows of an instance that no longer exists are in neither result.
+    """
     instances = sorted({str(row["instance"]) for row in planned})
-    listed = await each(lambda one: keys_if_there(ctx.cloud, one), instances)
-    there = {
-        (instance, row.name.lower())
-        for instance, rows in zip(instances, listed, strict=True)
-        for row in rows or ()
-    }
-    gone = {instance for instance, rows in zip(instances, listed, strict=True) if rows is None}
-    return {
-        place: row
-        for place, row in enumerate(planned)
-        if ((row["instance"], str(row["name"]).lower()) in there) is linked
-        and row["instance"] not in gone
-    }
+    listings = await each(partial(keys_if_there, ctx.cloud), instances)
+    linked_names = {}
+    for instance, listing in zip(instances, listings, strict=True):
+        if listing is not None:
+            linked_names[instance] = {key.name.lower() for key in listing}
+    rows = {}
+    for index, row in enumerate(planned):
+        if row["instance"] not in linked_names:
+            continue
+        is_linked = str(row["name"]).lower() in linked_names[row["instance"]]
+        if is_linked is linked:
+            rows[index] = row
+    return rows
 
 
 def _standby_rows(ctx: StepContext) -> list[JsonObject]:
@@ -76,96 +79,105 @@ def _standby_rows(ctx: StepContext) -> list[JsonObject]:
 async def _change_rows(
     ctx: StepContext, rows: Iterable[JsonObject], *, links: bool
 ) -> Operation | JsonObject:
-    """Link or unlink rows, those of one instance one after the other; return the last operation.
+    """Link or unlink key rows, and return the last operation. Each instance gets one at a time.
 
     Raises:
-        DrError: an instance refused, or did not answer; the others have had their requests.
+        DrError: an instance refused, or did not respond. The others have had their requests.
     """
-    of: dict[str, list[JsonObject]] = {}
+    by_instance: dict[str, list[JsonObject]] = {}
     for row in rows:
-        of.setdefault(row["instance"], []).append(row)
+        by_instance.setdefault(row["instance"], []).append(row)
 
     async def change(instance: str) -> Operation | JsonObject:
-        sql, operation = ctx.cloud.sql, None
-        for row in of[instance]:
-            operation = await (
-                sql.put_key(instance, row["name"], row["uri"])
-                if links
-                else sql.delete_key(instance, row["name"])
-            )
+        operation = None
+        for row in by_instance[instance]:
+            if links:
+                operation = await ctx.cloud.sql.put_key(instance, row["name"], row["uri"])
+            else:
+                operation = await ctx.cloud.sql.delete_key(instance, row["name"])
         return operation or {}
 
-    return [{}, *await send_each(change, of)][-1]
+    operations = await send_each(change, by_instance)
+    return operations[-1] if operations else {}
 
 
 @dataclass(frozen=True)
-class Link(Action):
-    """Remove the rows of what is retired from the instances, or add them again.
+class ChangeLinks(Action):
+    """Unlink the retiring versions from the instances, or link them again.
 
-    One row of each of many instances a send: an instance changes one at a time, and before a send
-    all of them are looked at. Source: DELETE and PUT {mi}/keys/{name}.
+    An instance changes one key row at a time. So each round sends one request to each of many
+    instances, after all instances were read. Source: DELETE and PUT {mi}/keys/{name}.
+
+    Attributes:
+        links: true to link, false to unlink.
+        of_standbys: whether the rows are those of the standbys' copies of the key.
     """
 
     links: bool = False
     of_standbys: bool = False
 
-    def _planned(self, ctx: StepContext) -> Sequence[JsonObject]:
+    def _planned_rows(self, ctx: StepContext) -> Sequence[JsonObject]:
         return _standby_rows(ctx) if self.of_standbys else ctx.plan["retiring"]["rows"]
 
-    async def _left(self, ctx: StepContext) -> dict[int, JsonObject]:
-        return await _rows(ctx, self._planned(ctx), linked=not self.links)
+    async def _pending_rows(self, ctx: StepContext) -> dict[int, JsonObject]:
+        return await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         if known := await known_operation(ctx, self):
             return known
-        left = await self._left(ctx)
-        return Absent(f"{len(left)} are left") if left else Present({}, "all are done")
+        pending = await self._pending_rows(ctx)
+        return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
 
     async def before(self, ctx: StepContext) -> JsonObject:
-        """Name the rows that are changed next, by their places in the plan."""
-        left = await self._left(ctx)
-        rows = {row["instance"]: place for place, row in left.items()}
-        return {"rows": sorted(rows.values())[:AT_ONCE]}
+        """Record the rows to change next, one for each instance, by their indexes in the plan."""
+        pending = await self._pending_rows(ctx)
+        last_of_instance = {row["instance"]: index for index, row in pending.items()}
+        return {"rows": sorted(last_of_instance.values())[:AT_ONCE]}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        planned = self._planned(ctx)
-        rows = [planned[place] for place in ctx.before["rows"]]
+        planned = self._planned_rows(ctx)
+        rows = [planned[index] for index in ctx.before["rows"]]
         return await _change_rows(ctx, rows, links=self.links)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        left = await self._left(ctx)
-        word = "linked" if self.links else "unlinked"
-        if late := [left[place] for place in ctx.before.get("rows") or () if place in left]:
-            where = named([f"{row['name']} at {short_name(row['instance'])}" for row in late])
-            return Verified((block("key-links", f"not {word} yet: {where}"),))
-        rows = self._planned(ctx)
+        pending = await self._pending_rows(ctx)
+        state = "linked" if self.links else "unlinked"
+        if unchanged := [
+            pending[index] for index in ctx.before.get("rows") or () if index in pending
+        ]:
+            where = named([f"{row['name']} at {short_name(row['instance'])}" for row in unchanged])
+            return Verified((block("key-links", f"not {state} yet: {where}"),))
+        rows = self._planned_rows(ctx)
         instances = named(sorted({short_name(row["instance"]) for row in rows}))
-        text = f"{word} at {instances}" if rows else "it was linked nowhere"
-        if left:
-            text = f"{len(rows) - len(left)} of {len(rows)} rows are {word}"
-        return Verified((ok("key-links", text),), more=bool(left))
+        if pending:
+            text = f"{len(rows) - len(pending)} of {len(rows)} rows are {state}"
+        elif rows:
+            text = f"{state} at {instances}"
+        else:
+            text = "it was linked nowhere"
+        return Verified((ok("key-links", text),), more=bool(pending))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Link again what was unlinked, unless the key is compromised and stays disabled."""
+        """Allow an unlinked key to be linked again, unless it is compromised."""
         if self.links:
             return Kept("it was linked before this run, too")
         return Kept(_COMPROMISED) if ctx.inputs.get("compromised") else None
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
-        """Link every row again; the same row twice is accepted."""
-        return await _change_rows(
-            ctx, (await _rows(ctx, self._planned(ctx), linked=False)).values(), links=True
-        )
+        """Link every unlinked row again. Azure accepts the same row twice."""
+        unlinked = await _find_rows(ctx, self._planned_rows(ctx), linked=False)
+        return await _change_rows(ctx, unlinked.values(), links=True)
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
-        if left := await _rows(ctx, self._planned(ctx), linked=False):
-            text = f"{counted(len(left), 'row is', 'rows are')} not linked again yet"
+        if pending := await _find_rows(ctx, self._planned_rows(ctx), linked=False):
+            text = f"{counted(len(pending), 'row is', 'rows are')} not linked again yet"
             return (block("key-links", text),)
         return (ok("key-links", "every row is linked again"),)
 
     def manual(self, ctx: StepContext) -> str:
-        verb, planned = "create" if self.links else "delete", self._planned(ctx)
-        rows = [planned[place] for place in ctx.before.get("rows") or range(len(planned))]
+        verb = "create" if self.links else "delete"
+        planned = self._planned_rows(ctx)
+        rows = [planned[index] for index in ctx.before.get("rows") or range(len(planned))]
         commands = [
             command(
                 "az sql mi key {} --mi {} -g {} -k {} --subscription {}",
@@ -175,14 +187,15 @@ class Link(Action):
                 row["uri"],
                 str(row["instance"]).split("/")[2],
             )
-            for row in rows[:_SHOWN]
+            for row in rows[:_MAX_COMMANDS]
         ]
-        more = [f"# and {len(rows) - _SHOWN} more of the same kind"] if len(rows) > _SHOWN else []
-        return "\n".join(commands + more)
+        if len(rows) > _MAX_COMMANDS:
+            commands.append(f"# and {len(rows) - _MAX_COMMANDS} more of the same kind")
+        return "\n".join(commands)
 
 
 @dataclass(frozen=True)
-class Enable(Action):
+class SetEnabled(Action):
     """Disable the versions that the plan found enabled, or enable them again.
 
     Source: PATCH /keys/{name}/{version}.
@@ -190,46 +203,51 @@ class Enable(Action):
 
     enables: bool = False
 
-    async def _left(self, ctx: StepContext) -> list[str]:
-        """Return the versions that are not yet as they are to be."""
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        planned = {str(v["version"]) for v in ctx.plan["retiring"]["versions"] if v["enabled"]}
-        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-        return [v.version for v in there if v.version in planned and v.enabled is not self.enables]
+    async def _pending_versions(self, ctx: StepContext) -> list[str]:
+        """Return the planned versions that this action has yet to enable or disable."""
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        planned = ctx.plan["retiring"]["versions"]
+        were_enabled = {str(version["version"]) for version in planned if version["enabled"]}
+        return [
+            key.version
+            for key in await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+            if key.version in were_enabled and key.enabled is not self.enables
+        ]
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        left = await self._left(ctx)
-        return Absent(f"{len(left)} are left") if left else Present({}, "all are done")
+        pending = await self._pending_versions(ctx)
+        return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        data = ctx.cloud.hsm(going.hsm.uri)
-        for version in await self._left(ctx):
-            await data.enable_key(going.key, version, enabled=self.enables)
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        data = ctx.cloud.hsm(retiring.hsm.uri)
+        for version in await self._pending_versions(ctx):
+            await data.enable_key(retiring.key, version, enabled=self.enables)
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        left, word = await self._left(ctx), "enabled" if self.enables else "disabled"
-        if left:
-            return Verified((block("key-state", f"not {word} yet: {named(left)}"),))
-        return Verified((ok("key-state", f"every version is {word}"),))
+        pending = await self._pending_versions(ctx)
+        state = "enabled" if self.enables else "disabled"
+        if pending:
+            return Verified((block("key-state", f"not {state} yet: {named(pending)}"),))
+        return Verified((ok("key-state", f"every version is {state}"),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Enable again what was disabled, unless the key is compromised or deleted."""
+        """Allow disabled versions to be enabled again, unless the key is compromised or deleted."""
         if self.enables:
             return Kept("it was enabled before this run, too")
         if ctx.inputs.get("compromised"):
             return Kept(f"{_COMPROMISED}. To enable it again: {self._command(ctx, 'true')}")
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-        return None if there else Kept("the key is deleted")
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+        return None if key_versions else Kept("the key is deleted")
 
     async def undo(self, ctx: StepContext) -> Operation | JsonObject:
         return await ENABLE.start(ctx)
 
     async def verify_undone(self, ctx: StepContext) -> Findings:
-        if left := await ENABLE._left(ctx):  # noqa: SLF001 - the same class
-            text = f"{counted(len(left), 'version is', 'versions are')} not enabled again yet"
+        if pending := await ENABLE._pending_versions(ctx):  # noqa: SLF001 - the same class
+            text = f"{counted(len(pending), 'version is', 'versions are')} not enabled again yet"
             return (block("key-state", text),)
         return (ok("key-state", "every version is enabled again"),)
 
@@ -238,33 +256,33 @@ class Enable(Action):
         return "\n".join(
             command(
                 "az keyvault key set-attributes --hsm-name {} -n {} --version {} --enabled {}",
-                *(ctx.target.name, plan["key"], one["version"], enabled),
+                *(ctx.target.name, plan["key"], version["version"], enabled),
             )
-            for one in plan["versions"]
-            if one["enabled"]
+            for version in plan["versions"]
+            if version["enabled"]
         )
 
     def manual(self, ctx: StepContext) -> str:
         return self._command(ctx, str(self.enables).lower())
 
 
-class Watch(Action):
-    """Watch the users of the HSM while the key is disabled, and end at once if one lacks it."""
+class WatchConsumers(Action):
+    """Watch the HSM's consumers while the key is disabled, and end at once if one loses its key."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         return {"since": ctx.now_ms}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read whether a database or a consumer is without its key; `lost` names those."""
+        """Check whether a database or a consumer lacks its key. The output `lost` names them."""
         losses = await find_lost(ctx)
         if lost := losses.lost:
-            found = ok("watch", f"lost without the key: {named(lost)}")
-            return Verified((found,), {"lost": named(lost)})
+            finding = ok("watch", f"lost without the key: {named(lost)}")
+            return Verified((finding,), {"lost": named(lost)})
         since = int(ctx.outputs[ctx.step].get("since", ctx.now_ms))
-        left = since + _watch_ms(ctx) - ctx.now_ms
-        if left > 0:
-            text = f"no database has lost its key; confirming for {ceil(left / 60_000)} more min"
-            again_ms = max(min(left, _LOOK_MS), 1_000)
+        left_ms = since + _watch_ms(ctx) - ctx.now_ms
+        if left_ms > 0:
+            text = f"no database has lost its key; confirming for {ceil(left_ms / 60_000)} more min"
+            again_ms = max(min(left_ms, _POLL_MS), 1_000)
             return Verified((block("watch", text),), again_ms=again_ms, watches=True)
         if losses.unread:
             text = "no database that could be read missed the key; not checked: "
@@ -290,15 +308,17 @@ def _watch_ms(ctx: StepContext) -> int:
     return requested_ms
 
 
-class Check(ReadAction):
-    """Read back that what was to be retired is unlinked and disabled."""
+class CheckRetired(ReadAction):
+    """Check that the retiring versions are unlinked and disabled."""
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Compare, and say what a database lost."""
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-        enabled = [v.version for v in there if v.version in going.versions and v.enabled]
-        linked = await _rows(ctx, ctx.plan["retiring"]["rows"], linked=True)
+        """Block if a consumer lost its key, or if a version is still enabled or linked."""
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+        enabled = [
+            key.version for key in key_versions if key.version in retiring.versions and key.enabled
+        ]
+        linked = await _find_rows(ctx, ctx.plan["retiring"]["rows"], linked=True)
         if lost := str(ctx.values["lost"] or ""):
             text = (
                 f"NOT RETIRED: {lost} lost its key meanwhile;"
@@ -316,17 +336,17 @@ class Check(ReadAction):
             text += f" {counted(len(linked), 'row is', 'rows are')} linked"
             advice = "Someone changed that meanwhile: find out who needs the key."
             return Verified((block("retired", text, advice),))
-        versions = named(sorted(going.versions))
-        text = f"these versions of {going.key} are disabled on {going.hsm.name}, and unlinked"
-        work = await work_on_standbys(ctx)
-        if left := await _rows(ctx, _standby_rows(ctx), linked=True):
-            how = UNLINK_STANDBYS.manual(replace(ctx, before={"rows": sorted(left)}))
-            work.insert(0, f"database owner: unlink the standby's copy of the key: {how}")
-        work += map(gap_task, (await observe_gaps(ctx))["gaps"])
+        versions = named(sorted(retiring.versions))
+        text = f"these versions of {retiring.key} are disabled on {retiring.hsm.name}, and unlinked"
+        tasks = await work_on_standbys(ctx)
+        if standby_rows := await _find_rows(ctx, _standby_rows(ctx), linked=True):
+            unlink = UNLINK_STANDBYS.manual(replace(ctx, before={"rows": sorted(standby_rows)}))
+            tasks.insert(0, f"database owner: unlink the standby's copy of the key: {unlink}")
+        tasks += map(gap_task, (await observe_gaps(ctx))["gaps"])
         return Verified(
             (ok("retired", f"{text}: {versions}"),),
-            {WORK_LEFT: work} if work else {},
-            {"versions": sorted(going.versions)},
+            {WORK_LEFT: tasks} if tasks else {},
+            {"versions": sorted(retiring.versions)},
         )
 
     def manual(self, ctx: StepContext) -> str:
@@ -334,31 +354,35 @@ class Check(ReadAction):
         return command("az keyvault key list-versions --hsm-name {} -n {}", ctx.target.name, name)
 
 
-class Delete(Action):
+class DeleteKey(Action):
     """Soft-delete the key with all its versions; it is never purged.
 
     Source: DELETE /keys/{name}.
     """
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-        return Absent(f"{going.key} is there") if there else Present({}, f"{going.key} is gone")
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+        return (
+            Absent(f"{retiring.key} is there")
+            if key_versions
+            else Present({}, f"{retiring.key} is gone")
+        )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        return {"until": await ctx.cloud.hsm(going.hsm.uri).delete_key(going.key)}
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        return {"until": await ctx.cloud.hsm(retiring.hsm.uri).delete_key(retiring.key)}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        going = Retiring.of(ctx, ctx.plan["retiring"])
-        if await ctx.cloud.hsm(going.hsm.uri).versions(going.key):
-            return Verified((block("key-deleted", f"{going.key} is still there"),))
+        retiring = Retiring.of(ctx, ctx.plan["retiring"])
+        if await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key):
+            return Verified((block("key-deleted", f"{retiring.key} is still there"),))
         until = ctx.outputs.get(ctx.step, {}).get("until") or "the HSM's retention ends"
-        text = f"{going.key} is deleted; it can be recovered until {until}"
+        text = f"{retiring.key} is deleted; it can be recovered until {until}"
         return Verified((ok("key-deleted", text),))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
-        """Keep it deleted: to recover a key takes a role that this run does not need."""
+        """Keep the key deleted: recovering it takes a role that this run doesn't need."""
         return Kept(
             command(
                 "it is deleted. A Crypto Officer can recover it: az keyvault key recover"
@@ -383,7 +407,7 @@ _enable_spec: Final = partial(
     expected_ms=5_000,
 )
 
-UNLINK: Final = Link(
+UNLINK: Final = ChangeLinks(
     link_spec(
         "key.unlink",
         "Unlink the key from the instances",
@@ -394,7 +418,7 @@ UNLINK: Final = Link(
         permissions=Permissions(instances=("Microsoft.Sql/managedInstances/keys/delete",)),
     )
 )
-UNLINK_STANDBYS: Final = Link(
+UNLINK_STANDBYS: Final = ChangeLinks(
     link_spec(
         "key.unlink_standbys",
         "Unlink the standbys' copies of the key from the instances",
@@ -406,7 +430,7 @@ UNLINK_STANDBYS: Final = Link(
     ),
     of_standbys=True,
 )
-LINK_AGAIN: Final = Link(
+LINK_AGAIN: Final = ChangeLinks(
     link_spec(
         "key.link_again",
         "Link the key to the instances again",
@@ -415,7 +439,7 @@ LINK_AGAIN: Final = Link(
     ),
     links=True,
 )
-DISABLE: Final = Enable(
+DISABLE: Final = SetEnabled(
     _enable_spec(
         "key.disable",
         "Disable the key",
@@ -424,7 +448,7 @@ DISABLE: Final = Enable(
         reads=("compromised",),
     )
 )
-ENABLE: Final = Enable(
+ENABLE: Final = SetEnabled(
     _enable_spec(
         "key.enable",
         "Enable the key again",
@@ -433,7 +457,7 @@ ENABLE: Final = Enable(
     ),
     enables=True,
 )
-WATCH: Final = Watch(
+WATCH: Final = WatchConsumers(
     ActionSpec(
         name="key.watch",
         title="Watch the databases while the key is disabled",
@@ -446,7 +470,7 @@ WATCH: Final = Watch(
         reads=("delete", "target_hsm"),
     )
 )
-CHECK: Final = Check(
+CHECK: Final = CheckRetired(
     ActionSpec(
         name="key.check_retired",
         title="Read back that the key is retired",
@@ -457,7 +481,7 @@ CHECK: Final = Check(
         reads=("compromised", "inventory"),
     )
 )
-DELETE: Final = Delete(
+DELETE: Final = DeleteKey(
     ActionSpec(
         name="key.delete",
         title="Delete the key",

@@ -27,6 +27,7 @@ from drengine.model.cloud import (
     SQL_KEY_BITS,
     Consumer,
     HsmResource,
+    KeyVersion,
     find_named,
 )
 from drengine.model.consumers import SQL_SERVER
@@ -45,76 +46,103 @@ _THUMBPRINT: Final = re.compile(r"(?:0x)?([0-9A-F]{40})", re.IGNORECASE)
 _HEX: Final = re.compile(r"[0-9A-F]{1,40}", re.IGNORECASE)
 _ROW_BEGINS: Final = re.compile(r"[\w-]+(?:\.[\w-]+)*/")
 _ROW_ENDS: Final = re.compile(rf"/.+\|({_THUMBPRINT.pattern})?$", re.IGNORECASE)
-_AROUND: Final = ' \t",;'
+_PADDING: Final = ' \t",;'
 """What spreadsheets and sqlcmd put around a value."""
 
 
 async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
-    """Find the versions of a key that are to go, and the instances that have them linked.
+    """Find the versions of a key to retire, and the instances that have them linked.
 
     Raises:
-        InputError: the HSM has no such key, or the key no such version.
+        InputError: the HSM has no such key, the key has no such version, or the plan would delete a
+            key of which some versions stay.
     """
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
-    key, data = str(ctx.values["key"]), ctx.cloud.hsm(hsm.uri)
-    there = await data.versions(key)
-    if not there:
+    key = str(ctx.values["key"])
+    data = ctx.cloud.hsm(hsm.uri)
+    existing = await data.versions(key)
+    if not existing:
         names = ", ".join((await data.key_names())[:20]) or "none"
         raise InputError(
             f"{hsm.name} has no key {key}; nothing was sent", hint=f"It has these: {names}"
         )
-    # people paste identifiers, too
-    asked = [str(one).strip().rstrip("/").rpartition("/")[2] for one in ctx.values["versions"]]
-    every = [one.lower() for one in asked] == [ALL]
-    wrong = [] if every else sorted({one.lower() for one in asked} - {v.version for v in there})
-    if wrong or not asked:
-        known = "; ".join(
-            f"{one.version} of {utc_seconds((one.created or 0) * 1000)}"
-            f"{'' if one.enabled else ', disabled'}"
-            for one in there
-        )
-        raise InputError(
-            f"the key {key} has no version {', '.join(wrong) or 'without a name'}; nothing was"
-            " sent",
-            hint=f"Name one of these, or '{ALL}' for the whole key: {known}",
-        )
-    chosen = [one for one in there if every or one.version in {each.lower() for each in asked}]
-    # what gets a new version stays in use
-    whole = every and not ctx.values.get("replaced")
+    # People paste whole key identifiers, too.
+    requested = [
+        str(version).strip().rstrip("/").rpartition("/")[2].lower()
+        for version in ctx.values["versions"]
+    ]
+    if requested == [ALL]:
+        chosen = list(existing)
+        whole = not ctx.values.get("replaced")  # a key that gets a new version stays in use
+    else:
+        chosen = _choose_versions(key, existing, requested)
+        whole = False
     if ctx.values.get("delete") and not whole:
         raise InputError(
             f"deleting {key}: Azure deletes a key with all its versions, and some of them stay;"
             " nothing was sent",
             hint=f"Plan without 'delete', or with versions={ALL} for a key that is not compromised",
         )
-    versions = frozenset(one.version for one in chosen)
-    newest = Retiring.newest_of(there)
-    going = Retiring(hsm, chosen[0].name, whole, versions, newest)
+
+    versions = frozenset(version.version for version in chosen)
+    newest = Retiring.newest_of(existing)
+    retiring = Retiring(hsm, chosen[0].name, whole, versions, newest)
     users = await users_of(ctx, hsm, roles=False)
-    rows = _rows_of(going, users)
-    standbys, unknown_standbys = await _find_standbys(ctx, going, users)
+    rows = _linked_rows(retiring, users)
+    standbys, unknown_standbys = await _find_standbys(ctx, retiring, users)
     # Only a plan can read the journals, and the guards need the predecessors.
     lineage = Lineage(ctx.past_lineage(hsm.name).successions)
-    return {
+
+    validity_seconds = next(
+        version.validity_seconds for version in existing if version.version == newest
+    )
+    planned_versions = [
+        {"version": version.version, "enabled": version.enabled, "created": version.created}
+        for version in chosen
+    ]
+    plan: dict[str, Any] = {
         "hsm": hsm.name,
-        "key": going.key,
+        "key": retiring.key,
         "whole": whole,
         "newest": newest,
-        "validity_seconds": next(old.validity_seconds for old in there if old.version == newest),
-        "versions": [
-            {"version": one.version, "enabled": one.enabled, "created": one.created}
-            for one in chosen
-        ],
+        "validity_seconds": validity_seconds,
+        "versions": planned_versions,
         "rows": rows,
         "instances": [seen.instance.id for seen in users.instances],
         "linked": sorted({short_name(row["instance"]) for row in rows}),
-        "standbys": await _discover_standbys(ctx, going, standbys),
-        **({"unknown_standbys": unknown_standbys} if unknown_standbys else {}),
-        **({LINEAGE: lineage.to_json()} if lineage.successions else {}),
+        "standbys": await _discover_standbys(ctx, retiring, standbys),
     }
+    if unknown_standbys:
+        plan["unknown_standbys"] = unknown_standbys
+    if lineage.successions:
+        plan[LINEAGE] = lineage.to_json()
+    return plan
 
 
-def _rows_of(going: Retiring, users: KeyUsers) -> list[dict[str, str]]:
+def _choose_versions(
+    key: str, existing: Sequence[KeyVersion], requested: Sequence[str]
+) -> list[KeyVersion]:
+    """Return the requested versions of a key, in the HSM's order.
+
+    Raises:
+        InputError: no version was requested, or the key lacks one of them.
+    """
+    unknown = sorted(set(requested) - {version.version for version in existing})
+    if requested and not unknown:
+        return [version for version in existing if version.version in requested]
+    choices = "; ".join(
+        f"{version.version} of {utc_seconds((version.created or 0) * 1000)}"
+        f"{'' if version.enabled else ', disabled'}"
+        for version in existing
+    )
+    raise InputError(
+        f"the key {key} has no version {', '.join(unknown) or 'without a name'}; nothing was sent",
+        hint=f"Name one of these, or '{ALL}' for the whole key: {choices}",
+    )
+
+
+def _linked_rows(retiring: Retiring, users: KeyUsers) -> list[dict[str, str]]:
+    """Return the key rows through which instances have the retiring versions linked."""
     return [
         {
             "instance": seen.instance.id,
@@ -124,25 +152,25 @@ def _rows_of(going: Retiring, users: KeyUsers) -> list[dict[str, str]]:
         }
         for seen in users.instances
         for row in seen.rows
-        if going.has(row.uri)
+        if retiring.has(row.uri)
     ]
 
 
 async def _find_standbys(
-    ctx: StepContext, going: Retiring, users: KeyUsers
+    ctx: StepContext, retiring: Retiring, users: KeyUsers
 ) -> tuple[Sequence[HsmResource], dict[str, str]]:
-    """Return the HSM's standbys, and by name why others that may be one can't be read.
+    """Return the HSM's standbys, and name -> error for unreadable HSMs that may be standbys.
 
-    The inventory names standbys, and their keys are linked to the instances. That is how one is
-    found that Azure doesn't list for this principal.
+    Azure may not list a standby for this principal. It is then found by its name, from the
+    inventory or from the keys that the instances have linked.
     """
     uris = [row.uri for seen in users.instances for row in seen.rows]
-    hosts = {urlsplit(uri).hostname or "" for uri in uris if not going.hsm.holds(uri)}
+    hosts = {urlsplit(uri).hostname or "" for uri in uris if not retiring.hsm.holds(uri)}
     names = {host.partition(".")[0] for host in hosts if host.endswith(ctx.where.hsm_suffix)}
     names |= recorded_standbys(inventory_if_any(ctx)).keys()
     unknown: dict[str, str] = {}
     try:
-        await ctx.cloud.hsms.locate(sorted(names), standbys_of=going.hsm.name)
+        await ctx.cloud.hsms.locate(sorted(names), standbys_of=retiring.hsm.name)
     except AzureError as error:  # this must not keep a compromised key enabled
         unknown["an HSM in another subscription"] = gap_text(error)
     hsms = list(await ctx.cloud.hsms.all())
@@ -154,28 +182,28 @@ async def _find_standbys(
             hsms.append(trace.live)
         elif trace.why_unknown:
             unknown[name] = trace.why_unknown
-    return standbys_for(going.hsm.name, hsms), unknown
+    return standbys_for(retiring.hsm.name, hsms), unknown
 
 
 async def _discover_standbys(
-    ctx: StepContext, going: Retiring, standbys: Sequence[HsmResource]
+    ctx: StepContext, retiring: Retiring, standbys: Sequence[HsmResource]
 ) -> list[dict[str, Any]]:
     """Describe each standby and, for a compromised key, what is retired on it."""
 
     async def of_standby(hsm: HsmResource) -> dict[str, Any]:
         tags = standby_of(hsm)
         in_use = tags is None or tags.state != StandbyState.READY
-        found = {"name": hsm.name, "resource_group": hsm.resource_group, "in_use": in_use}
+        standby = {"name": hsm.name, "resource_group": hsm.resource_group, "in_use": in_use}
         if in_use or not ctx.values.get("replaced"):
-            return {**found, "versions": [], "newest": "", "rows": []}
-        copy = await _same_material(ctx, going, NamedHsm(hsm.name, ctx.where.hsm_suffix))
-        rows = _rows_of(copy, await find_users(ctx.cloud, ctx.where, hsm.name))
-        return {**found, "versions": sorted(copy.versions), "newest": copy.newest, "rows": rows}
+            return {**standby, "versions": [], "newest": "", "rows": []}
+        copy = await _find_same_material(ctx, retiring, NamedHsm(hsm.name, ctx.where.hsm_suffix))
+        rows = _linked_rows(copy, await find_users(ctx.cloud, ctx.where, hsm.name))
+        return {**standby, "versions": sorted(copy.versions), "newest": copy.newest, "rows": rows}
 
     return await each(of_standby, standbys)
 
 
-async def _same_material(ctx: StepContext, going: Retiring, standby: NamedHsm) -> Retiring:
+async def _find_same_material(ctx: StepContext, retiring: Retiring, standby: NamedHsm) -> Retiring:
     """Return the versions on a standby that have the key material of the retired ones.
 
     A restore keeps version ids, so these count even if the standby can't be read.
@@ -183,79 +211,86 @@ async def _same_material(ctx: StepContext, going: Retiring, standby: NamedHsm) -
 
     async def digests(hsm: NamedHsm, versions: Iterable[str]) -> dict[str, str]:
         data = ctx.cloud.hsm(hsm.uri)
-        found = await each(lambda version: data.version(going.key, version), versions)
-        return {one.version: public_digest(one) for one in found if one}
+        keys = await each(lambda version: data.version(retiring.key, version), versions)
+        return {key.version: public_digest(key) for key in keys if key}
 
     try:
-        there = await ctx.cloud.hsm(standby.uri).versions(going.key)
-        others = await digests(standby, {one.version for one in there} - going.versions)
+        on_standby = await ctx.cloud.hsm(standby.uri).versions(retiring.key)
+        other_digests = await digests(
+            standby, {key.version for key in on_standby} - retiring.versions
+        )
     except AzureError:
-        return replace(going, hsm=standby)
-    retired = set((await digests(going.hsm, going.versions)).values()) - {""} if others else set()
-    same = {version for version, digest in others.items() if digest in retired}
-    newest = Retiring.newest_of(there)
-    return replace(going, hsm=standby, versions=going.versions | same, newest=newest)
+        return replace(retiring, hsm=standby)
+    retired: set[str] = set()
+    if other_digests:
+        retired = set((await digests(retiring.hsm, retiring.versions)).values()) - {""}
+    same_material = {version for version, digest in other_digests.items() if digest in retired}
+    newest = Retiring.newest_of(on_standby)
+    return replace(retiring, hsm=standby, versions=retiring.versions | same_material, newest=newest)
 
 
 async def planned_users(ctx: StepContext) -> KeyUsers:
-    """Return the users of the HSM's keys now.
+    """Return the present consumers of the HSM that has the retiring key.
 
     Raises:
-        AzureError: an instance that is known to use the HSM can't be read. That is no gap to
-            accept: its protector and its backups must be checked.
+        AzureError: an instance of the plan can't be read. No one may accept that as an unchecked
+            scope: the instance's protector and backups must be checked.
     """
     users = await users_of(ctx, Retiring.of(ctx, ctx.plan["retiring"]).hsm, roles=False)
     for instance in ctx.plan["retiring"]["instances"]:
-        its_list = instances_path(part_of_id(str(instance), "subscriptions"))
-        error = users.errors.get(str(instance).lower()) or users.errors.get(its_list)
+        listing_path = instances_path(part_of_id(str(instance), "subscriptions"))
+        error = users.errors.get(str(instance).lower()) or users.errors.get(listing_path)
         if error is not None:
             raise error
     return users
 
 
 async def find_inaccessible(ctx: StepContext, instances: Iterable[str]) -> list[str]:
-    """Return the databases of some instances that lost their key."""
+    """Return `instance/database` for each database of the instances that has lost its key."""
     instances = list(instances)
-    found = await each(ctx.cloud.sql.inaccessible, instances)
+    listings = await each(ctx.cloud.sql.inaccessible, instances)
     return sorted(
         f"{short_name(instance)}/{database.name}"
-        for instance, databases in zip(instances, found, strict=True)
+        for instance, databases in zip(instances, listings, strict=True)
         for database in databases
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Losses:
-    """What is without its key, and what could not be read to find that out."""
+class ConsumerLosses:
+    """The databases and consumers that lack their key, and the scopes that could not be read."""
 
     lost: list[str]
     unread: list[str]
 
 
-async def find_lost(ctx: StepContext) -> Losses:
-    """Return what is without its key while the versions are disabled.
+async def find_lost(ctx: StepContext) -> ConsumerLosses:
+    """Return the databases and consumers that lack their key while the versions are disabled.
 
-    The instances of the plan are read first: they must not wait for a search of the tenant. What
-    that search can't read doesn't end the watch.
+    The instances of the plan are read first: they must not wait for a search of the tenant. A scope
+    that this search can't read doesn't end the watch.
     """
-    going, planned = Retiring.of(ctx, ctx.plan["retiring"]), ctx.plan["retiring"]["instances"]
+    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    planned = ctx.plan["retiring"]["instances"]
     if lost := await find_inaccessible(ctx, planned):
-        return Losses(lost, [])
-    there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
-    users = await find_users(ctx.cloud, ctx.where, going.hsm.name)
-    if not going.whole:  # a compromised key has a new version by now
-        going = replace(going, newest=Retiring.newest_of(there))
-    new = [seen.instance.id for seen in users.instances if seen.instance.id not in planned]
-    named = [one for one in users.consumers if "/keys/" in one.key_uri]
-    # Who uses an unknown key was cleared by its roles, before the key was disabled.
-    using = consumers_of(going, replace(users, consumers=tuple(named)))
-    on_new = await find_inaccessible(ctx, new)
+        return ConsumerLosses(lost, [])
+    existing = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+    users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
+    if not retiring.whole:  # a compromised key has a new version by now
+        retiring = replace(retiring, newest=Retiring.newest_of(existing))
+    unplanned = [seen.instance.id for seen in users.instances if seen.instance.id not in planned]
+    with_known_key = [consumer for consumer in users.consumers if "/keys/" in consumer.key_uri]
+    # A consumer whose key is unknown was cleared by its roles, before the key was disabled.
+    using = consumers_of(retiring, replace(users, consumers=tuple(with_known_key)))
+    on_unplanned = await find_inaccessible(ctx, unplanned)
     on_servers = await _read_server_losses(ctx, users)
-    return Losses([*on_new, *on_servers.lost, *using], [*users.unread, *on_servers.unread])
+    return ConsumerLosses(
+        [*on_unplanned, *on_servers.lost, *using], [*users.unread, *on_servers.unread]
+    )
 
 
-async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> Losses:
-    """Return the databases that lost their key, of the SQL servers that use the HSM."""
+async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> ConsumerLosses:
+    """Return the inaccessible databases of the SQL Database servers that use the HSM."""
     unread: list[str] = []
 
     async def of_server(server: Consumer) -> list[str]:
@@ -267,27 +302,34 @@ async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> Losses:
             # Resource Graph can show a server whose databases this role can't list.
             unread.append(f"{gap_text(error)}; that needs the role Reader on {server.id}")
             return []
-        return [f"{server.name}/{db.name}" for db in databases if db.status == "Inaccessible"]
+        return [
+            f"{server.name}/{database.name}"
+            for database in databases
+            if database.status == "Inaccessible"
+        ]
 
-    found = await each(of_server, [one for one in users.consumers if one.type == SQL_SERVER])
-    return Losses(sorted(name for names in found for name in names), sorted(unread))
+    servers = [consumer for consumer in users.consumers if consumer.type == SQL_SERVER]
+    by_server = await each(of_server, servers)
+    return ConsumerLosses(sorted(name for names in by_server for name in names), sorted(unread))
 
 
 async def observe_retiring(ctx: StepContext) -> dict[str, Any]:
-    """What the plan retires, and where it is linked. The run's own changes don't alter it."""
+    """Which versions does the plan retire, and where were they linked when it was made?"""
     plan = ctx.plan["retiring"]
     facts = {
         "key": plan["key"],
         "whole": plan["whole"],
-        "versions": [one["version"] for one in plan["versions"]],
+        "versions": [version["version"] for version in plan["versions"]],
         "linked": plan["linked"],
     }
-    standbys = [one["name"] for one in plan.get("standbys") or () if one["versions"]]
-    return {**facts, "standbys": standbys} if standbys else facts
+    standbys = [standby["name"] for standby in plan.get("standbys") or () if standby["versions"]]
+    if standbys:
+        facts["standbys"] = standbys
+    return facts
 
 
 async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
-    """What may hide a user of the key. An approval accepts exactly these."""
+    """Which unchecked scopes may hide a consumer of the key? An approval accepts exactly these."""
     key = (ctx.plan.get("retiring") or {}).get("key")
     if not key:
         return {"gaps": list((await users_of(ctx, ctx.target)).gaps)}
@@ -299,98 +341,111 @@ async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_state(ctx: StepContext) -> dict[str, Any]:
-    """Which of the versions are enabled, and whether SQL would refuse a new one that is needed."""
-    going = Retiring.of(ctx, ctx.plan["retiring"])
-    data = ctx.cloud.hsm(going.hsm.uri)
-    there, latest = await gather(data.versions(going.key), data.newest(going.key))
-    is_unfit = latest is not None and latest.bits not in (0, *SQL_KEY_BITS)
-    is_needed = is_unfit and (await observe_use(ctx))["protects"]
-    return {
-        "key": going.key,
-        "versions": {v.version: v.enabled for v in there if v.version in going.versions},
-        "unfit_bits": latest.bits if latest and is_needed else 0,
-    }
+    """Which of the versions are enabled, and would SQL refuse the size of a needed new version?"""
+    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    data = ctx.cloud.hsm(retiring.hsm.uri)
+    existing, newest = await gather(data.versions(retiring.key), data.newest(retiring.key))
+    unfit_bits = 0
+    if newest is not None and newest.bits not in (0, *SQL_KEY_BITS):
+        # The size matters only if an instance needs a new version as its protector.
+        use = await observe_use(ctx)
+        if use["protects"]:
+            unfit_bits = newest.bits
+    enabled = {key.version: key.enabled for key in existing if key.version in retiring.versions}
+    return {"key": retiring.key, "versions": enabled, "unfit_bits": unfit_bits}
 
 
 async def observe_use(ctx: StepContext) -> dict[str, Any]:
-    """Which instances have the versions linked, and which instances and consumers need them."""
-    going = Retiring.of(ctx, ctx.plan["retiring"])
-    there, users = await gather(
-        ctx.cloud.hsm(going.hsm.uri).versions(going.key), planned_users(ctx)
+    """Which instances have the versions linked, and which instances and consumers need them?"""
+    retiring = Retiring.of(ctx, ctx.plan["retiring"])
+    existing, users = await gather(
+        ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key), planned_users(ctx)
     )
-    going = replace(going, newest=Retiring.newest_of(there) or going.newest)
+    retiring = replace(retiring, newest=Retiring.newest_of(existing) or retiring.newest)
     users = users.with_named(ctx.signed.consumers)
-    if users.named or any("/keys/" not in one.key_uri for one in users.consumers):
+    if users.named or any("/keys/" not in consumer.key_uri for consumer in users.consumers):
         # Only its roles can show that a consumer with an unknown key doesn't use this one.
-        users = await with_roles_of(ctx, going.hsm, users, [going.key])
-    linked = [s for s in users.instances if any(going.has(row.uri) for row in s.rows)]
-    sick = await find_inaccessible(ctx, [seen.instance.id for seen in users.instances])
-    versions = {version.version for version in there}
+        users = await with_roles_of(ctx, retiring.hsm, users, [retiring.key])
+    linked = [seen for seen in users.instances if any(retiring.has(row.uri) for row in seen.rows)]
+    inaccessible = await find_inaccessible(ctx, [seen.instance.id for seen in users.instances])
+    versions = {version.version for version in existing}
     on_predecessors = await find_on_lost_predecessors(
         ctx,
-        going.hsm,
+        retiring.hsm,
         users,
-        [going.key],
+        [retiring.key],
         versions=versions,
         planned=lineage_of(ctx.plan["retiring"]),
     )
-    # Its logs and backups may need any version of the key, and are checked only after its switch.
-    stranded = describe_stranded(ctx, going.hsm, on_predecessors.of_key(going.key).consumers)
-    return {
-        "key": going.key,
-        "newer": [v.version for v in there if going.whole and v.version not in going.versions],
-        "newest_goes": not going.whole and going.newest in going.versions,
+    # A stranded consumer's logs and backups may need any version of the key, and are checked only
+    # after its switch.
+    stranded = describe_stranded(ctx, retiring.hsm, on_predecessors.of_key(retiring.key).consumers)
+    newer = []
+    if retiring.whole:  # deleting the key would also delete the versions that the plan lacks
+        newer = [key.version for key in existing if key.version not in retiring.versions]
+    facts: dict[str, Any] = {
+        "key": retiring.key,
+        "newer": newer,
+        "newest_goes": not retiring.whole and retiring.newest in retiring.versions,
         "linked": sorted(seen.instance.name for seen in linked),
-        "protects": await instances_needing(ctx, going, users),
-        "consumers": consumers_of(going, users),
-        "inaccessible": sick + (await _read_server_losses(ctx, users)).lost,
-        **({"stranded": stranded} if stranded else {}),
+        "protects": await instances_needing(ctx, retiring, users),
+        "consumers": consumers_of(retiring, users),
+        "inaccessible": inaccessible + (await _read_server_losses(ctx, users)).lost,
     }
+    if stranded:
+        facts["stranded"] = stranded
+    return facts
 
 
 async def observe_logs(ctx: StepContext) -> dict[str, Any]:
-    """What the delivered output of `sys.dm_db_log_info` says of the live logs.
+    """Which transaction logs need the key, by the delivered output of `sys.dm_db_log_info`?
 
     A log that was written before the protector changed still needs the old one.
     """
     plan = ctx.plan["retiring"]
-    given = [out["sha256"] for out in ctx.outputs.values() if "sha256" in out and "size" in out]
+    delivered = [
+        outputs["sha256"]
+        for outputs in ctx.outputs.values()
+        if "sha256" in outputs and "size" in outputs
+    ]
     retired = {str(row["thumbprint"]) for row in plan["rows"]}
     instances = {str(name).lower() for name in plan["linked"]}
-    if not given:
+    if not delivered:
         return {"given": False, "needed": bool(retired)}
-    lines = decode_output(ctx.objects.get_object(str(given[-1]))).splitlines()
-    rows = [row for row in _whole(lines) if _ROW_BEGINS.match(row)]
-    found = _databases_in(rows)
-    named = {name.partition("/")[0] for name in found}
+    lines = decode_output(ctx.objects.get_object(str(delivered[-1]))).splitlines()
+    rows = [row for row in _join_broken_rows(lines) if _ROW_BEGINS.match(row)]
+    by_database = _parse_thumbprints(rows)
+    covered_instances = {name.partition("/")[0] for name in by_database}
     return {
         "given": True,
         "needed": bool(retired),
-        "read": len(found),
-        "has_thumbprints": any(found.values()),
+        "read": len(by_database),
+        "has_thumbprints": any(by_database.values()),
         "cut": [row for row in rows if not _ROW_ENDS.search(row)],
-        "missing": sorted(instances - named),
-        "against": sorted(name for name, prints in found.items() if retired & prints),
+        "missing": sorted(instances - covered_instances),
+        "against": sorted(
+            name for name, thumbprints in by_database.items() if retired & thumbprints
+        ),
     }
 
 
-def _databases_in(rows: Sequence[str]) -> Mapping[str, set[str]]:
+def _parse_thumbprints(rows: Sequence[str]) -> Mapping[str, set[str]]:
     """Return the thumbprints of each database; a row is `HOST/DATABASE|THUMBPRINT`."""
-    found: dict[str, set[str]] = {}
+    by_database: dict[str, set[str]] = {}
     for row in rows:
-        place, _, thumbprint = row.rpartition("|")
-        host, _, database = place.partition("/")
-        prints = found.setdefault(f"{host.partition('.')[0].lower()}/{database}", set())
+        host_and_database, _, thumbprint = row.rpartition("|")
+        host, _, database = host_and_database.partition("/")
+        thumbprints = by_database.setdefault(f"{host.partition('.')[0].lower()}/{database}", set())
         if match := _THUMBPRINT.fullmatch(thumbprint):
-            prints.add(match[1].upper())
-    return found
+            thumbprints.add(match[1].upper())
+    return by_database
 
 
-def _whole(lines: Sequence[str]) -> Iterator[str]:
+def _join_broken_rows(lines: Sequence[str]) -> Iterator[str]:
     """Yield the rows of the output, put together again: sqlcmd breaks lines after 80 characters."""
     row = ""
     for line in lines:
-        part = line.strip(_AROUND)
+        part = line.strip(_PADDING)
         if _ROW_BEGINS.match(part):
             yield row
             row = part

@@ -32,41 +32,47 @@ from drengine.shell import command
 
 
 def planned_standbys(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
-    """Return the standbys of the plan; one from an earlier release names none."""
+    """Return the standbys of the plan. A plan from an earlier release names none."""
     return ctx.plan["retiring"].get("standbys") or ()
 
 
-def _changed(ctx: StepContext) -> list[Mapping[str, Any]]:
+def _standbys_to_change(ctx: StepContext) -> list[Mapping[str, Any]]:
     """Return the standbys on which the run retires versions."""
-    return [one for one in planned_standbys(ctx) if one["versions"]]
+    return [standby for standby in planned_standbys(ctx) if standby["versions"]]
 
 
-def _going(ctx: StepContext, standby: Mapping[str, Any]) -> Retiring:
-    hsm, versions = NamedHsm(standby["name"], ctx.where.hsm_suffix), standby["versions"]
-    return Retiring(hsm, ctx.plan["retiring"]["key"], False, frozenset(versions), standby["newest"])
+def _retiring_on(ctx: StepContext, standby: Mapping[str, Any]) -> Retiring:
+    """Return the versions that the plan retires on a standby."""
+    return Retiring(
+        hsm=NamedHsm(standby["name"], ctx.where.hsm_suffix),
+        key=ctx.plan["retiring"]["key"],
+        whole=False,
+        versions=frozenset(standby["versions"]),
+        newest=standby["newest"],
+    )
 
 
-async def _enabled(ctx: StepContext, standby: Mapping[str, Any]) -> list[str] | None:
+async def _enabled_versions(ctx: StepContext, standby: Mapping[str, Any]) -> list[str] | None:
     """Return the retired versions that are enabled on a standby; None if it can't be read."""
-    going = _going(ctx, standby)
+    retiring = _retiring_on(ctx, standby)
     try:
-        there = await ctx.cloud.hsm(going.hsm.uri).versions(going.key)
+        existing = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     except AzureError:
         return None
-    return [one.version for one in there if one.enabled and one.version in going.versions]
+    return [key.version for key in existing if key.enabled and key.version in retiring.versions]
 
 
 async def observe_standby_use(ctx: StepContext) -> dict[str, Any]:
-    """What needs the retired versions on each standby, and what could not be read of that."""
+    """Which consumers need the retiring versions on each standby, and what could not be read?"""
 
     async def of_standby(standby: Mapping[str, Any]) -> dict[str, Any]:
-        going = _going(ctx, standby)
-        users = await find_users(ctx.cloud, ctx.where, going.hsm.name)
+        retiring = _retiring_on(ctx, standby)
+        users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
         users = users.with_stopped_as_gaps()
-        using = [*await instances_needing(ctx, going, users), *consumers_of(going, users)]
+        using = [*await instances_needing(ctx, retiring, users), *consumers_of(retiring, users)]
         return {"name": standby["name"], "users": using, "unread": list(users.unread)}
 
-    return {"standbys": await each(of_standby, _changed(ctx))}
+    return {"standbys": await each(of_standby, _standbys_to_change(ctx))}
 
 
 def _disable_command(ctx: StepContext, standby: Mapping[str, Any], versions: Sequence[str]) -> str:
@@ -76,10 +82,12 @@ def _disable_command(ctx: StepContext, standby: Mapping[str, Any], versions: Seq
 
 
 async def work_on_standbys(ctx: StepContext) -> list[str]:
-    """Return what people still have to do on the standbys."""
+    """Return the manual tasks that remain on the standbys, and on HSMs that may be standbys."""
     standbys = planned_standbys(ctx)
-    enabled = await each(lambda one: _enabled(ctx, one), standbys)
-    tasks = [text for pair in zip(standbys, enabled, strict=True) for text in _work(ctx, *pair)]
+    enabled = await each(lambda standby: _enabled_versions(ctx, standby), standbys)
+    tasks = [
+        text for pair in zip(standbys, enabled, strict=True) for text in _standby_tasks(ctx, *pair)
+    ]
     key = ctx.plan["retiring"]["key"]
     for name, why in (ctx.plan["retiring"].get("unknown_standbys") or {}).items():
         tasks.append(
@@ -89,8 +97,12 @@ async def work_on_standbys(ctx: StepContext) -> list[str]:
     return tasks
 
 
-def _work(ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | None) -> Iterator[str]:
-    name, key = standby["name"], ctx.plan["retiring"]["key"]
+def _standby_tasks(
+    ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | None
+) -> Iterator[str]:
+    """Yield the manual tasks for a standby. `enabled` is None if the standby can't be read."""
+    name = standby["name"]
+    key = ctx.plan["retiring"]["key"]
     if standby["in_use"]:
         yield command(
             f"security officer: {name} has taken over from {ctx.target.name} before, and may have"
@@ -99,10 +111,15 @@ def _work(ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | Non
             *(ctx.run_class, name, key),
         )
         return
-    if left := standby["versions"] if enabled is None else enabled:
-        state = "could not be read" if enabled is None else "still has the compromised key enabled"
-        how = _disable_command(ctx, standby, left)
-        yield f"security officer: the standby {name} {state}. Disable the key there: {how}"
+    if enabled is None:
+        to_disable = standby["versions"]
+        state = "could not be read"
+    else:
+        to_disable = enabled
+        state = "still has the compromised key enabled"
+    if to_disable:
+        disable = _disable_command(ctx, standby, to_disable)
+        yield f"security officer: the standby {name} {state}. Disable the key there: {disable}"
     why = (
         "it can't take over until it has the new version of the key"
         if ctx.inputs.get("compromised")
@@ -116,43 +133,53 @@ def _work(ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | Non
 
 
 class DisableOnStandbys(Action):
-    """Disable the retired versions on each standby.
+    """Disable the retired versions of a compromised key on each standby, which has the same key.
 
-    Source: PATCH /keys/{name}/{version}.
+    A standby that can't be read, or that is in use, never keeps the key enabled on the HSM itself:
+    it becomes a manual task. Source: PATCH /keys/{name}/{version}.
     """
 
     stays = "the key is compromised, and stays disabled on the standbys"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        if any(await each(lambda one: _enabled(ctx, one), _changed(ctx))):
+        if any(
+            await each(lambda standby: _enabled_versions(ctx, standby), _standbys_to_change(ctx))
+        ):
             return Absent("a standby has it enabled")
         return Present({}, "no standby that can be read has it enabled")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         async def disable(standby: Mapping[str, Any]) -> None:
-            going = _going(ctx, standby)
-            for version in await _enabled(ctx, standby) or ():
-                await ctx.cloud.hsm(going.hsm.uri).enable_key(going.key, version, enabled=False)
+            retiring = _retiring_on(ctx, standby)
+            for version in await _enabled_versions(ctx, standby) or ():
+                await ctx.cloud.hsm(retiring.hsm.uri).enable_key(
+                    retiring.key, version, enabled=False
+                )
 
-        await send_each(disable, _changed(ctx))
+        await send_each(disable, _standbys_to_change(ctx))
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        findings, rule = [], "standby-key"
-        for standby in _changed(ctx):
-            name, left = standby["name"], await _enabled(ctx, standby)
-            if left is None:
+        findings = []
+        rule = "standby-key"
+        for standby in _standbys_to_change(ctx):
+            name = standby["name"]
+            enabled = await _enabled_versions(ctx, standby)
+            if enabled is None:
                 findings.append(warn(rule, f"{name} can't be read: the key may be enabled there"))
-            elif left:
-                findings.append(block(rule, f"not disabled on {name} yet: {named(left)}"))
+            elif enabled:
+                findings.append(block(rule, f"not disabled on {name} yet: {named(enabled)}"))
             else:
                 findings.append(ok(rule, f"the versions are disabled on {name}"))
-        return Verified(
-            tuple(findings) or (ok(rule, "no standby that was found has these versions"),)
-        )
+        if not findings:
+            findings.append(ok(rule, "no standby that was found has these versions"))
+        return Verified(tuple(findings))
 
     def manual(self, ctx: StepContext) -> str:
-        return "\n".join(_disable_command(ctx, one, one["versions"]) for one in _changed(ctx))
+        return "\n".join(
+            _disable_command(ctx, standby, standby["versions"])
+            for standby in _standbys_to_change(ctx)
+        )
 
 
 DISABLE_ON_STANDBYS: Final = DisableOnStandbys(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from drengine.actions.action import StepContext
@@ -22,9 +23,10 @@ _LIST_BACKUPS: Final = "Microsoft.Sql/locations/longTermRetentionManagedInstance
 async def unchecked_backups(
     ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers
 ) -> list[dict[str, str]]:
-    """Return the HSM's SQL Database servers, and deleted instances with long-term backups.
+    """Return the owners of backups that may need a key, but have no history to judge that by.
 
-    Deleted instances are looked for in the subscriptions and regions of the HSM's instances.
+    These are the HSM's SQL Database servers, and deleted instances with long-term backups. Only the
+    subscriptions and regions of the HSM's instances are searched for deleted instances.
 
     Raises:
         AzureError: transient.
@@ -38,12 +40,16 @@ async def unchecked_backups(
         for seen in users.instances
     }
     by_place = await each(partial(_deleted_instances, ctx, keys, users), sorted(places))
-    return servers + [entry for entries in by_place for entry in entries]
+    return [*servers, *chain.from_iterable(by_place)]
 
 
 async def _deleted_instances(
     ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers, place: tuple[str, str]
 ) -> list[dict[str, str]]:
+    """Return the deleted instances in a subscription and region whose backups may need a key.
+
+    If the backups can't be listed completely, the result names the region, too.
+    """
     subscription, region = place
     try:
         by_instance = await ctx.cloud.sql.long_term_backups(subscription, region)
@@ -53,7 +59,7 @@ async def _deleted_instances(
             raise
         return [_entry(region, gap_text(error))]
     existing = {instance.name.lower() for instance in users.listed}
-    entries = [
+    unchecked = [
         _entry(name, "the instance was not found, and Azure keeps its long-term backups")
         for name, backups in by_instance.items()
         if name not in existing and _may_need(backups, keys, ctx.now_ms)
@@ -63,11 +69,12 @@ async def _deleted_instances(
             f"Azure may have left long-term backups out of its list: {_LIST_BACKUPS} is missing on"
             f" the subscription {subscription}"
         )
-        entries.append(_entry(region, why))
-    return entries
+        unchecked.append(_entry(region, why))
+    return unchecked
 
 
 def _may_need(backups: Sequence[KeptBackup], keys: Sequence[KeyVersion], now_ms: int) -> bool:
+    """Whether any backup may need any of the keys, if nothing is known about its instance."""
     no_history = History(was_linked=False, changed_ms=0, changed_by_ms=now_ms)
     needs = (judge_backup(backup, key, no_history)[0] for backup in backups for key in keys)
     return any(need is not Need.NO for need in needs)

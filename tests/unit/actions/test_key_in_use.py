@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context
 from support.key_estate import NEW, OLD, Estate, Keys, consumer, kid, version
 
-from drengine.actions.keys.backups import NEEDED_TAG, OF_TAG, OTHERS, Use
+from drengine.actions.keys.backups import NEEDED_TAG, OF_TAG, OTHERS, UseRecord
 from drengine.actions.keys.retiring import discover_retiring, find_lost
 from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
@@ -394,15 +394,15 @@ def test_a_new_version_is_valid_for_as_long_as_the_old_one_was(expires, new_expi
 
 def test_names_that_do_not_fit_into_a_tag_are_recorded_as_others():
     names = frozenset(f"payments-production-{number}" for number in range(50))
-    tag = Use(names, 1, "").tags[OF_TAG]
+    tag = UseRecord(names, 1, "").tags[OF_TAG]
     assert len(tag) <= 256
     assert set(tag.split(",")) - names == {OTHERS}
 
 
 def test_a_record_that_a_rotation_copied_says_nothing_of_the_new_version():
     tags = after_first_run().data["target"].there[0].tags
-    assert Use.of(version(f"tde/{OLD}", tags=tags)) is not None
-    assert Use.of(version(f"tde/{NEW}", "2026-12-01", tags=tags)) is None
+    assert UseRecord.of(version(f"tde/{OLD}", tags=tags)) is not None
+    assert UseRecord.of(version(f"tde/{NEW}", "2026-12-01", tags=tags)) is None
 
 
 def with_standby(state: str = "ready") -> Estate:

@@ -99,7 +99,9 @@ def estate(monkeypatch: pytest.MonkeyPatch) -> Estate:
     monkeypatch.setattr(closing, "folder_facts", found.folder)
     for name in list(put_back.KINDS):
         monkeypatch.delitem(put_back.KINDS, name)
-    kind = put_back.Kind("things", found.compare, member="things", send=found.send, is_batched=True)
+    kind = put_back.ResourceKind(
+        "things", found.compare, member="things", send=found.send, is_batched=True
+    )
     monkeypatch.setitem(put_back.KINDS, "things", kind)
     return found
 
@@ -166,7 +168,7 @@ def test_the_proof_counts_the_databases_and_names_only_kinds_that_had_something_
         raise AzureError("forbidden", status=403)
 
     for kind, compare in (("failover-groups", groups), ("locks", none), ("tags", unreadable)):
-        monkeypatch.setitem(put_back.KINDS, kind, put_back.Kind(kind, compare))
+        monkeypatch.setitem(put_back.KINDS, kind, put_back.ResourceKind(kind, compare))
     outputs = proved(estate)
     assert outputs["compared"] == ["things", "failover-groups"]
     assert outputs["databases"] == {"online": 1, "total": 2}
@@ -185,7 +187,7 @@ def test_the_proof_counts_the_consumers_and_a_stopped_one_is_only_a_task(
         ]
 
     estate.missing = set()
-    monkeypatch.setitem(put_back.KINDS, "consumers", put_back.Kind("consumers", consumers))
+    monkeypatch.setitem(put_back.KINDS, "consumers", put_back.ResourceKind("consumers", consumers))
     outputs = proved(estate, inventory={"things": []})
     assert outputs["consumers"] == {"with_key": 1, "total": total}
     assert (outputs["protected"], len(outputs[WORK_LEFT])) == (is_protected, 1)
@@ -198,7 +200,7 @@ def test_the_task_for_a_stopped_instance_has_no_nested_parentheses(estate, monke
         return [replace(change, commands=("az a",))]
 
     estate.missing = set()
-    monkeypatch.setitem(put_back.KINDS, "consumers", put_back.Kind("consumers", consumers))
+    monkeypatch.setitem(put_back.KINDS, "consumers", put_back.ResourceKind("consumers", consumers))
     assert proved(estate, inventory={"things": []})[WORK_LEFT] == [
         "owner: restore mi's key: it is stopped; start it, and revalidate (az b): az a"
     ]
@@ -260,7 +262,7 @@ def test_the_gate_lists_a_second_region_s_consumer_only_if_the_run_adds_the_regi
         async def compare(_: Any, kind: str = kind, needs: Next = needs) -> list[Change]:
             return [Change(kind, kind, "team", needs)]
 
-        monkeypatch.setitem(put_back.KINDS, kind, put_back.Kind(kind, compare))
+        monkeypatch.setitem(put_back.KINDS, kind, put_back.ResourceKind(kind, compare))
     assert len(planned(estate)["by_run"]) == count
 
 
