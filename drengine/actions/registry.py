@@ -15,13 +15,12 @@ from drengine.actions.consumers import find, prove_users, repoint_consumer
 from drengine.actions.deliveries import NOTE, check_file, check_note
 from drengine.actions.drills import practice, readiness, rehearsal, remove_copy
 from drengine.actions.estate import (
+    follow_up,
     hand_back,
     like_source,
     plan_network,
     plan_reseed,
-    prove_protection,
     put_back,
-    recovery,
     reseed,
 )
 from drengine.actions.hsm import (
@@ -36,7 +35,7 @@ from drengine.actions.hsm import (
     security_domain,
     undelete,
 )
-from drengine.actions.keys import backups, replace_key, retire_key, retiring, standbys
+from drengine.actions.keys import backups, replace_key, retire_key, retiring
 from drengine.actions.lookup import storage_facts
 from drengine.actions.other_packages import load_others
 from drengine.actions.regions import add_region, region_lost
@@ -81,8 +80,7 @@ MODULES: Final = (
     hand_back,
     plan_network,
     put_back,
-    recovery,
-    prove_protection,
+    follow_up,
     adopt,
     create,
     failback,
@@ -95,9 +93,8 @@ MODULES: Final = (
     undelete,
     backups,
     replace_key,
-    retire_key,
     retiring,
-    standbys,
+    retire_key,
     add_region,
     region_lost,
     databases,

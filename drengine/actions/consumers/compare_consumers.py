@@ -7,12 +7,17 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import Action, StepContext
-from drengine.actions.consumers.find import for_people, key_on, regions_of
+from drengine.actions.consumers.find import (
+    find_predecessor_gaps,
+    for_people,
+    key_on,
+    list_known_consumers,
+    recorded_consumers,
+    regions_of,
+)
 from drengine.actions.consumers.has_key import KeyStateReader
-from drengine.actions.consumers.known_consumers import list_known_consumers, recorded_consumers
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDATE
-from drengine.actions.consumers.unknown_predecessors import find_predecessor_gaps
 from drengine.actions.key_use.key_users import find_users, raise_if_passing
 from drengine.actions.lookup.hsm_response import responds
 from drengine.actions.lookup.predecessors import lost_hsms

@@ -1,15 +1,20 @@
-"""Find the consumers of an HSM's keys other than managed instances, and plan their switch."""
+"""Find the consumers of an HSM's keys other than managed instances.
+
+A plan needs them to decide which ones a run switches, and a result must account for all of them.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
-from drengine.actions.key_use.key_users import find_users
-from drengine.actions.lookup.inventory import read_inventory
+from drengine.actions.key_use.key_users import find_users, with_roles_of
+from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
+from drengine.actions.lookup.lineage import hsm_of_key
+from drengine.actions.lookup.storage_facts import try_read
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, InputError
@@ -380,6 +385,102 @@ class ListManualSwitches(ReadAction):
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of all manual switches."""
         return "\n".join(str(consumer["command"]) for consumer in ctx.plan["consumers"]["people"])
+
+
+@dataclass(frozen=True, slots=True)
+class KnownConsumers:
+    """The consumers that a result accounts for, other than managed instances, sorted by id.
+
+    Attributes:
+        readable: the consumers whose key `KeyStateReader.read_consumer` can judge.
+        unseen: recorded consumers that only a search can show, and that no search has shown.
+        search: the search of the target HSM; empty if none was needed.
+    """
+
+    readable: list[Consumer]
+    unseen: list[Consumer]
+    search: KeyUsers
+
+
+def recorded_consumers(ctx: StepContext) -> list[Consumer]:
+    """Return the consumers of the run's inventory."""
+    return [as_consumer(document) for document in inventory_if_any(ctx).get("consumers") or ()]
+
+
+async def list_known_consumers(
+    ctx: StepContext, on_lost: KeyUsers, planned: Iterable[Consumer] = ()
+) -> KnownConsumers:
+    """Return the consumers of the inventory, the plan and a search of the lost HSM.
+
+    That search no longer finds the consumers that have been switched. If such a consumer can't be
+    read directly, the target HSM is searched for it.
+    """
+    from_search = {consumer.id.lower(): consumer for consumer in on_lost.consumers}
+    recorded = {consumer.id.lower(): consumer for consumer in (*planned, *recorded_consumers(ctx))}
+    unseen = {
+        consumer_id
+        for consumer_id, consumer in recorded.items()
+        if consumer_id not in from_search and consumer.type not in SWITCHED
+    }
+
+    search = KeyUsers((), ())
+    if unseen and on_lost.host != ctx.target.host:
+        subscriptions = sorted(
+            {recorded[consumer_id].subscription.lower() for consumer_id in unseen}
+        )
+        search = await ctx.cloud.consumers.using(ctx.target.host, subscriptions)
+        on_target = {consumer.id.lower(): consumer for consumer in search.consumers}
+        from_search |= {
+            consumer_id: on_target[consumer_id] for consumer_id in unseen & on_target.keys()
+        }
+        unseen -= on_target.keys()
+
+    known = recorded | from_search
+    return KnownConsumers(
+        readable=[known[consumer_id] for consumer_id in sorted(known.keys() - unseen)],
+        unseen=[known[consumer_id] for consumer_id in sorted(unseen)],
+        search=search,
+    )
+
+
+async def find_predecessor_gaps(
+    ctx: StepContext, search: KeyUsers, counted: Collection[str]
+) -> list[str]:
+    """Describe each resource with a role on the production HSM, and its key on a missing HSM.
+
+    Such a resource may be stranded on a predecessor that no inventory or journal here names: a
+    restore carries the role assignments from each HSM to the next. But the missing HSM may also be
+    in another subscription, so the resource counts as unknown, not as without a key.
+
+    Parameters:
+        counted: the ids, in lower case, of the consumers that the result already has.
+    """
+    suffix = ctx.where.hsm_suffix
+    known_hsms = {"", ctx.target.name.lower(), hsm_of_key(f"https://{search.host}", suffix)}
+    candidates = [
+        resource
+        for resource in search.resources
+        if resource.id.lower() not in counted
+        and hsm_of_key(resource.key_uri, suffix) not in known_hsms
+    ]
+    if not candidates:
+        return []
+    live_hsms, _ = await try_read(ctx.cloud.hsms.all())
+    live_names = {hsm.name.lower() for hsm in live_hsms or ()}
+    if search.roles is None:
+        search = await with_roles_of(ctx, ctx.target, search)
+    with_role = {role.principal.lower() for role in search.roles or ()}
+
+    gaps = set()
+    for resource in candidates:
+        hsm = hsm_of_key(resource.key_uri, suffix)
+        has_role = any(principal.lower() in with_role for principal in resource.principals)
+        if has_role and hsm not in live_names:
+            gaps.add(
+                f"{resource.name} uses the HSM {hsm}, which was not found, and has a role on"
+                f" {ctx.target.name}; an earlier recovery may have left it without its key"
+            )
+    return sorted(gaps)
 
 
 LIST_MANUAL_SWITCHES: Final = ListManualSwitches(

@@ -11,11 +11,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.consumers.find import regions_of
+from drengine.actions.consumers.find import find_predecessor_gaps, list_known_consumers, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
-from drengine.actions.consumers.known_consumers import list_known_consumers
 from drengine.actions.consumers.remedy import IF_REFUSED, find_remedy
-from drengine.actions.consumers.unknown_predecessors import find_predecessor_gaps
 from drengine.actions.key_use.instances import SECONDARY, is_among, short_name
 from drengine.actions.key_use.key_users import (
     affects_everything,
@@ -222,9 +220,8 @@ class _ConsumerSearch:
 
         by_group_and_region: dict[tuple[str, str], list[Instance]] = {}
         for instance in instances:
-            by_group_and_region.setdefault(
-                (group_of(instance.id).lower(), instance.location), []
-            ).append(instance)
+            group_and_region = (group_of(instance.id).lower(), instance.location)
+            by_group_and_region.setdefault(group_and_region, []).append(instance)
         listings = await each(read_groups, by_group_and_region.values())
         return {member: group for listing in listings for member, group in listing.items()}
 
@@ -541,8 +538,8 @@ class _EvidenceRow:
 def _evidence_rows(ctx: StepContext, result: _SearchResult) -> Iterator[_EvidenceRow]:
     for instance_id, state in result.instances.items():
         # An instance that can't be read is an unchecked scope, which doesn't block a recovery.
-        needs_key = state.answer is HasKey.NO
-        yield _EvidenceRow(instance_id, MANAGED_INSTANCE, short_name(instance_id), state, needs_key)
+        to_switch = state.answer is HasKey.NO
+        yield _EvidenceRow(instance_id, MANAGED_INSTANCE, short_name(instance_id), state, to_switch)
     planned = _planned_ids(ctx)
     for consumer, state in result.consumers:
         is_planned = consumer.id.lower() in planned
@@ -551,8 +548,8 @@ def _evidence_rows(ctx: StepContext, result: _SearchResult) -> Iterator[_Evidenc
         if is_planned and _is_stranded(state):
             advice = f"see its manual task for why the switch failed; {IF_REFUSED}"
         # Adding a region takes long, and belongs to the follow-up.
-        needs_key = is_planned and state.cause is not Cause.NO_REGION
-        yield _EvidenceRow(consumer.id, consumer.type, consumer.name, state, needs_key, advice)
+        to_switch = is_planned and state.cause is not Cause.NO_REGION
+        yield _EvidenceRow(consumer.id, consumer.type, consumer.name, state, to_switch, advice)
 
 
 _PARAMETERS: Final = (

@@ -20,8 +20,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.consumers.find import key_on
 from drengine.actions.consumers.has_key import KeyStateReader
-from drengine.actions.consumers.remedy import find_remedy, revalidate_command
-from drengine.actions.consumers.switch_task import list_failed_switch
+from drengine.actions.consumers.remedy import find_remedy, list_failed_switch, revalidate_command
 from drengine.actions.hsm.grants import grant_command
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys

@@ -7,9 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.actions.action import StepContext
-from drengine.actions.consumers.find import regions_of
+from drengine.actions.consumers.find import recorded_consumers, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
-from drengine.actions.consumers.known_consumers import recorded_consumers
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.key_use.stopped_instances import instance_as_consumer

@@ -1,16 +1,28 @@
-"""Account for every managed instance after a recovery: does it have its key?"""
+"""Check the managed instances after a recovery: their protectors, groups and databases."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import chain
+from typing import Any
 
 from drengine.actions.action import StepContext
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
-from drengine.actions.estate.plan_reseed import is_still_written_off
-from drengine.actions.key_use.instances import SECONDARY, short_name
+from drengine.actions.estate.plan_reseed import (
+    DATABASE_OWNER,
+    add_regions,
+    due_groups,
+    endpoint_obstacles,
+    recorded_instances,
+    with_swapped_roles,
+)
+from drengine.actions.estate.reseed import refusals
+from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
+from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.predecessors import lost_hsms
 from drengine.actions.lookup.target import kid_on
 from drengine.actions.sql.compare_settings import (
@@ -22,11 +34,29 @@ from drengine.actions.sql.compare_settings import (
     recorded_groups,
     set_protector_command,
 )
-from drengine.actions.sql.lost_copies import link_command
-from drengine.model.ids import is_same_id
-from drengine.model.inventory import InstanceEntry
+from drengine.actions.sql.fail_over import is_in_sync
+from drengine.actions.sql.lost_copies import (
+    INACCESSIBLE,
+    ONLINE,
+    Pair,
+    Seen,
+    create_command,
+    is_seeding,
+    link_command,
+    list_command,
+    obstacles,
+    read_pair,
+    reseed_commands,
+)
+from drengine.errors import AzureError
+from drengine.model.gather import each
+from drengine.model.ids import group_of, is_same_id
+from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.key_state import Cause, KeyState
+from drengine.model.known_inputs import as_names, given_object
 from drengine.model.resources import Change, ConsumerChange, Next
+from drengine.rules.dropping import format_reasons
+from drengine.shell import command
 
 
 async def serving_key_changes(ctx: StepContext) -> list[Change]:
@@ -78,3 +108,175 @@ async def _compare_protector(
     links = [link_command(member, kid) for member in group_members(ctx, instance)]
     commands = (*links, set_protector_command(instance, kid, rotates=False))
     return [replace(change, next=Next.PEOPLE, why=state.reason, commands=commands)]
+
+
+async def group_changes(ctx: StepContext) -> list[Change]:
+    """Compare each recorded failover group with Azure, and check every database, also new ones."""
+    plan: Any = ctx.plan["reseed"]
+    pairs = [Pair.from_json(group) for group in plan["recorded"]]
+    groups = await each(partial(_group_change, ctx), pairs)
+    reseeded = {pair.copy_id(name).lower() for pair in due_groups(ctx) for name in pair.copies}
+    instances = [*recorded_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
+    lost = [
+        instance["id"] for instance in instances if await is_still_written_off(ctx, instance["id"])
+    ]
+    databases = await each(
+        lambda instance: _database_changes(ctx, instance, lost, reseeded), instances
+    )
+    paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
+    standalone = [
+        _lost_instance(instance)
+        for instance in instances
+        if instance["id"] in lost and instance["id"].lower() not in paired
+    ]
+    return [*groups, *standalone, *chain.from_iterable(databases)]
+
+
+def _written_off_instances(ctx: StepContext) -> list[str]:
+    """Return the instances that the recoveries wrote off."""
+    return as_names(ctx.plan["reseed"]["written_off"])
+
+
+async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
+    """Return whether a recovery wrote an instance off, and nothing shows that it is online again.
+
+    Azure lists the last known state of a lost region's instances. Only a failover group that is in
+    sync shows that such an instance is online.
+    """
+    plan = given_object(ctx.plan, "reseed")
+    if not is_among(instance, as_names(plan.get("written_off"))):
+        return False
+    for pair in map(Pair.from_json, ctx.plan["reseed"]["recorded"]):
+        is_member = any(is_same_id(instance, member) for member in (pair.primary, pair.secondary))
+        if is_member and (await _group_change(ctx, pair)).next is Next.NOTHING:
+            return False
+    return True
+
+
+def _lost_instance(recorded: InstanceEntry) -> Change:
+    """Return the manual task for a written-off instance without a partner, whatever Azure lists."""
+    instance = str(recorded["id"])
+    why = (
+        "the recovery wrote it off, and it has no partner. Unless its region returns, create a new"
+        " instance (az sql mi create), link the protector's key to it (az sql mi key create), and"
+        " geo-restore each database there (az sql midb recover)"
+    )
+    text = "az sql recoverable-midb list -g {} --instance-name {}"
+    commands = (command(text, group_of(instance), short_name(instance)),)
+    title = f"the instance {short_name(instance)}"
+    return Change(instance, title, DATABASE_OWNER, Next.PEOPLE, commands=commands, why=why)
+
+
+async def _group_change(ctx: StepContext, pair: Pair) -> Change:
+    """Compare a failover group with Azure. A group that can't be read is a manual task."""
+    group_id = f"{group_of(pair.primary)}/{pair.group}"  # its real id needs its region
+    title = f"the failover group {pair.group}"
+    try:
+        if not pair.location:
+            pair = await add_regions(ctx, pair)
+        group_id = pair.id
+        seen = await read_pair(ctx, pair)
+        needs, why, commands = await _decide_group_change(ctx, pair, seen)
+    except AzureError as error:
+        needs = Next.PEOPLE
+        why = pair.why or f"it can't be read: {error.message}"
+        commands = (list_command(pair.primary), list_command(pair.secondary))
+    return Change(group_id, title, DATABASE_OWNER, needs, commands=commands, why=why)
+
+
+async def _decide_group_change(
+    ctx: StepContext, pair: Pair, seen: Seen
+) -> tuple[Next, str, tuple[str, ...]]:
+    """Return what a group needs, why, and the commands. Either instance may be its primary."""
+    views = [group for group in seen.groups if pair.is_group(group)]
+    lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
+    if not views or lost_copies:
+        return await _decide_broken_group_change(ctx, pair, seen, lost_copies, exists=bool(views))
+    text = "az sql instance-failover-group show -g {} -l {} -n {}"
+    show = (command(text, group_of(pair.primary), pair.location, pair.group),)
+    if any(map(is_seeding, views)):
+        return Next.WAIT, "it is still seeding", show
+    if not all(map(is_in_sync, views)):
+        state = next(view.state for view in views if not is_in_sync(view)) or "unknown"
+        return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
+    if seen.has_turned:
+        pair = with_swapped_roles(pair)
+    elif absent := sorted(seen.originals.keys() - seen.replicas.keys()):
+        commands = show if seen.replicas else reseed_commands(pair, seen, ())
+        return Next.PEOPLE, f"its secondary has no copy of {absent[0]}", commands
+    if any(
+        views[0].policy.get(part) != recorded_value for part, recorded_value in pair.policy.items()
+    ):
+        return Next.PEOPLE, "its policy differs from the inventory's", (create_command(pair),)
+    return Next.NOTHING, "", ()
+
+
+async def _decide_broken_group_change(
+    ctx: StepContext, pair: Pair, seen: Seen, lost_copies: Sequence[str], *, exists: bool
+) -> tuple[Next, str, tuple[str, ...]]:
+    """Return what a group needs that is gone or has lost copies, why, and the commands."""
+    blockers = await obstacles(ctx, replace(pair, copies=lost_copies), seen)
+    if not blockers and any(due.name == pair.name for due in due_groups(ctx)):
+        return Next.LATER, "", reseed_commands(pair, seen, blockers)  # this run reseeds it
+
+    why = "its secondary has inaccessible databases" if exists else "it does not exist"
+    if any(
+        is_among(member, _written_off_instances(ctx)) for member in (pair.primary, pair.secondary)
+    ):
+        lists = list_command(pair.primary), list_command(pair.secondary)
+        return Next.PEOPLE, f"{why}; {pair.why}", lists
+    if not any(blocker.endangers for blocker in blockers):
+        blockers += await refusals(ctx, replace(pair, copies=lost_copies, replaces=exists))
+        blockers += await endpoint_obstacles(ctx, pair)
+    if reason := format_reasons(blockers) or pair.why:
+        why += f", and drengine does not reseed it, because {reason}"
+    return Next.PEOPLE, why, reseed_commands(pair, seen, blockers)
+
+
+async def _database_changes(
+    ctx: StepContext, recorded: InstanceEntry, written_off: Sequence[str], reseeded: set[str]
+) -> list[Change]:
+    """Return a change for each recorded or listed database of an instance; each must be online.
+
+    Parameters:
+        reseeded: the ids of the copies that this run replaces, in lower case.
+    """
+    instance = str(recorded["id"])
+    names = {
+        str(database.get("name")).lower(): database.get("name")
+        for database in objects_in(recorded.get("databases"))
+    }
+    statuses: dict[str, str] = {}
+    why_unread = ""
+    is_written_off = is_among(instance, written_off)
+    if is_written_off:
+        why_unread = "the recovery wrote its instance off"
+    else:
+        try:
+            for listed in await ctx.cloud.sql.databases(instance):
+                statuses[listed.name.lower()] = listed.status
+                names.setdefault(listed.name.lower(), listed.name)
+        except AzureError as error:
+            why_unread = error.message
+
+    is_online = not why_unread and all(status == ONLINE for status in statuses.values())
+    if not is_online and not is_written_off:
+        if await is_stopped_now(ctx.cloud, instance):
+            return []  # the comparison of its protector names it
+        if not names:
+            title = f"the databases of {short_name(instance)}"
+            return [Change(instance, title, DATABASE_OWNER, Next.PEOPLE, why=why_unread)]
+
+    changes = []
+    for name in map(str, names.values()):
+        status = statuses.get(name.lower(), "not listed")
+        title = f"the database {short_name(instance)}/{name}"
+        change = Change(f"{instance}/databases/{name}", title, DATABASE_OWNER, Next.NOTHING)
+        if status != ONLINE:
+            change = replace(change, commands=(list_command(instance),))
+            if change.id.lower() in reseeded:
+                change = replace(change, next=Next.LATER)
+            else:
+                change = replace(change, next=Next.PEOPLE, why=why_unread or f"it is {status}")
+        changes.append(change)
+    return changes

@@ -28,8 +28,7 @@ from drengine.actions.consumers.compare_consumers import (
     send_rotation,
 )
 from drengine.actions.drills.readiness import ended, problem_of
-from drengine.actions.estate.compare_instances import serving_key_changes
-from drengine.actions.estate.plan_reseed import group_changes
+from drengine.actions.estate.compare_instances import group_changes, serving_key_changes
 from drengine.actions.hsm.network import firewall_changes
 from drengine.actions.inventory.compare_endpoints import (
     GIVEN_UP,
@@ -422,7 +421,7 @@ class PutBack(Action):
         return {GIVEN_UP: _limit_reasons({**given_up(ctx), **refused})}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation. A failure counts as its end, so that the step continues."""
+        """Follow the operation. Unless Azure was busy, the step continues after a failure."""
         status = await super().poll(ctx, operation)
         return status if status.error_code in _BUSY_CODES else ended(status)
 

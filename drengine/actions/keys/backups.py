@@ -2,13 +2,17 @@
 
 The links of the instances are the only trace in Azure of whose protector a key was. A later run,
 which finds no link, reads the tags instead. Tags are part of the HSM's backups, too.
+
+`judge_backup` decides whether one backup needs one key version.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
+from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
@@ -24,22 +28,17 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import raise_if_passing
 from drengine.actions.key_use.losing import Retiring, with_keys
-from drengine.actions.keys.backup_needs import (
-    History,
-    Need,
-    could_protect,
-    judge_backup,
-    needed_until,
-)
 from drengine.actions.keys.retiring import planned_users
-from drengine.actions.keys.unchecked_backups import _entry, unchecked_backups
 from drengine.actions.lookup.target import quick_spec
 from drengine.errors import AzureError
+from drengine.model.azure_actions import lacking
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Permissions
-from drengine.model.cloud import Instance, KeptBackup, KeyVersion, Operation
+from drengine.model.cloud import SQL_KEY_BITS, Instance, KeptBackup, KeyVersion, Operation
+from drengine.model.consumers import SQL_SERVER
 from drengine.model.findings import block, named, ok
 from drengine.model.gather import each
+from drengine.model.ids import part_of_id, region_key
 from drengine.model.key_users import KeyUsers, gap_text
 from drengine.model.stopped import start_command
 from drengine.model.times import instant_ms, utc_seconds
@@ -61,6 +60,104 @@ _LONG_TERM_MS: Final = 3653 * 86_400_000
 """Azure keeps long-term backups for ten years at most."""
 
 _NO_BACKUP: Final = "none"
+
+_LIST_BACKUPS: Final = "Microsoft.Sql/locations/longTermRetentionManagedInstanceBackups/read"
+
+_DAY_MS: Final = 86_400_000
+
+_FULL_BACKUP_MS: Final = 7 * _DAY_MS
+"""A point-in-time restore begins with the last full backup, and Azure takes one each week."""
+
+_OLD_LOG_MS: Final = 28 * _DAY_MS
+"""Parts of the log keep the protector under which they were written, until they are overwritten.
+Microsoft gives no time for that, so this is an allowance."""
+
+_POINT_IN_TIME_MS: Final = 35 * _DAY_MS
+"""The longest retention of point-in-time backups."""
+
+
+class BackupNeed(Enum):
+    """Whether a backup needs a key version. Only the backup's owners can settle `POSSIBLE`."""
+
+    NO = auto()
+    POSSIBLE = auto()
+    CERTAIN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectorHistory:
+    """What is known about an instance's use of one key version as its protector.
+
+    Attributes:
+        was_linked: whether a link, or the version's tags, show that the instance had the version.
+        changed_ms: the last known change of the protector; 0 if none is known.
+        changed_by_ms: the latest time at which the version can have been the protector.
+    """
+
+    was_linked: bool
+    changed_ms: int
+    changed_by_ms: int
+
+
+def could_protect(key: KeyVersion) -> bool:
+    """Whether SQL may accept a key as a protector. An unknown type or size doesn't rule it out."""
+    if key.kty and not key.kty.upper().startswith("RSA"):
+        return False
+    return key.bits in (0, *SQL_KEY_BITS)
+
+
+def judge_backup(
+    backup: KeptBackup, key: KeyVersion, history: ProtectorHistory
+) -> tuple[BackupNeed, str]:
+    """Return whether a backup needs a key version to be restored, and why.
+
+    Azure doesn't show which key a backup was encrypted with. So the decision rests on the history
+    of the backup's own instance, and on nothing that other instances have linked. `NO` always rests
+    on evidence.
+    """
+    created_ms = 1000 * (key.created or 0)
+    taken_ms = instant_ms(backup.since)
+    is_long_term = bool(backup.until)
+
+    if not history.was_linked and not could_protect(key):
+        return BackupNeed.NO, "SQL doesn't accept such a key"
+    if created_ms > history.changed_by_ms:
+        return BackupNeed.NO, "the protector hasn't changed since the key was created"
+    if taken_ms is None:
+        return BackupNeed.POSSIBLE, "Azure doesn't show when they were taken"
+    if is_long_term and taken_ms < created_ms:
+        return BackupNeed.NO, "they are older than the key"
+
+    oldest_data_ms = taken_ms if is_long_term else _first_full_backup_ms(backup, taken_ms)
+    database_created_ms = instant_ms(backup.database_created) or 0
+    if history.changed_by_ms > 0 and database_created_ms >= history.changed_by_ms:
+        return BackupNeed.NO, "the database was created after the protector changed"
+    if oldest_data_ms >= history.changed_by_ms + _OLD_LOG_MS:
+        return BackupNeed.NO, "they were taken long after the protector changed"
+    if oldest_data_ms >= history.changed_by_ms:
+        return (
+            BackupNeed.POSSIBLE,
+            "they can have parts of the log from before the protector changed",
+        )
+    if not history.was_linked:
+        # Unlinking a key leaves no trace on the instance.
+        return BackupNeed.POSSIBLE, "nothing shows whether the key was their protector"
+    if max(oldest_data_ms, created_ms) > history.changed_ms:
+        return BackupNeed.POSSIBLE, "nothing shows when the protector last changed"
+    return BackupNeed.CERTAIN, "they were taken before the protector changed"
+
+
+def _first_full_backup_ms(backup: KeptBackup, restore_point_ms: int) -> int:
+    """Return how old the full backup can be on which the earliest restore point depends."""
+    database_created_ms = instant_ms(backup.database_created) or 0
+    return min(restore_point_ms, max(restore_point_ms - _FULL_BACKUP_MS, database_created_ms))
+
+
+def needed_until(backup: KeptBackup, history: ProtectorHistory) -> str:
+    """Return the UTC time by which Azure has deleted every part of a backup that needs the key."""
+    if backup.until:
+        return backup.until
+    return utc_seconds(history.changed_by_ms + _OLD_LOG_MS + _FULL_BACKUP_MS + _POINT_IN_TIME_MS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +287,7 @@ def _was_linked(ctx: StepContext, instance: Instance, key: KeyVersion) -> bool:
     return use is not None and instance.name.lower() in use.instances
 
 
-def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) -> History:
+def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) -> ProtectorHistory:
     """Return what an instance and the version's tags show about its time as the protector."""
     known_ms = backups.change.known_ms
     latest_ms = backups.change.latest_ms
@@ -199,11 +296,11 @@ def _history_of(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion) ->
         known_ms = min(known_ms, use.unlinked_ms)
         if not key.enabled:  # An enabled version may have been a protector again since.
             latest_ms = min(latest_ms, use.unlinked_ms)
-    return History(_was_linked(ctx, backups.instance, key), known_ms, latest_ms)
+    return ProtectorHistory(_was_linked(ctx, backups.instance, key), known_ms, latest_ms)
 
 
 def _backups_with_need(
-    ctx: StepContext, backups: _InstanceBackups, keys: Iterable[KeyVersion], wanted: Need
+    ctx: StepContext, backups: _InstanceBackups, keys: Iterable[KeyVersion], wanted: BackupNeed
 ) -> dict[str, Any] | None:
     """Summarize an instance's backups whose need for any of the versions is `wanted`; or None."""
     databases: set[str] = set()
@@ -265,7 +362,7 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
     async def read(instance: Instance) -> _InstanceBackups | None:
         if instance.is_stopped:
             why = f"it is stopped; to start it: {start_command(instance.id)}"
-            unread.append(_entry(instance.name, why))
+            unread.append(_unread_owner(instance.name, why))
             return None
         try:
             return await _read_backups(ctx, instance, users)
@@ -273,7 +370,7 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
             if error.transient:
                 raise
             # This blocks a deletion, but doesn't keep a compromised key from being disabled.
-            unread.append(_entry(instance.name, gap_text(error)))
+            unread.append(_unread_owner(instance.name, gap_text(error)))
             return None
 
     instances = [
@@ -282,10 +379,10 @@ async def observe_backups(ctx: StepContext) -> dict[str, Any]:
         if any(_may_have_used(ctx, instance, key) for key in keys)
     ]
     checked = [backups for backups in await each(read, instances) if backups is not None]
-    certain = [_backups_with_need(ctx, backups, keys, Need.CERTAIN) for backups in checked]
-    possible = [_backups_with_need(ctx, backups, keys, Need.POSSIBLE) for backups in checked]
+    certain = [_backups_with_need(ctx, backups, keys, BackupNeed.CERTAIN) for backups in checked]
+    possible = [_backups_with_need(ctx, backups, keys, BackupNeed.POSSIBLE) for backups in checked]
     if any(could_protect(key) for key in keys):
-        unread += await unchecked_backups(ctx, keys, users)
+        unread += await _find_unchecked_backups(ctx, keys, users)
     return {
         "instances": list(filter(None, certain)),
         "unknown": list(filter(None, possible)),
@@ -309,6 +406,72 @@ def _missing_instances(
                 until[name] = max(until.get(name, ""), use.needed_until)
     why = "the instance was not found"
     return [{"instance": name, "until": until[name], "why": why} for name in until]
+
+
+async def _find_unchecked_backups(
+    ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers
+) -> list[dict[str, str]]:
+    """Return the owners of backups that may need a key, but have no history to judge that by.
+
+    These are the HSM's SQL Database servers, and deleted instances with long-term backups. Only the
+    subscriptions and regions of the HSM's instances are searched for deleted instances.
+
+    Raises:
+        AzureError: transient.
+    """
+    server_names = {consumer.name for consumer in users.consumers if consumer.type == SQL_SERVER}
+    servers = [
+        _unread_owner(name, "the backups of SQL Database servers aren't read")
+        for name in server_names
+    ]
+    places = {
+        (part_of_id(seen.instance.id, "subscriptions").lower(), region_key(seen.instance.location))
+        for seen in users.instances
+    }
+    by_place = await each(partial(_find_deleted_instances, ctx, keys, users), sorted(places))
+    return [*servers, *chain.from_iterable(by_place)]
+
+
+async def _find_deleted_instances(
+    ctx: StepContext, keys: Sequence[KeyVersion], users: KeyUsers, place: tuple[str, str]
+) -> list[dict[str, str]]:
+    """Return the deleted instances in a subscription and region whose backups may need a key.
+
+    If the backups can't be listed completely, the result names the region, too.
+    """
+    subscription, region = place
+    try:
+        by_instance = await ctx.cloud.sql.long_term_backups(subscription, region)
+        allowed = await ctx.cloud.subscription.permissions(f"/subscriptions/{subscription}")
+    except AzureError as error:
+        if error.transient:
+            raise
+        return [_unread_owner(region, gap_text(error))]
+    existing = {instance.name.lower() for instance in users.listed}
+    unchecked = [
+        _unread_owner(name, "the instance was not found, and Azure keeps its long-term backups")
+        for name, backups in by_instance.items()
+        if name not in existing and _may_need(backups, keys, ctx.now_ms)
+    ]
+    if lacking(allowed, [_LIST_BACKUPS]):
+        why = (
+            f"Azure may have left long-term backups out of its list: {_LIST_BACKUPS} is missing on"
+            f" the subscription {subscription}"
+        )
+        unchecked.append(_unread_owner(region, why))
+    return unchecked
+
+
+def _may_need(backups: Sequence[KeptBackup], keys: Sequence[KeyVersion], now_ms: int) -> bool:
+    """Whether any backup may need any of the keys, if nothing is known about its instance."""
+    no_history = ProtectorHistory(was_linked=False, changed_ms=0, changed_by_ms=now_ms)
+    needs = (judge_backup(backup, key, no_history)[0] for backup in backups for key in keys)
+    return any(need is not BackupNeed.NO for need in needs)
+
+
+def _unread_owner(owner: str, why: str) -> dict[str, str]:
+    """Return an instance, server or region whose backups can't be checked, as `unread` lists it."""
+    return {"instance": owner, "until": "", "why": why}
 
 
 async def _find_outdated_records(ctx: StepContext) -> list[tuple[KeyVersion, UseRecord]]:
@@ -350,7 +513,7 @@ def _last_needed_at(ctx: StepContext, backups: _InstanceBackups, key: KeyVersion
     ends = [
         needed_until(backup, history)
         for backup in backups.kept
-        if judge_backup(backup, key, history)[0] is not Need.NO
+        if judge_backup(backup, key, history)[0] is not BackupNeed.NO
     ]
     return max(ends, default="")
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
-from drengine.actions.consumers.switch_task import failback_command
+from drengine.actions.consumers.remedy import failback_command
 from drengine.app.decisions.control import cancel_run
 from drengine.app.decisions.submit import Person
 from drengine.app.home import Home

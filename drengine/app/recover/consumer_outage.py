@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from drengine.actions.consumers.has_key import KeyStateReader
-from drengine.actions.consumers.key_role import BeforeLoss
+from drengine.actions.consumers.has_key import BeforeLoss, KeyStateReader
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.app.recover.ways import AzureState
 from drengine.azure.ports import Cloud

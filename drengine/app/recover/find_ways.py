@@ -7,8 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
-from drengine.actions.consumers.remedy import find_remedy
-from drengine.actions.consumers.switch_task import failback_command
+from drengine.actions.consumers.remedy import failback_command, find_remedy
 from drengine.app.home import Home
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.runbooks import Runbooks

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 from support.fake_reads import closed_hsm, context
 
-from drengine.actions.estate.compare_instances import serving_key_changes
-from drengine.actions.estate.plan_reseed import group_changes
+from drengine.actions.estate.compare_instances import group_changes, serving_key_changes
 from drengine.model.cloud import Instance, Protector
 from drengine.model.key_users import KeyUsers
 from drengine.model.resources import Next

@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context
 
 from drengine.actions.consumers.compare_consumers import find_region_still_lost
-from drengine.actions.estate.recovery import declared_region
+from drengine.actions.estate.follow_up import declared_region
 from drengine.errors import AzureError
 
 WEST, NORTH, HOST = "westeurope", "northeurope", "prod.managedhsm.azure.net"

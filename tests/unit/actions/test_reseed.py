@@ -14,7 +14,8 @@ from campaigns.reseeding import harm
 from support.fake_reads import context
 
 from drengine.actions.action import Absent, Busy, PastRun, Present, Undecidable
-from drengine.actions.estate.plan_reseed import discover_reseed, group_changes, observe_reseed
+from drengine.actions.estate.compare_instances import group_changes
+from drengine.actions.estate.plan_reseed import discover_reseed, observe_reseed
 from drengine.actions.estate.reseed import (
     CREATE_GROUP,
     DELETE_GROUP,
@@ -432,7 +433,7 @@ def planned(
 
 
 def missing(ctx: Any) -> list[Any]:
-    with patch("drengine.actions.estate.plan_reseed.added_instances", return_value=[]):
+    with patch("drengine.actions.estate.compare_instances.added_instances", return_value=[]):
         return [one for one in asyncio.run(group_changes(ctx)) if one.next is not Next.NOTHING]
 
 

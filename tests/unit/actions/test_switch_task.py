@@ -8,7 +8,7 @@ from typing import Any
 
 from support.fake_reads import context
 
-from drengine.actions.consumers.switch_task import list_failed_switch
+from drengine.actions.consumers.remedy import list_failed_switch
 from drengine.evidence.text import split_task
 from drengine.model.consumers import STORAGE_ACCOUNT
 from drengine.model.follow_up import TASK_KINDS, task_key

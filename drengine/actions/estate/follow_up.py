@@ -1,0 +1,487 @@
+"""Compare the estate with its inventory, at the start and at the end of a follow-up run.
+
+At the start, the comparison plans the changes that the run or people will make. At the end, it
+shows whether the estate is as safe as it was before the loss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+from drengine.actions.action import (
+    DiscoverySpec,
+    FactSpec,
+    PastRun,
+    ReadAction,
+    StepContext,
+    Verified,
+)
+from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_not_current
+from drengine.actions.consumers.remedy import IF_REFUSED
+from drengine.actions.estate.put_back import KINDS, survey
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.errors import AzureError, InputError
+from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.model.cloud import HsmResource, find_named
+from drengine.model.findings import counted, named, ok, warn
+from drengine.model.follow_up import (
+    ACCEPTED_FACT,
+    CHANGES_FACT,
+    CONSUMERS,
+    FAILOVER_GROUPS,
+    accepted_ids,
+    item_id,
+    with_item_id,
+)
+from drengine.model.gather import each
+from drengine.model.key_state import Cause, count_with_key
+from drengine.model.known_inputs import KnownValues, as_names, given_object
+from drengine.model.resources import Change, ConsumerChange, Next, one_line
+from drengine.model.run import WORK_LEFT, StepStatus
+from drengine.runbook.suggest import did_you_mean
+from drengine.shell import command
+
+_RULE: Final = "protected"
+_ADMINISTRATOR: Final = "HSM administrator"
+_MAX_LISTED: Final = 200
+"""The number of missing items that are listed; a journal record has no room for thousands."""
+
+
+async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
+    """Read the recovery that this follow-up run continues.
+
+    Raises:
+        InputError: the recovery was for another HSM, or its HSM is gone again.
+    """
+    recovery = ctx.past_run(str(ctx.values["run"]))
+    name = str(ctx.values["hsm"])
+    inputs = recovery.state.first_record["inputs"]
+    run = recovery.state.run
+    if str(inputs["target_hsm"]).lower() != name.lower():
+        raise InputError(
+            f"run {run} recovered {inputs['target_hsm']}, not {name}; nothing was sent",
+            hint="Leave the input target_hsm out: it is taken from that run.",
+        )
+    hsms = await ctx.cloud.hsms.all()
+    hsm = find_named(hsms, name)
+    if hsm is None or hsm.activation_status != "Active":
+        raise InputError(
+            f"{name}, which run {run} recovered, is not an active HSM now, or you may not read"
+            " it; nothing was sent",
+            hint=command("If it is lost again: drengine recover --hsm {}", name),
+        )
+    last_run = recovery
+    if ctx.values.get("follow_up"):
+        last_run = ctx.past_run(str(ctx.values["follow_up"]))
+    backup = last_run.by_action.get("recovery.backup")
+    backup_folder = ""
+    if backup and not backup.outputs.get("problem"):
+        backup_folder = str(backup.outputs.get("folder") or "")
+    tags = inputs.get("tags") or {}
+    return {
+        "run": str(run),
+        "incident_at": recovery.incident_at,
+        "earlier": [
+            _describe_loss(ctx, earlier) for earlier in as_names(ctx.values.get("earlier"))
+        ],
+        "hsm_id": hsm.id,
+        "lost_region": declared_region(recovery, hsms),
+        "removed_tags": [tag for tag, value in tags.items() if value is None],
+        "sd_file": (inputs.get("sd_file") or {}).get("path", ""),
+        "backup": backup_folder,
+    }
+
+
+def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
+    """Return the region that a recovery treated as lost; empty if there is none."""
+    if region := given_object(recovery.plan, "lost").get("region"):
+        return str(region)
+    # A rebuild or a takeover names no region. It writes off its source, or the instances there.
+    inputs = recovery.state.first_record["inputs"]
+    source = find_named(hsms, str(inputs.get("source_hsm") or ""))
+    if source is None:
+        return ""
+    if inputs.get("written_off_instances"):
+        return source.all_regions[0]
+    if not inputs.get("written_off"):
+        return ""
+    # The plan has no lost region if instances there still worked.
+    consumers = given_object(recovery.plan, "consumers")
+    return str(consumers.get("lost_region", source.all_regions[0]) or "")
+
+
+def _describe_loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
+    """Return the name and the inventory of the HSM that was lost before a recovery."""
+    inputs = ctx.past_run(recovery).state.first_record["inputs"]
+    lost = inputs.get("source_hsm") or inputs["target_hsm"]
+    return {"hsm": lost, "inventory": inputs.get("inventory")}
+
+
+async def discover_changes(ctx: StepContext) -> dict[str, Any]:
+    """Compare the estate with the inventory, and list what the run and what people will change."""
+    values: Any = ctx.values
+    planning = replace(ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"]))
+    surveys = dict(zip(KINDS, await each(partial(survey, planning), KINDS), strict=True))
+    compared = [(name, change) for name in KINDS for change in surveys[name].changes]
+    ids = accepted_ids(values.get("accept"))
+    not_comparable, _ = _find_unrecorded(planning)
+    accepted = _find_accepted_items(ids, [*compared, *not_comparable, _whole_comparison_as_done()])
+
+    by_run: list[dict[str, str]] = []
+    by_people: list[dict[str, str]] = []
+    for name, kind in KINDS.items():
+        for change in surveys[name].missing:
+            if item_id(name, change) in ids:
+                continue
+            planned = {
+                "kind": name,
+                "id": change.id,
+                "item": item_id(name, change),
+                "what": change.title,
+            }
+            if why := change.why or "; ".join(surveys[name].obstacles):
+                by_people.append({**planned, "why": why})
+            elif change.next is Next.PEOPLE or kind.has_own_gate:
+                continue
+            elif change.next is Next.DELETE:
+                by_run.append({**planned, "replaces": "yes"})
+            else:
+                by_run.append(planned)
+
+    if not any(planned["kind"] == "regions" for planned in by_run):
+        waiting = _find_waiting_for_region(by_run, compared)
+        by_run = [planned for planned in by_run if planned not in waiting]
+        by_people += [{**planned, "why": "this run doesn't add that region"} for planned in waiting]
+    kinds = {name: any(planned["kind"] == name for planned in by_run) for name in KINDS}
+    new = ctx.signed.mark(change for name in KINDS for change in surveys[name].missing)
+    return {"by_run": by_run, "by_people": by_people, "accepted": accepted, "kinds": kinds, **new}
+
+
+def _find_accepted_items(
+    ids: set[str], compared: Sequence[tuple[str, Change]]
+) -> list[dict[str, str]]:
+    """Return the items with these ids that are missing now.
+
+    Raises:
+        InputError: no item has one of the ids.
+    """
+    if unknown := sorted(ids - {item_id(kind, change) for kind, change in compared}):
+        missing = [
+            item_id(kind, change) for kind, change in compared if change.next is not Next.NOTHING
+        ]
+        raise InputError(
+            f"accept_missing: no item has the id {named(unknown)}"
+            f"{did_you_mean(unknown[0], missing)}; nothing was sent",
+            hint="Copy the id from the gate approve-changes. A plan of mhsm-protect-again without"
+            " accept_missing lists the ids, too.",
+        )
+    return [
+        {
+            "id": item_id(kind, change),
+            "kind": kind,
+            "what": f"{change.title} ({change.why})" if change.why else change.title,
+            "resource": change.id,
+        }
+        for kind, change in compared
+        if item_id(kind, change) in ids and change.next is not Next.NOTHING
+    ]
+
+
+def _find_waiting_for_region(
+    planned: Sequence[dict[str, str]], compared: Sequence[tuple[str, Change]]
+) -> list[dict[str, str]]:
+    """Return the planned switches of consumers that need the second region first."""
+    waiting = {
+        item_id(kind, change)
+        for kind, change in compared
+        if kind == CONSUMERS and change.next is Next.LATER
+    }
+    return [planned_change for planned_change in planned if planned_change["item"] in waiting]
+
+
+async def observe_changes(ctx: StepContext) -> dict[str, Any]:
+    """What will the run change, as the plan found it?"""
+    planned: Any = ctx.plan["changes"]
+    changes = []
+    for change in planned["by_run"]:
+        verb = "replace" if change.get("replaces") else "restore"
+        changes.append(with_item_id(f"{verb} {change['what']}", change))
+    manual = [
+        f"{with_item_id(change['what'], change)}: {change['why']}"
+        for change in planned["by_people"]
+    ]
+    facts = {"hsm": ctx.inputs["target_hsm"], "changes": changes, "left_to_people": manual}
+    if "new" in planned:
+        facts["new"] = planned["new"]
+    return facts
+
+
+async def observe_accepted(ctx: StepContext) -> list[dict[str, str]]:
+    """Which missing items will not count against the protection?"""
+    planned: Any = ctx.plan["changes"]
+    return [
+        {"item": waiver["what"], "resource": waiver["resource"]} for waiver in planned["accepted"]
+    ]
+
+
+class ProveProtection(ReadAction):
+    """Read every recorded resource again. What is missing is a manual task, and no failure."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        recovery: Any = ctx.plan["recovery"]
+        by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
+        compared = [*chain.from_iterable(by_kind)]
+        lacking = [(kind, change) for kind, change in compared if change.next is not Next.NOTHING]
+        not_comparable, not_checked = _find_unrecorded(ctx)
+
+        # A consumer that is stopped on purpose stays a task, and doesn't count against the result.
+        stopped = [change for _, change in lacking if _is_stopped(change)]
+        not_checked += [f"{change.title}, because it is stopped." for change in stopped]
+        lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)]
+        lacking += not_comparable
+
+        # An item that the plan accepts as missing doesn't count either.
+        acceptable_ids = {item_id(kind, change) for kind, change in lacking}
+        approved: Any = given_object(ctx.plan, "changes").get("accepted") or ()
+        accepted = {waiver["id"]: waiver for waiver in approved if waiver["id"] in acceptable_ids}
+        lacking = [
+            (kind, change) for kind, change in lacking if item_id(kind, change) not in accepted
+        ]
+
+        lacking = [*await _missing_backup_and_inventory(ctx, recovery["backup"]), *lacking]
+        if len(lacking) > _MAX_LISTED:
+            title = counted(len(lacking) - _MAX_LISTED, "further item")
+            lacking[_MAX_LISTED:] = [("more", _manual_task(title, "the next run lists them"))]
+        missing = [_missing_item(kind, change, acceptable_ids) for kind, change in lacking]
+        tasks = [_format_task(change) for _, change in lacking]
+        tasks += map(_format_task, stopped)
+        outputs = {
+            "protected": not missing,
+            "missing": missing,
+            "accepted": [*accepted.values()],
+            "not_checked": not_checked,
+            # The recovery's own tasks about these kinds leave the checklist.
+            "compared": [*dict.fromkeys(kind for kind, change in compared if change.id)],
+            "databases": _count_databases(compared),
+            "consumers": _count_consumers(compared),
+            "recovery": recovery["run"],
+            "incident_at": recovery["incident_at"],
+            WORK_LEFT: tasks,
+        }
+        if not missing:
+            text = f"{ctx.target.name} is protected as before"
+            if accepted:
+                text += f", except for {counted(len(accepted), 'accepted item')}"
+            return Verified((ok(_RULE, text),), outputs)
+        text = f"not protected; missing: {named([change.title for _, change in lacking])}"
+        return Verified((warn(_RULE, text, "The manual tasks have the commands."),), outputs)
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "drengine inventory --hsm {} --out now.json   # and compare", ctx.target.name
+        )
+
+
+def _manual_task(title: str, why: str, *commands: str) -> Change:
+    return Change("", title, _ADMINISTRATOR, Next.PEOPLE, commands=commands, why=why)
+
+
+async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]:
+    """Return the kind with each of its resources. A kind that can't be read is a manual task."""
+    try:
+        resources = await survey(ctx, kind)
+        why = "; ".join(resources.obstacles)
+        changes = [replace(change, why=change.why or why) for change in resources.changes]
+    except AzureError as error:
+        if error.transient:
+            raise
+        changes = [_manual_task(KINDS[kind].title, f"can't be read: {error.message}")]
+    return [(kind, change) for change in changes]
+
+
+def _count_databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
+    """Count the databases, and those that are online: only these need no change."""
+    databases = [
+        change
+        for kind, change in compared
+        if kind == FAILOVER_GROUPS and "/databases/" in change.id
+    ]
+    return {
+        "online": sum(change.next is Next.NOTHING for change in databases),
+        "total": len(databases),
+    }
+
+
+def _count_consumers(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
+    """Count the running consumers, managed instances included, and those that have their key."""
+    states = (change.state for _, change in compared if isinstance(change, ConsumerChange))
+    with_key, total = count_with_key(states)
+    return {"with_key": with_key, "total": total}
+
+
+def _is_stopped(change: Change) -> bool:
+    return isinstance(change, ConsumerChange) and change.state.cause is Cause.STOPPED
+
+
+def _describe_missing(change: Change) -> str:
+    """Return what is missing and why; for a consumer, also what would help."""
+    remarks = [change.why]
+    if isinstance(change, ConsumerChange):
+        # A switch that this run has tried in vain has no command left, and isn't advised again.
+        has_failed = change.state.cause is Cause.ON_LOST_HSM and not change.commands
+        advice = IF_REFUSED if has_failed else change.advice
+        remarks = [change.why or change.state.reason, advice]
+    why = "; ".join(filter(None, remarks))
+    if "(" in why:  # such as around the second command for a stopped instance
+        return f"{change.title}: {why}"
+    return f"{change.title} ({why})" if why else change.title
+
+
+def _format_task(change: Change) -> str:
+    parts = (change.team, f"restore {_describe_missing(change)}", one_line([change]))
+    return ": ".join(filter(None, parts))
+
+
+async def _missing_backup_and_inventory(
+    ctx: StepContext, earlier_backup: str
+) -> list[tuple[str, Change]]:
+    """Return a task if the run has no current backup, and another if it has no new inventory.
+
+    No one can accept that these are missing.
+    """
+    tasks = []
+    for kind, action, output in (
+        ("backup", BACK_UP_SERVING, "folder"),
+        ("inventory", INVENTORY_OF_SERVING, "sha256"),
+    ):
+        step = ctx.by_action.get(action.spec.name)
+        outputs = step.outputs if step and step.status is StepStatus.SUCCEEDED else {}
+        reference = str(outputs.get(output) or "")
+        if outputs.get("problem"):
+            why = str(outputs["problem"])
+        elif not reference:
+            why = "none was taken"
+        elif kind == "backup":  # a seeding can have taken days since
+            why = await why_not_current(ctx, reference, is_own=reference != earlier_backup)
+        else:
+            why = ""
+        if why:
+            title = f"a new {kind} of {ctx.target.name}"
+            tasks.append((kind, _manual_task(title, why, action.manual(ctx))))
+    return tasks
+
+
+def _whole_comparison(why: str) -> Change:
+    return _manual_task("a comparison with the earlier estate", why)
+
+
+def _whole_comparison_as_done() -> tuple[str, Change]:
+    """Return the item that stands for a missing inventory, marked as done.
+
+    Its id can then still be accepted after an inventory has turned up.
+    """
+    return "inventory", replace(_whole_comparison(""), next=Next.NOTHING)
+
+
+def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[str]]:
+    """Return what the inventory doesn't record, and so can't be compared.
+
+    Returns:
+        The items that count as missing, each with its kind, and a sentence on each kind that
+        doesn't count.
+    """
+    inventory = inventory_if_any(ctx)
+    if not inventory:
+        why = "no inventory from before the loss was found, so compare it with your own records"
+        return [("inventory", _whole_comparison(why))], []
+    missing, not_checked = [], []
+    for name, kind in KINDS.items():
+        if not kind.member or inventory.get(kind.member) is not None:
+            continue
+        # An inventory has null where it could not read, and no such member if it is older.
+        if kind.member in inventory and not kind.is_often_unread:
+            why = "the inventory could not read them, so compare them with your own records"
+            missing.append((name, _manual_task(f"a comparison of {kind.title}", why)))
+        else:
+            not_checked.append(f"The inventory doesn't record {kind.title}.")
+    return missing, not_checked
+
+
+def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:
+    """Return a missing item for the step's outputs. It has an id only if it can be accepted."""
+    missing_id = item_id(kind, change)
+    return {
+        "kind": kind,
+        "what": _describe_missing(change),
+        "command": one_line([change]),
+        "id": missing_id if missing_id in acceptable else "",
+    }
+
+
+PROVE_PROTECTION: Final = ProveProtection(
+    ActionSpec(
+        name="proof.protection",
+        title="Compare the estate with its inventory",
+        outputs=(
+            "protected",
+            "missing",
+            "accepted",
+            "not_checked",
+            "compared",
+            "databases",
+            "consumers",
+            "recovery",
+            "incident_at",
+        ),
+        repeat=Repeat.READ,
+        settle_ms=300_000,
+        expected_ms=30_000,
+        needs=Needs(("recovery.inspect", "target_hsm")),
+        reads=(
+            "container_url",
+            "estate.changes",
+            "hsm.network",
+            "inventory",
+            "storage_sas",
+            "target_container_url",
+        ),
+    )
+)
+
+ACTIONS: Final = (PROVE_PROTECTION,)
+
+
+FACTS: Final = (
+    FactSpec(ACCEPTED_FACT, observe_accepted, needs=Needs(("estate.changes",))),
+    FactSpec(CHANGES_FACT, observe_changes, needs=Needs(("estate.changes", "target_hsm"))),
+)
+
+DISCOVERIES: Final = (
+    DiscoverySpec(
+        "recovery.inspect",
+        discover_recovery,
+        (
+            Parameter("run", "id of the recovery", type="string"),
+            Parameter("hsm", "name of the HSM that serves since then", type="string"),
+            Parameter("follow_up", "the last run that followed it", required=False, type="string"),
+            Parameter(
+                "earlier", "unprotected recoveries before it", required=False, type="string_list"
+            ),
+        ),
+    ),
+    DiscoverySpec(
+        "estate.changes",
+        discover_changes,
+        (
+            Parameter("inputs", "the inputs that the comparisons read", type="object"),
+            Parameter("plan", "the discoveries that they read", type="object"),
+            Parameter(
+                "accept", "ids of items that may stay missing", required=False, type="string_list"
+            ),
+        ),
+    ),
+)
