@@ -159,12 +159,20 @@ class PlayedPeople:
             return False
         return earlier_gate.seq == gate.seq
 
+    def _quorum(self) -> list[int]:
+        """Return the numbers of the custodians who take part in a ceremony.
+
+        They are the first and the last ones: any quorum must work, not only the first keys.
+        """
+        domain = self.lab["security_domain"]
+        last = len(domain["keys"])
+        return [1, *range(last - domain["required"] + 2, last + 1)]
+
     def _begin_ceremony(self, run: RunId, step: str) -> None:
         folder = self.folder / f"request-{len(self._answered)}"
         files = write_request(self.home, self.store, run, step, folder)["files"]
         domain = self.lab["security_domain"]
-        # The first and the last custodians: any quorum must work, not only the first keys.
-        keys = [domain["keys"][0], *domain["keys"][-(domain["required"] - 1) :]]
+        keys = [domain["keys"][number - 1] for number in self._quorum()]
         blob = folder / "restore-blob.json"
         # The request has the exchange certificate, and sometimes the security domain.
         domain_file = files[1] if len(files) > 1 else domain["file"]
@@ -183,9 +191,10 @@ class PlayedPeople:
             del self._ceremonies[run, step]
             if any(read_run(self.store, run).handed_in(run, step, "deliver")):
                 continue  # submitted before a process died, and not read by the next one yet
-            person = Person("custodians-1-and-3", simulated=self.simulated)
+            numbers = [str(number) for number in self._quorum()]
+            person = Person(f"custodians-{'-and-'.join(numbers)}", simulated=self.simulated)
             custodians = [
-                Person(f"custodian-{number}", simulated=self.simulated) for number in (1, 3)
+                Person(f"custodian-{number}", simulated=self.simulated) for number in numbers
             ]
             opened_by = [custodian.actor("custodian") for custodian in custodians]
             people = {"opened_by": opened_by}

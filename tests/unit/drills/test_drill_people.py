@@ -22,3 +22,13 @@ def test_a_gate_that_asked_anew_meanwhile_ends_no_drill(tmp_path):
     place.ask()
     PlayedPeople(place.store, {}, {}, tmp_path).answer(asked)
     assert not place.store.peek_signals(place.chain.run)
+
+
+@pytest.mark.parametrize(
+    ("required", "custodians", "numbers"), [(2, 3, [1, 3]), (3, 3, [1, 2, 3]), (3, 5, [1, 4, 5])]
+)
+def test_a_ceremony_names_the_custodians_whose_keys_it_uses(
+    tmp_path, required, custodians, numbers
+):
+    lab = {"security_domain": {"required": required, "keys": ["key"] * custodians}}
+    assert PlayedPeople(None, lab, {}, tmp_path)._quorum() == numbers
