@@ -222,7 +222,7 @@ class GrantSelf(Action):
     def manual(self, ctx: StepContext) -> str:
         return (
             f"az keyvault role assignment create --hsm-name {ctx.target.name}"
-            f" --scope /keys --role {CRYPTO_AUDITOR} --assignee-object-id {ctx.where.principal}"
+            f" --scope /keys --role {self.roles[0]} --assignee-object-id {ctx.where.principal}"
         )
 
 

@@ -16,6 +16,7 @@ from drengine.actions.registry import REGISTRY
 from drengine.errors import GuardError, InputFileError
 from drengine.model.cloud import DeletedHsm, NameCheck, Operation, OperationKind
 from drengine.model.findings import all_hold
+from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.model.key_users import KeyUsers
 from drengine.model.run import Effect, StepState
 
@@ -170,3 +171,8 @@ def test_a_file_without_certificates_is_refused_by_the_plan() -> None:
     asked = context(None, values={"file": {"sha256": "0" * 64}, "quorum": 2})
     with pytest.raises(InputFileError, match="not a bundle of certificates"):
         asyncio.run(REGISTRY.discoverers["custodians.inspect"](asked))
+
+
+def test_the_manual_command_grants_a_role_that_can_create_keys() -> None:
+    command = REGISTRY.actions["practice.grant_self"].manual(given(World(SOURCE)))
+    assert f"--role {CRYPTO_USER} " in command
