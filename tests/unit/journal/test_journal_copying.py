@@ -370,3 +370,10 @@ def test_a_share_that_vanishes_during_the_first_copy_is_not_made_again(
     with pytest.raises(StoreFailed):
         JournalCopy(store, share).bring_up(RUN)
     assert not share.exists()
+
+
+def test_a_copy_without_a_complete_record_is_refused(run, share, journals):
+    JournalCopy(run.store, share).follow(RUN, R.INTENT)
+    (journals / FILE).write_bytes((journals / FILE).read_bytes()[:20])
+    with pytest.raises(InputFileError):
+        bring(MemoryStore(), share / RUN)
