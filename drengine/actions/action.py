@@ -67,10 +67,11 @@ class Objects(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class PastRun:
-    """An earlier run in this home, read from its journal.
+    """An earlier run in this state directory, read from its journal.
 
     Attributes:
-        by_action: as in `StepContext`; `plan`: its frozen discovery.
+        by_action: as in `StepContext`.
+        plan: the discovery results that were frozen in its plan.
         incident_at: when its incident began, as UTC text; empty if no one has named that time.
     """
 
@@ -80,7 +81,7 @@ class PastRun:
     incident_at: str = ""
 
 
-def _no_journals(run: str) -> PastRun:
+def _refuse_past_run(run: str) -> PastRun:
     """Refuse to read an earlier run: only planning may do that.
 
     Raises:
@@ -105,9 +106,9 @@ class StepContext(RuleContext):
         holder: the expected value of the target's holder tag. A newer value means that another
             host has taken the run over.
         before: what `Action.before` returned for the last request.
-        past_run: reads an earlier run in this home. Only for planning.
-        past_lineage: returns what the journals in this home record about an HSM's backups. Only
-            for planning.
+        past_run: reads an earlier run in this state directory. Only for planning.
+        past_lineage: returns what the journals in this state directory record about an HSM's
+            backups. Only for planning.
         by_action: action -> the state of the step that runs it. If there are several, this is the
             last one that has sent a request, or else the last one.
         commands: runs commands on this host.
@@ -135,7 +136,7 @@ class StepContext(RuleContext):
     timeout_ms: int = 3_600_000
     time_left_ms: Callable[[], int | None] = lambda: None
     lost_why: str = ""
-    past_run: Callable[[str], PastRun] = _no_journals
+    past_run: Callable[[str], PastRun] = _refuse_past_run
     past_lineage: Callable[[str], Lineage] = lambda _: Lineage()
     marked_evidence: str = ""
     planned_actions: Callable[[], Sequence[ActionSpec]] = tuple
@@ -278,7 +279,7 @@ class Action(ABC):
         """Read the result back, and report whether it is as intended."""
 
     async def why_run_ends(self, ctx: StepContext) -> str:
-        """Return why the child run that has this action can't do its work, and need not.
+        """Return why this action's child run is neither possible nor needed; empty otherwise.
 
         The engine asks after any step of that run has failed or was refused. If there is a reason,
         it skips that step and all that haven't begun. This only reads, and raises no Azure error.
@@ -379,7 +380,7 @@ class DeliveryCheck(Protocol):
     """A pure function from delivered bytes to findings."""
 
     def __call__(self, data: bytes, expects: JsonObject) -> Findings:
-        """Return whether `data` is what the step expects."""
+        """Return the findings on whether `data` is what the step expects."""
 
 
 @dataclass(frozen=True, slots=True)

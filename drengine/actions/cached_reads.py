@@ -24,7 +24,7 @@ from drengine.azure.ports import (
 from drengine.model.ids import group_of, region_key
 from drengine.model.key_users import KeyUsers, ResourceListing
 
-_SHARED: Final = frozenset(
+_CACHED_READS: Final = frozenset(
     {
         *("get", "all", "deleted", "trace", "check_name", "has_group"),  # Managed HSMs
         *("hsm_offer", "geographies", "principal_of", "permissions"),  # the subscription
@@ -38,124 +38,150 @@ _SHARED: Final = frozenset(
     }
 )
 
-_SEARCH: Final = frozenset({"subscriptions", "using"})
+_SEARCH_READS: Final = frozenset({"subscriptions", "using"})
 
-_OF_LISTING: Final = frozenset(
+_LISTING_READS: Final = frozenset(
     {"subscriptions", "instances", "keys", "protector", "key_names", "role_assignments"}
 )
-"""What exists, which keys it names and who may use them. None of these reads shows health."""
+"""Reads of what exists, which keys it names and who may use them. None of them shows health."""
 
-_OF_INSTANCE: Final = frozenset({"keys", "protector", "databases", "inaccessible"})
-"""Reads of one managed instance, which no request for another one changes."""
+_INSTANCE_READS: Final = frozenset({"keys", "protector", "databases", "inaccessible"})
+"""Reads of one managed instance. A request for another instance doesn't change their results."""
 
 
-# Only reads that return the same to everyone are shared. A request that changes something, the use
-# of a key, and the exchange key, whose reading may change it, are always sent.
-class _Once:
-    """Takes the place of a port, and remembers the answers to its reads.
+class _CachedPort:
+    """A proxy for a port that caches the responses to its reads.
+
+    Only reads that return the same to every caller are cached. Always sent are a request that
+    changes something, the use of a key, and a read of the exchange key, which may change that key.
 
     Attributes:
-        named: what the other requests named first: the instance that each was for.
+        request_targets: the first argument of each uncached request, such as the instance that it
+            was for.
     """
 
     def __init__(
         self,
         port: Any,
-        asked: dict[tuple[Any, ...], asyncio.Future[Any]] | None = None,
-        shared: Collection[str] = _SHARED,
+        responses: dict[tuple[Any, ...], asyncio.Future[Any]] | None = None,
+        cached_methods: Collection[str] = _CACHED_READS,
     ) -> None:
-        self._names = shared
+        self._cached_methods = cached_methods
         self._port = port
-        self._asked = {} if asked is None else asked
-        self.named: list[object] = []
+        self._responses = {} if responses is None else responses
+        self.request_targets: list[object] = []
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._port, name)
-        return self._shared(name, method) if name in self._names else self._noted(method)
+        if name in self._cached_methods:
+            return self._wrap_with_cache(name, method)
+        return self._wrap_with_log(method)
 
     async def locate(self, *arguments: Any, **options: Any) -> Any:
-        """Locate HSMs. Lists that were read before may lack their subscriptions."""
+        """Locate HSMs, and drop the cached lists of HSMs, which may lack their subscriptions."""
         unread = await self._port.locate(*arguments, **options)
         self.forget("all")
         self.forget("deleted")
         return unread
 
-    def _noted(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        def ask(*arguments: Any, **options: Any) -> Any:
-            self.named.extend(arguments[:1])
+    def _wrap_with_log(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that calls `method` and adds its target to `request_targets`."""
+
+        def send(*arguments: Any, **options: Any) -> Any:
+            self.request_targets.extend(arguments[:1])
             return method(*arguments, **options)
 
-        return ask
+        return send
 
-    def _shared(
+    def _wrap_with_cache(
         self, name: str, method: Callable[..., Coroutine[Any, Any, Any]]
     ) -> Callable[..., Any]:
-        async def ask(*arguments: Any) -> Any:
-            key = _key_of(name, arguments)
+        """Return a function that calls `method` once for each set of arguments."""
+
+        async def read(*arguments: Any) -> Any:
+            key = _cache_key(name, arguments)
             while True:
-                if key not in self._asked or self._asked[key].cancelled():
-                    self._asked[key] = asyncio.ensure_future(method(*arguments))
+                if key not in self._responses or self._responses[key].cancelled():
+                    self._responses[key] = asyncio.ensure_future(method(*arguments))
                 try:
-                    return await self._asked[key]
+                    return await self._responses[key]
                 except asyncio.CancelledError:
-                    if (task := asyncio.current_task()) is None or task.cancelling():
-                        raise  # else another reader was cancelled, and the read with it
+                    task = asyncio.current_task()
+                    if task is None or task.cancelling():
+                        raise
+                    # Another reader was cancelled, and the shared read with it. Send it again.
 
-        return ask
+        return read
 
-    def without(self, altered: Collection[str], of: Collection[object] = ()) -> _Once:
-        """Return the same port with the answers to its other reads.
+    def without(self, altered: Collection[str], instances: Collection[object] = ()) -> _CachedPort:
+        """Return a copy with only the successful responses that are still valid after a change.
 
         Parameters:
-            of: the instances that were changed, where reads of others are kept; empty for all.
+            altered: the names of the reads whose results the change may have altered.
+            instances: the instances that were changed; reads of others stay valid. If it is empty,
+                any instance may have changed.
         """
-        kept = {
-            key: answer
-            for key, answer in self._asked.items()
-            if _is_answered(answer)
-            and (key[0] not in altered or (of and len(key) > 1 and key[1] not in of))
-        }
-        return _Once(self._port, kept, self._names)
 
-    def only(self, names: Collection[str]) -> _Once:
-        """Return the same port with the answers to some reads."""
-        return self.without({key[0] for key in self._asked} - {*names})
+        def is_still_valid(key: tuple[Any, ...]) -> bool:
+            name, *arguments = key
+            if name not in altered:
+                return True
+            if not instances or not arguments:
+                return False
+            return arguments[0] not in instances
+
+        valid_responses = {
+            key: response
+            for key, response in self._responses.items()
+            if _has_succeeded(response) and is_still_valid(key)
+        }
+        return _CachedPort(self._port, valid_responses, self._cached_methods)
+
+    def only(self, names: Collection[str]) -> _CachedPort:
+        """Return a copy with only the successful responses to the reads in `names`."""
+        return self.without(self.read_names - {*names})
 
     @property
-    def answers(self) -> int:
-        """How many answers are kept."""
-        return len(self._asked)
+    def response_count(self) -> int:
+        """The number of cached responses."""
+        return len(self._responses)
 
     def forget(self, name: str) -> None:
-        """Drop the answers to a read."""
-        for key in [key for key in self._asked if key[0] == name]:
-            del self._asked[key]
+        """Drop the cached responses to a read."""
+        for key in [key for key in self._responses if key[0] == name]:
+            del self._responses[key]
 
     @property
-    def reads(self) -> set[str]:
-        """The names of the reads that were answered or are under way."""
-        return {key[0] for key in self._asked}
+    def read_names(self) -> set[str]:
+        """The names of the reads that have finished or are in progress."""
+        return {key[0] for key in self._responses}
 
-    def beside(self) -> _Once:
-        """Return the same port for another step that looks at the same moment.
+    def share_cache(self) -> _CachedPort:
+        """Return a proxy for another step, which shares this cache and logs its own requests.
 
-        What failed is asked again: the step may be one that is tried once more.
+        Failed reads are dropped and so sent again, because that step may be a retry.
         """
-        for key in [key for key, answer in self._asked.items() if _has_failed(answer)]:
-            del self._asked[key]
-        return _Once(self._port, self._asked)
+        for key in [key for key, response in self._responses.items() if _has_failed(response)]:
+            del self._responses[key]
+        return _CachedPort(self._port, self._responses)
 
 
-def _key_of(name: str, arguments: Sequence[Any]) -> tuple[Any, ...]:
+def _cache_key(name: str, arguments: Sequence[Any]) -> tuple[Any, ...]:
     """Return a value that is equal for reads that send the same requests."""
     if name == "failover_groups":  # they are listed by resource group and region, not by instance
-        places = {(group_of(near.id).lower(), region_key(near.location)) for near in arguments[0]}
+        places = {
+            (group_of(instance.id).lower(), region_key(instance.location))
+            for instance in arguments[0]
+        }
         return (name, frozenset(places))
-    return (name, *(tuple(value) if isinstance(value, list) else value for value in arguments))
+    hashable = (
+        tuple(argument) if isinstance(argument, list) else argument for argument in arguments
+    )
+    return (name, *hashable)
 
 
-class _ListedOnce:
-    """Takes the place of `ports.Consumers`: searches for several HSMs share one listing."""
+class _SharedListing:
+    """A proxy for `ports.Consumers` that lets the searches for several HSMs share one listing."""
 
     def __init__(self, port: Consumers) -> None:
         self._port = port
@@ -174,127 +200,131 @@ class _ListedOnce:
         return users
 
 
-def _is_answered(answer: asyncio.Future[Any]) -> bool:
-    return answer.done() and not _has_failed(answer)
+def _has_succeeded(response: asyncio.Future[Any]) -> bool:
+    return response.done() and not _has_failed(response)
 
 
-def _has_failed(answer: asyncio.Future[Any]) -> bool:
-    return answer.done() and (answer.cancelled() or answer.exception() is not None)
+def _has_failed(response: asyncio.Future[Any]) -> bool:
+    return response.done() and (response.cancelled() or response.exception() is not None)
 
 
 _PORTS: Final = ("hsms", "subscription", "sql", "storage")
 
 
 class CachedReads:
-    """A cloud at one moment; `ports.Cloud`.
+    """A `ports.Cloud` that caches reads, so that it shows Azure as it was at one moment.
 
     Parameters:
-        cloud: what is asked.
+        cloud: the cloud to which the requests are sent.
     """
 
     def __init__(self, cloud: Cloud) -> None:
         self.identity = cloud.identity
         self.rows = cloud.rows
         self.operations = cloud.operations
-        self.hsms = cast("ManagedHsms", _Once(cloud.hsms))
-        self.subscription = cast("Subscription", _Once(cloud.subscription))
-        self.sql = cast("SqlInstances", _Once(cloud.sql))
-        self.storage = cast("Storage", _Once(cloud.storage))
+        self.hsms = cast("ManagedHsms", _CachedPort(cloud.hsms))
+        self.subscription = cast("Subscription", _CachedPort(cloud.subscription))
+        self.sql = cast("SqlInstances", _CachedPort(cloud.sql))
+        self.storage = cast("Storage", _CachedPort(cloud.storage))
         self._cloud = cloud
         self._data: dict[str, HsmData] = {}
         self._consumers: Consumers | None = None
 
     @property
     def vaults(self) -> Vaults:
-        """The vaults; they are few, and each look at them is a new one."""
+        """The key vaults. There are few, so their reads are not cached."""
         return self._cloud.vaults
 
     @property
     def resources(self) -> Resources:
-        """The resources around an HSM; each read is sent."""
+        """The resources around an HSM. Their reads are not cached."""
         return self._cloud.resources
 
     @property
     def consumers(self) -> Consumers:
-        """What else uses keys; only the search is shared, and only `of_listing` passes it on."""
+        """The other consumers. Only the search is cached, and only `of_listing` copies it."""
         if self._consumers is None:
             port = self._cloud.consumers
             # A cache below this one already keeps the listing.
-            listed = port if isinstance(self._cloud, CachedReads) else _ListedOnce(port)
-            self._consumers = cast("Consumers", _Once(listed, shared=_SEARCH))
+            listed = port if isinstance(self._cloud, CachedReads) else _SharedListing(port)
+            self._consumers = cast("Consumers", _CachedPort(listed, shared=_SEARCH_READS))
         return self._consumers
 
     def hsm(self, uri: str) -> HsmData:
-        """Return the data plane of the HSM at `uri`, for this moment."""
+        """Return the data plane of the HSM at `uri`, with cached reads."""
         if uri not in self._data:
-            self._data[uri] = cast("HsmData", _Once(self._cloud.hsm(uri)))
+            self._data[uri] = cast("HsmData", _CachedPort(self._cloud.hsm(uri)))
         return self._data[uri]
+
+    def _cached_ports(self) -> list[Any]:
+        """Return the proxies of the ports in `_PORTS` and of the data planes."""
+        return [*(getattr(self, name) for name in _PORTS), *self._data.values()]
 
     @property
     def changed(self) -> list[object]:
-        """The instances, or other things, that requests through this moment were for."""
-        ports = [getattr(self, name) for name in _PORTS]
-        return [each for port in (*ports, *self._data.values()) for each in port.named]
+        """The instances, or other resources, that the uncached requests were for."""
+        return [target for port in self._cached_ports() for target in port.request_targets]
 
     def has_read_only(self, name: str) -> bool:
-        """Whether nothing else was read: then what was read is as new as any other look."""
-        ports = [getattr(self, port) for port in _PORTS]
-        return {each for port in (*ports, *self._data.values()) for each in port.reads} <= {name}
+        """Return whether the cache has no reads other than those called `name`."""
+        return all(port.read_names <= {name} for port in self._cached_ports())
 
     @property
     def answers(self) -> int:
-        """How many answers are kept."""
-        ports = (*(getattr(self, port) for port in _PORTS), *self._data.values())
-        return sum(port.answers for port in ports)
+        """The number of cached responses."""
+        return sum(port.response_count for port in self._cached_ports())
 
     def forget(self, name: str) -> None:
-        """Have a read sent again when its answer is needed next."""
-        for port in (*(getattr(self, port) for port in _PORTS), *self._data.values()):
+        """Drop the cached responses to a read, so that it is sent again when it is next needed."""
+        for port in self._cached_ports():
             port.forget(name)
 
     def beside(self) -> CachedReads:
-        """Return the same moment for another step, which notes its own requests."""
-        found = CachedReads(self._cloud)
+        """Return a cloud for another step, which shares this cache and logs its own requests."""
+        copy = CachedReads(self._cloud)
         for name in _PORTS:
-            setattr(found, name, getattr(self, name).beside())
-        found._data = self._data
-        return found
+            setattr(copy, name, getattr(self, name).share_cache())
+        copy._data = self._data
+        return copy
 
     def after(self, altered: Collection[str], of: Collection[object] = ()) -> CachedReads:
-        """Return the cloud after a change: only the reads that it may have altered are sent again.
+        """Return a copy for use after a change, without the responses that it may have altered.
 
         Parameters:
-            altered: names of reads.
-            of: the instances that were changed, where what was read of others holds; empty for all.
+            altered: the names of the reads whose results the change may have altered.
+            of: the instances that were changed; reads of others stay valid. If it is empty, any
+                instance may have changed.
         """
-        found = CachedReads(self._cloud)
+        copy = CachedReads(self._cloud)
         for name in _PORTS:
-            setattr(found, name, getattr(self, name).without(altered, of))
-        found._data = {
-            uri: cast("HsmData", cast("_Once", data).without(altered))
+            setattr(copy, name, getattr(self, name).without(altered, of))
+        copy._data = {
+            uri: cast("HsmData", cast("_CachedPort", data).without(altered))
             for uri, data in self._data.items()
         }
-        return found
+        return copy
 
     def of_instances(self) -> CachedReads:
-        """Return the cloud with nothing but what was read of single managed instances."""
-        found = CachedReads(self._cloud)
-        found.sql = cast("SqlInstances", cast("_Once", self.sql).only(_OF_INSTANCE))
-        return found
+        """Return a copy that keeps only the responses about single managed instances."""
+        copy = CachedReads(self._cloud)
+        copy.sql = cast("SqlInstances", cast("_CachedPort", self.sql).only(_INSTANCE_READS))
+        return copy
 
     def of_listing(self) -> CachedReads:
-        """Return the cloud with nothing but the listing that a search of the tenant has read."""
-        listing = CachedReads(self._cloud)
-        listing.sql = cast("SqlInstances", cast("_Once", self.sql).only(_OF_LISTING))
-        listing._consumers = cast("Consumers", cast("_Once", self.consumers).only(_OF_LISTING))
+        """Return a copy that keeps only the listing that a search of the tenant has read."""
+        copy = CachedReads(self._cloud)
+        copy.sql = cast("SqlInstances", cast("_CachedPort", self.sql).only(_LISTING_READS))
+        copy._consumers = cast(
+            "Consumers", cast("_CachedPort", self.consumers).only(_LISTING_READS)
+        )
         # An HSM's `keys` has the state of each version, so it is not part of the listing.
-        listing._data = {
-            uri: cast("HsmData", cast("_Once", data).only(_OF_LISTING - {"keys"}))
+        copy._data = {
+            uri: cast("HsmData", cast("_CachedPort", data).only(_LISTING_READS - {"keys"}))
             for uri, data in self._data.items()
         }
-        return listing
+        return copy
 
 
 def later(cloud: Cloud) -> Cloud:
-    """Return the same cloud for a look at another moment."""
+    """Return the same cloud with an empty cache, to read what Azure shows now."""
     return CachedReads(cloud._cloud) if isinstance(cloud, CachedReads) else cloud  # noqa: SLF001 - its own

@@ -1,7 +1,7 @@
-"""End a recovery with a backup and an inventory of the HSM that now serves.
+"""End a recovery with a backup and an inventory of the new production HSM.
 
 Both are the actions of the daily check, applied to the run's target. Neither may keep the run from
-ending as recovered: what fails or takes too long becomes its first manual task.
+ending as recovered: if one fails or takes too long, it becomes the run's first manual task.
 """
 
 from __future__ import annotations
@@ -33,7 +33,14 @@ from drengine.model.backup_folders import (
 )
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import HsmResource, Operation, OperationState, OperationStatus, find_named
+from drengine.model.cloud import (
+    HsmResource,
+    KeyVersion,
+    Operation,
+    OperationState,
+    OperationStatus,
+    find_named,
+)
 from drengine.model.findings import all_hold, named, warn
 from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.model.lineage import LINEAGE, Lineage
@@ -45,38 +52,46 @@ _BACKUP_MS: Final = 15 * 60_000
 """How long a recovery waits for its backup. Recorded backups took seconds."""
 
 _INVENTORY_SECONDS: Final = 30 * 60.0
-_MOST_SENDS: Final = 3
-_NETWORK: Final = ("network", "public_access")
-_NO_CONTAINER: Final = "https://ACCOUNT.blob.core.windows.net/CONTAINER"
+_MAX_SENDS: Final = 3
+_FIREWALL_FIELDS: Final = ("network", "public_access")
+_CONTAINER_PLACEHOLDER: Final = "https://ACCOUNT.blob.core.windows.net/CONTAINER"
 
 
-def _container(ctx: StepContext) -> str:
-    """Return the container of the inputs, else the inventory's; empty if neither has one."""
+def _container_url(ctx: StepContext) -> str:
+    """Return the backup container from the inputs, or else the inventory; empty if there's none."""
     url = writable(ctx).inputs.get("container_url")
     return str(url or recorded_container(inventory_if_any(ctx)))
 
 
 def _with_container(ctx: StepContext) -> StepContext:
+    """Return the context with the backup container, or a placeholder, as `container_url`."""
     ctx = writable(ctx)
-    return replace(ctx, inputs={**ctx.inputs, "container_url": _container(ctx) or _NO_CONTAINER})
+    return replace(
+        ctx, inputs={**ctx.inputs, "container_url": _container_url(ctx) or _CONTAINER_PLACEHOLDER}
+    )
 
 
 def _is_overdue(ctx: StepContext) -> bool:
     return ctx.intent_at_ms is not None and ctx.now_ms - ctx.intent_at_ms >= _BACKUP_MS
 
 
-def _message(error: DrError) -> str:
+def _task_message(error: DrError) -> str:
     """Return the message of an error that becomes a manual task.
 
     Raises:
-        JournalError: it is one. Without its journal the run can't continue.
+        JournalError: `error` itself. Without its journal the run can't continue.
     """
     if isinstance(error, JournalError):
         raise error
     return error.message
 
 
-def _urgent(*tasks: str) -> dict[str, Any]:
+def _is_transient(error: DrError) -> bool:
+    return isinstance(error, AzureError) and error.transient
+
+
+def _urgent_outputs(*tasks: str) -> dict[str, Any]:
+    """Return the step outputs that mark `tasks` as urgent manual tasks; empty without tasks."""
     return {WORK_LEFT: list(tasks), URGENT: True} if tasks else {}
 
 
@@ -84,39 +99,42 @@ async def why_not_current(ctx: StepContext, folder: str, *, is_own: bool) -> str
     """Return why a backup doesn't protect the keys that the target has now; empty if it does.
 
     Parameters:
-        is_own: this run's job wrote it, so it counts where only the HSM reaches the container.
+        is_own: this run wrote the backup, so it counts even if only the HSM can list the container.
 
     Raises:
-        AzureError: transient.
+        AzureError: a read failed with a transient error.
     """
     try:
-        seen = await folder_facts(_with_container(ctx), folder)
-        if not seen.get("blobs") and not (is_own and seen.get(UNLISTED)):
+        facts = await folder_facts(_with_container(ctx), folder)
+        exists = facts.get("blobs") or (is_own and facts.get(UNLISTED))
+        if not exists:
             return f"{folder} was not found in the container"
         keys = await ctx.cloud.hsm(ctx.target.uri).keys()
     except DrError as error:
-        if isinstance(error, AzureError) and error.transient:
+        if _is_transient(error):
             raise
-        return f"{folder} can't be compared with the keys: {_message(error)}"
+        return f"{folder} can't be compared with the keys: {_task_message(error)}"
     began_ms = folder_time_ms(folder) or 0
-    newer = [
-        f"{key.name}/{key.version}"
-        for key in keys
-        if (not is_own if key.created is None else key.created >= began_ms // 1000)
-    ]
-    return f"{folder} is not newer than {named(newer)}" if newer else ""
+
+    def may_be_missing(key: KeyVersion) -> bool:
+        if key.created is None:
+            return not is_own
+        return key.created >= began_ms // 1000
+
+    newer_keys = [f"{key.name}/{key.version}" for key in keys if may_be_missing(key)]
+    return f"{folder} is not newer than {named(newer_keys)}" if newer_keys else ""
 
 
-async def _reusable(ctx: StepContext) -> Present | None:
-    """Return the earlier backup that the step was given, if it makes a new one needless."""
+async def _find_reusable_backup(ctx: StepContext) -> Present | None:
+    """Return the step's `earlier` backup as its result; None if a new backup is needed."""
     folder = str(ctx.values.get("earlier") or "")
-    if (
-        not is_folder_of(ctx.target.name, folder)
-        or ctx.values.get("changed")
-        or ctx.intent_at_ms is not None
-    ):
+    if not is_folder_of(ctx.target.name, folder):
         return None
-    with suppress(AzureError):  # in doubt, a new one is taken
+    if ctx.values.get("changed"):
+        return None
+    if ctx.intent_at_ms is not None:  # a new backup has been requested already
+        return None
+    with suppress(AzureError):  # if in doubt, a new backup is taken
         if not await why_not_current(ctx, folder, is_own=False):
             why = f"{folder} is newer than every key version"
             outputs = {"folder": folder, "taken_ms": folder_time_ms(folder), NOT_NEEDED: why}
@@ -125,22 +143,23 @@ async def _reusable(ctx: StepContext) -> Present | None:
 
 
 class BackUpServing(BackUpHsm):
-    """Take a full backup of the run's target, after it has got its keys."""
+    """Take a full backup of the run's target, after its keys have been restored."""
 
     async def hsm(self, ctx: StepContext) -> HsmResource:
         """Return the target, if it can be backed up.
 
         Raises:
-            GuardError: it is not listed, or it has no way to a container.
+            GuardError: Azure doesn't list it, no container is known, or it has neither a managed
+                identity nor a SAS to write with.
         """
         hint = self.manual(ctx)
-        if not _container(ctx):
+        if not _container_url(ctx):
             text = "neither the inputs nor the inventory name a backup container"
             raise GuardError(text, hint=hint)
-        tagging = (
+        tagging_steps = (
             ctx.by_action.get(spec.name) for spec in ctx.planned_actions() if spec.tags_target
         )
-        if any(step is not None and step.status is StepStatus.SUCCEEDED for step in tagging):
+        if any(step is not None and step.status is StepStatus.SUCCEEDED for step in tagging_steps):
             hsm = await our_target(ctx)  # another run may have taken it over
         elif listed := find_named(await ctx.cloud.hsms.all(), ctx.target.name):
             hsm = listed
@@ -151,7 +170,7 @@ class BackUpServing(BackUpHsm):
                 "it has no managed identity to write to the container with. Assign one first: "
                 + command(
                     "az keyvault update-hsm --hsm-name {} -g {} --mi-user-assigned {}",
-                    *(hsm.name, hsm.resource_group, _earlier_identity(ctx)),
+                    *(hsm.name, hsm.resource_group, _identity_to_assign(ctx)),
                 ),
                 hint=hint,
             )
@@ -160,31 +179,32 @@ class BackUpServing(BackUpHsm):
     async def before(self, ctx: StepContext) -> JsonObject:
         """Note the newest folder, so that a restore point is not mistaken for this backup."""
         with suppress(DrError):
-            if _container(ctx):
-                return {"newest_folder": ["", *await folders_since(_with_container(ctx), 0)][-1]}
+            if _container_url(ctx):
+                folders = await folders_since(_with_container(ctx), 0)
+                return {"newest_folder": folders[-1] if folders else ""}
         return {}
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         try:
-            return await _reusable(ctx) or await super().probe(_with_container(ctx))
+            return await _find_reusable_backup(ctx) or await super().probe(_with_container(ctx))
         except DrError as error:
-            if isinstance(error, AzureError) and error.transient and not _is_overdue(ctx):
+            if _is_transient(error) and not _is_overdue(ctx):
                 raise
-            return Present({"problem": _message(error)}, "the result can't be read")
+            return Present({"problem": _task_message(error)}, "the result can't be read")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         try:
             hsm = await self.hsm(ctx)
-            place = await storage_of(_with_container(ctx), BACKUP_RIGHTS)
-            return await ctx.cloud.hsm(hsm.uri).start_backup(place)
+            storage = await storage_of(_with_container(ctx), BACKUP_RIGHTS)
+            return await ctx.cloud.hsm(hsm.uri).start_backup(storage)
         except DrError as error:
-            passes = isinstance(error, AzureError) and error.transient
-            if (passes or isinstance(error, UnknownOutcome)) and ctx.sends < _MOST_SENDS:
+            may_retry = _is_transient(error) or isinstance(error, UnknownOutcome)
+            if may_retry and ctx.sends < _MAX_SENDS:
                 raise
-            return {"problem": _message(error)}
+            return {"problem": _task_message(error)}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the job. One that fails, can't be read or takes too long counts as ended."""
+        """Poll the backup job. If it fails, can't be read or takes too long, it has ended."""
         try:
             status = await super().poll(ctx, operation)
         except AzureError as error:
@@ -192,29 +212,30 @@ class BackUpServing(BackUpHsm):
                 raise
             status = OperationStatus(OperationState.FAILED, detail=error.message)
         if status.state is OperationState.RUNNING and _is_overdue(ctx):
-            late = f"the job did not finish within {_BACKUP_MS // 60_000} minutes"
-            status = OperationStatus(OperationState.FAILED, detail=late, error_code="Timeout")
+            detail = f"the job did not finish within {_BACKUP_MS // 60_000} minutes"
+            status = OperationStatus(OperationState.FAILED, detail=detail, error_code="Timeout")
         return ended(status)
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         return problem_of(status) if status.error_code else super().outputs_of(status)
 
     async def verify(self, ctx: StepContext) -> Verified:
-        if not (problem := ctx.outputs[ctx.step].get("problem")):
+        problem = ctx.outputs[ctx.step].get("problem")
+        if not problem:
             try:
-                found = await super().verify(_with_container(ctx))
+                verified = await super().verify(_with_container(ctx))
             except DrError as error:
-                if isinstance(error, AzureError) and error.transient and _may_settle(ctx):
+                if _is_transient(error) and _may_settle(ctx):
                     raise
-                problem = f"the new folder can't be listed: {_message(error)}"
+                problem = f"the new folder can't be listed: {_task_message(error)}"
             else:
-                if all_hold(found.findings) or _may_settle(ctx):
-                    return found
-                problem = found.findings[0].message
+                if all_hold(verified.findings) or _may_settle(ctx):
+                    return verified
+                problem = verified.findings[0].message
         finding = warn(
             "backup", f"{ctx.target.name} was not backed up: {problem}", self.manual(ctx)
         )
-        outputs = {"folder": "", "taken_ms": 0, **_urgent(self.task(ctx, problem))}
+        outputs = {"folder": "", "taken_ms": 0, **_urgent_outputs(self.task(ctx, problem))}
         return Verified((finding,), outputs)
 
     def task(self, ctx: StepContext, problem: object) -> str:
@@ -229,25 +250,29 @@ class BackUpServing(BackUpHsm):
 
 
 def _may_settle(ctx: StepContext) -> bool:
-    """Whether the folder may still appear. The engine would fail the step after twice this time."""
+    """Return whether the backup's folder may still appear.
+
+    The engine would fail the step only after twice this time.
+    """
     step = ctx.by_action.get(BACK_UP_SERVING.spec.name)
     return step is not None and ctx.now_ms - step.entered_ms < BACKUP.spec.settle_ms
 
 
-def _earlier_identity(ctx: StepContext) -> str:
-    earlier = (inventory_if_any(ctx).get("hsm") or {}).get("identities") or ["IDENTITY_ID"]
-    return str(ctx.inputs.get("storage_identity") or earlier[0])
+def _identity_to_assign(ctx: StepContext) -> str:
+    """Return the identity for the HSM: from the inputs or the inventory, or else a placeholder."""
+    identities = (inventory_if_any(ctx).get("hsm") or {}).get("identities") or ["IDENTITY_ID"]
+    return str(ctx.inputs.get("storage_identity") or identities[0])
 
 
 class InventoryOfServing(TakeInventory):
-    """Take the inventory for the next recovery. This run is not proved against it."""
+    """Take the inventory for the next recovery. This run is not verified against it."""
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         try:
             async with asyncio.timeout(_INVENTORY_SECONDS):
                 return await self.take(ctx, ctx.target.name, await _readable_container(ctx))
         except DrError as error:
-            return {"problem": _message(error)}
+            return {"problem": _task_message(error)}
         except TimeoutError:
             return {"problem": f"it took longer than {_INVENTORY_SECONDS / 60:.0f} minutes"}
 
@@ -257,48 +282,56 @@ class InventoryOfServing(TakeInventory):
 
     def completed(self, ctx: StepContext, inventory: Inventory) -> Inventory:
         """Add what only the run knows: security domain, lineage, network rules and backup."""
-        earlier, hsm = inventory_if_any(ctx), inventory["hsm"]
+        previous = inventory_if_any(ctx)
+        hsm = inventory["hsm"]
         network = ctx.by_action.get("hsm.configure_network")
-        if earlier and network is not None and not network.status.is_done:
-            # The firewall is closed after this step. The next recovery must not leave it open.
-            firewall = {name: earlier["hsm"][name] for name in _NETWORK if name in earlier["hsm"]}
+        if previous and network is not None and not network.status.is_done:
+            # The firewall is set after this step. The next recovery must not leave the HSM public.
+            firewall = {
+                name: previous["hsm"][name] for name in _FIREWALL_FIELDS if name in previous["hsm"]
+            }
             hsm = hsm | cast("HsmEntry", firewall)
         backup = ctx.by_action.get(BACK_UP_SERVING.spec.name)
-        folders = (
-            [str(backup.outputs["folder"])] if backup and backup.outputs.get("taken_ms") else []
-        )
-        if recorded_container(earlier) == _container(ctx).rstrip("/"):
-            folders += recorded_folders(earlier)
+        folders: list[str] = []
+        if backup and backup.outputs.get("taken_ms"):
+            folders.append(str(backup.outputs["folder"]))
+        if recorded_container(previous) == _container_url(ctx).rstrip("/"):
+            folders += recorded_folders(previous)
         return {
-            **with_reported(inventory, _container(ctx), folders),
+            **with_reported(inventory, _container_url(ctx), folders),
             "hsm": hsm,
             "endpoints": _with_missing_endpoints(ctx, inventory.get("endpoints") or ()),
-            "security_domain": inventory["security_domain"] or earlier.get("security_domain"),
-            LINEAGE: _lineage(ctx).to_json(),
+            "security_domain": inventory["security_domain"] or previous.get("security_domain"),
+            LINEAGE: _full_lineage(ctx).to_json(),
         }
 
     async def verify(self, ctx: StepContext) -> Verified:
-        taken, tasks = ctx.outputs[ctx.step], []
+        step_outputs = ctx.outputs[ctx.step]
+        tasks = []
         backup = ctx.by_action.get(BACK_UP_SERVING.spec.name)
         if backup is not None and backup.error and backup.status is not StepStatus.SUCCEEDED:
             tasks.append(BACK_UP_SERVING.task(ctx, backup.error.get("message")))
-        if not (problem := taken.get("problem")):
-            found = await super().verify(ctx)
-            outputs = {NEW_INVENTORY: ctx.target.name, **_urgent(*tasks)}
-            if groups := _working_groups(ctx, str(taken["sha256"])):
+        problem = step_outputs.get("problem")
+        if not problem:
+            verified = await super().verify(ctx)
+            outputs = {NEW_INVENTORY: ctx.target.name, **_urgent_outputs(*tasks)}
+            if groups := _working_groups(ctx, str(step_outputs["sha256"])):
                 outputs[WORKING_GROUPS] = groups
-            return replace(found, outputs=outputs)
+            return replace(verified, outputs=outputs)
         tasks.append(
             f"HSM administrator: take an inventory of {ctx.target.name}, because this run could not"
             f" ({problem}): {self.manual(ctx)}"
         )
         text = f"no inventory of {ctx.target.name} was taken: {problem}"
         finding = warn("inventory", text, self.manual(ctx))
-        return Verified((finding,), {"sha256": "", **_urgent(*tasks)})
+        return Verified((finding,), {"sha256": "", **_urgent_outputs(*tasks)})
 
     def manual(self, ctx: StepContext) -> str:
-        options = ["--container-url", url] if (url := _container(ctx)) else []
-        options += ["--sd-file", file["path"]] if (file := ctx.inputs.get("sd_file")) else []
+        options = []
+        if url := _container_url(ctx):
+            options += ["--container-url", url]
+        if sd_file := ctx.inputs.get("sd_file"):
+            options += ["--sd-file", sd_file["path"]]
         return command(
             "drengine inventory --hsm {} {}",
             ctx.target.name,
@@ -307,45 +340,64 @@ class InventoryOfServing(TakeInventory):
 
 
 def _working_groups(ctx: StepContext, sha256: str) -> list[str]:
-    """Name the failover groups of a stored inventory whose seeding has ended."""
+    """Return the names of the failover groups in a stored inventory that are no longer seeding."""
     inventory: Inventory = json.loads(ctx.objects.get_object(sha256))
-    views = inventory.get("failover_groups") or ()
-    seeding = {view["name"] for view in views if view["state"].upper() in ("PENDING", "SEEDING")}
-    return sorted({view["name"] for view in views} - seeding)
+    groups = inventory.get("failover_groups") or ()
+    seeding = {
+        group["name"] for group in groups if group["state"].upper() in ("PENDING", "SEEDING")
+    }
+    return sorted({group["name"] for group in groups} - seeding)
 
 
-def _with_missing_endpoints(ctx: StepContext, own: Sequence[EndpointEntry]) -> list[EndpointEntry]:
+def _with_missing_endpoints(
+    ctx: StepContext, existing: Sequence[EndpointEntry]
+) -> list[EndpointEntry]:
     """Return the HSM's endpoints, and those that it should have: the next recovery needs both."""
-    earlier, network = inventory_if_any(ctx), planned_network(ctx)
-    wanted: list[EndpointEntry] = [
-        *network.get("endpoints", ()),
-        *(one["endpoint"] for one in network.get("left_out", ())),
+    expected = _expected_endpoints(ctx, has_endpoints=bool(existing))
+    subnets = {str(endpoint.get("subnet")).lower() for endpoint in existing}
+    missing = [
+        endpoint for endpoint in expected if str(endpoint.get("subnet")).lower() not in subnets
     ]
-    if not network:
-        named = (earlier.get("hsm") or {}).get("private_endpoints") or ()
-        name = cast("str", earlier.get("hsm", {}).get("name"))  # a plan refuses an HSM without one
-        unread: EndpointEntry = {"hsm": name, "unread": "only its id is recorded"}
-        wanted = earlier.get("endpoints") or (
-            [] if own else [{"id": one, **unread} for one in named]
-        )
-    subnets = {str(one.get("subnet")).lower() for one in own}
-    missing = [one for one in wanted if str(one.get("subnet")).lower() not in subnets]
-    return [*own, *(missing if len(own) < len(wanted) else ())]
+    if len(existing) >= len(expected):
+        return list(existing)
+    return [*existing, *missing]
+
+
+def _expected_endpoints(ctx: StepContext, *, has_endpoints: bool) -> list[EndpointEntry]:
+    """Return the endpoints that the HSM should have, from the plan or else the last inventory."""
+    previous = inventory_if_any(ctx)
+    if network := planned_network(ctx):
+        left_out = (omission["endpoint"] for omission in network.get("left_out", ()))
+        return [*network.get("endpoints", ()), *left_out]
+    endpoint_ids = (previous.get("hsm") or {}).get("private_endpoints") or ()
+    name = cast("str", previous.get("hsm", {}).get("name"))  # a plan refuses an HSM without one
+    if recorded := previous.get("endpoints"):
+        return recorded
+    if has_endpoints:
+        return []
+    return [
+        {"id": endpoint_id, "hsm": name, "unread": "only its id is recorded"}
+        for endpoint_id in endpoint_ids
+    ]
 
 
 async def _readable_container(ctx: StepContext) -> str:
-    """Return the container if the sign-in may list it; an inventory is useful without it, too."""
-    inputs = {**ctx.inputs, "container_url": _container(ctx), "storage_sas": None}
+    """Return the backup container if the signed-in principal can list it; otherwise empty.
+
+    An inventory is useful without the container, too.
+    """
+    inputs = {**ctx.inputs, "container_url": _container_url(ctx), "storage_sas": None}
     with suppress(AzureError):
-        if url := _container(ctx):
+        if url := _container_url(ctx):
             await folders_since(replace(ctx, inputs=inputs), 0)
             return url
     return ""
 
 
-def _lineage(ctx: StepContext) -> Lineage:
-    taken = (str(one.get("folder")) for one in ctx.outputs.values())
-    return known_lineage(ctx) | lineage_of_run(ctx.inputs, ctx.by_action, taken)
+def _full_lineage(ctx: StepContext) -> Lineage:
+    """Return the lineage that was known before this run, together with the run's own."""
+    folders = (str(outputs.get("folder")) for outputs in ctx.outputs.values())
+    return known_lineage(ctx) | lineage_of_run(ctx.inputs, ctx.by_action, folders)
 
 
 BACK_UP_SERVING: Final = BackUpServing(

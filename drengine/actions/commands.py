@@ -1,4 +1,4 @@
-"""Define what runs a command for an action."""
+"""Define the interface through which an action runs a command on this host."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class CommandFailed(StepFailed):
     """A command ran and failed.
 
     Attributes:
-        outputs: its exit code and its last lines.
-        is_unknown: it may have changed something.
+        outputs: the command's exit code and the last lines that it printed.
+        is_unknown: the command may have changed something before it failed.
     """
 
     def __init__(
@@ -28,7 +28,7 @@ class CommandFailed(StepFailed):
         self.is_unknown = is_unknown
 
     def to_json(self) -> dict[str, str | int]:
-        """Return it as the kind of error that scripts know."""
+        """Return the error as JSON, with the kind `StepFailed` that scripts already know."""
         return {**super().to_json(), "kind": StepFailed.__name__}
 
 
@@ -37,10 +37,11 @@ class Call:
     """A command to run.
 
     Attributes:
-        name: under which it is known whether it still runs; empty if no one asks.
-        arguments: the program first.
+        name: the name by which `Commands.is_running` finds it; empty if that is not needed.
+        arguments: the program, followed by its arguments.
         environment: variables that it gets besides the usual ones.
-        secrets: those of the variables whose value is a reference to a secret.
+        seconds: how long it may run.
+        secrets: the names of the variables whose value is a reference to a secret.
         grace_seconds: how long it has to exit after each signal, once `seconds` have passed.
     """
 
@@ -54,7 +55,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How a command ended; without an exit code it took too long."""
+    """The exit code and output of a command. The exit code is None if it timed out."""
 
     exit_code: int | None
     output: str
@@ -65,26 +66,26 @@ class Commands(Protocol):
     """Runs commands on this host."""
 
     async def run(self, call: Call) -> Ended:
-        """Run a command to its end.
+        """Run a command and wait until it exits.
 
         Raises:
             StepFailed: it could not be started; nothing was done.
         """
 
     def is_running(self, name: str) -> bool:
-        """Whether a command of that name runs, of whatever process."""
+        """Return whether a command with that name is running, whichever process started it."""
 
 
 class NoCommands:
-    """Used where no command is run, as while a plan is made."""
+    """A `Commands` for where no command may run, such as during planning."""
 
     async def run(self, call: Call) -> Ended:
-        """Refuse."""
+        """Raise `InternalError`."""
         raise InternalError(
             f"no command can be run here: {call.arguments[0]}", hint="Report it as a bug."
         )
 
     def is_running(self, name: str) -> bool:
-        """Whether a command of that name runs."""
+        """Return False."""
         del name
         return False

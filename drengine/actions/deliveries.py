@@ -1,4 +1,4 @@
-"""Check files and notes that people deliver, of which a runbook asks nothing special."""
+"""Check the plain files and notes that people deliver to a step."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from drengine.text import UnknownEncoding, decode_text
 NOTE: Final = "note"
 MAX_FILE_BYTES: Final = 16 * 1024 * 1024
 MAX_NOTE: Final = 2_000
-"""The most characters of a note."""
+"""The maximum length of a note, in characters."""
 
-_UNSEEN: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+_HAS_SECRET: Final = "it holds what looks like a private key, a signature or an account key"  # noqa: S105
+
+_INVISIBLE_CHARACTERS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 """Control characters, and those that change how the rest of a line is shown.
 
 The marks U+200E and U+200F are ordinary text: each acts like one letter of its direction.
@@ -23,35 +25,37 @@ The marks U+200E and U+200F are ordinary text: each acts like one letter of its 
 
 
 def check_file(data: bytes, expects: JsonObject) -> Findings:
-    """Take any file that is not empty and holds no secret; `expects` may name its SHA-256."""
+    """Accept any file that is not empty and has no secret; `expects` may require a SHA-256."""
     sha256 = sha256_hex(data)
     if not data:
         return (block("file", "it is empty"),)
     if looks_secret(data.decode("latin-1")):
-        return (block("file", _SECRET, "Remove the secret: the evidence keeps what is delivered."),)
+        return (
+            block("file", _HAS_SECRET, "Remove the secret: the evidence keeps what is delivered."),
+        )
     if expects.get("sha256", sha256) != sha256:
         return (block("file", f"its SHA-256 is {sha256}, expected was {expects['sha256']}"),)
     return (ok("file", f"a file of {len(data):,} bytes"),)
 
 
 def check_note(data: bytes, expects: JsonObject) -> Findings:
-    """Take a short text; it is in the finding, so that the report shows it."""
+    """Accept a short text. The finding contains the text, so that the report shows it."""
     del expects
     try:
         text = note_of(data)
     except UnknownEncoding as error:
         return (block("note", str(error)),)
     if not text or len(text) > MAX_NOTE:
-        wrong = f"a note has 1 to {MAX_NOTE:,} characters, this one {len(text):,}"
+        problem = f"a note has 1 to {MAX_NOTE:,} characters, this one {len(text):,}"
         advice = "Put a long text into a file: drengine note RUN TEXT --attach FILE"
-        return (block("note", wrong, advice if text else "Write what happened."),)
-    if found := _UNSEEN.search(text):
-        lines = text[: found.end()].split("\n")
-        place = f"U+{ord(found[0]):04X}, in line {len(lines)} at character {len(lines[-1])}"
+        return (block("note", problem, advice if text else "Write what happened."),)
+    if match := _INVISIBLE_CHARACTERS.search(text):
+        lines = text[: match.end()].split("\n")
+        place = f"U+{ord(match[0]):04X}, in line {len(lines)} at character {len(lines[-1])}"
         advice = "It is invisible: type that part again instead of pasting it."
         return (block("note", f"it holds a control character, {place}", advice),)
     if looks_secret(text):
-        return (block("note", _SECRET, "Write it without: the evidence shows every note."),)
+        return (block("note", _HAS_SECRET, "Write it without: the evidence shows every note."),)
     return (ok("note", f"the note says: {text}"),)
 
 
@@ -59,9 +63,6 @@ def note_of(data: bytes) -> str:
     """Return the text of a note without the blank lines around it.
 
     Raises:
-        UnknownEncoding: it is no text.
+        UnknownEncoding: the data is not text.
     """
     return decode_text(data).replace("\r\n", "\n").strip()
-
-
-_SECRET: Final = "it holds what looks like a private key, a signature or an account key"  # noqa: S105

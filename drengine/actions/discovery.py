@@ -71,75 +71,94 @@ NAME_THE_FOLDER: Final = (
     "The storage account's firewall refuses this machine. If it allows trusted services,"
     " the HSM can still restore a folder that you name: --input backup=FOLDER."
 )
-_NAME_WRITABLE: Final = (
+_TARGET_CONTAINER_OPTION: Final = (
     "--input target_container_url=https://ACCOUNT.blob.core.windows.net/CONTAINER"
 )
 _NOT_FOUND: Final = 404
 _LONGEST_BACKUP_MS: Final = 3_600_000
-_BETWEEN_LOOKS_SECONDS: Final = 3.0
+_RELIST_SECONDS: Final = 3.0
 _DOUBT_SECONDS: Final = 30.0
-"""A plan waits no longer for a warning: instances in a lost region may never answer."""
+"""How long a plan waits for a mere warning: instances in a lost region may never respond."""
 
-_COMPARED: Final = 4
-"""So many of the newest backups, and of the last ones of a day, are compared with each other."""
+_BACKUPS_COMPARED: Final = 4
+"""How many of the newest backups, and of the last backups of each day, are compared by size."""
 
 
 async def discover_backup(ctx: StepContext) -> dict[str, Any]:
     """Resolve `latest` to a folder of the source, or check the folder that was named.
 
     Raises:
-        InputError: no folder of that HSM, or the folder is another HSM's or empty.
+        InputError: the container has no backup of the source, or the named folder is empty or
+            belongs to another HSM.
     """
-    source, url = str(ctx.values["source_hsm"]), str(ctx.values["container_url"]).rstrip("/")
-    reference = ctx.values.get("storage_sas")
-    ctx = replace(ctx, inputs={**ctx.inputs, "container_url": url, "storage_sas": reference})
+    source = str(ctx.values["source_hsm"])
+    url = str(ctx.values["container_url"]).rstrip("/")
+    sas_reference = ctx.values.get("storage_sas")
+    ctx = replace(ctx, inputs={**ctx.inputs, "container_url": url, "storage_sas": sas_reference})
     await _check_writable(ctx)
     target = await storage_of(ctx)
     _check_sas(ctx, target)
-    inventory = read_inventory(ctx.objects, given) if (given := ctx.values.get("inventory")) else {}
-    lineage = await _lineage(ctx, inventory)
+    inventory = _read_inventory_parameter(ctx)
+    lineage = await _source_lineage(ctx, inventory)
     try:
         backups = await list_backups(ctx.cloud, target, source, lineage)
     except AzureError as error:
-        return await _unlisted(ctx, inventory, lineage, error)
-    folder, relative = str(ctx.values["folder"]), await _named_relative(ctx, inventory, lineage)
-    folder, broken_off = (folder, []) if relative else await _chosen(ctx, backups, lineage)
+        return await _discover_unlisted_backup(ctx, inventory, lineage, error)
+    relative = await _named_relative(ctx, inventory, lineage)
+    incomplete: list[str] = []
+    if relative:
+        folder = str(ctx.values["folder"])
+    else:
+        folder, incomplete = await _choose_folder(ctx, backups, lineage)
     blobs = await folder_blobs(ctx, folder)
     facts = facts_of_folder(folder, blobs)
     if not facts["blobs"]:
         raise InputError(
             f"backup folder {folder!r} in {url} is empty or does not exist",
-            hint=_newest(source, backups),
+            hint=_newest_folders_hint(source, backups),
         )
-    newer = [f for f in backups.usable if (folder_time_ms(f) or 0) > (folder_time_ms(folder) or 0)]
-    facts |= _origin(source, folder, backups, lineage)
+    facts |= _origin_facts(source, folder, backups, lineage)
     if archived := archive_facts(blobs):
         facts |= {**archived, "container": url}
     if relative:
         facts[SHARED_KEY] = relative.evidence
     elif may_be_first(source, folder, (*backups.usable, *backups.set_aside), lineage):
-        facts |= await _doubt(ctx, target, folder, inventory)
-    known = _recorded(ctx, folder)
-    facts["newer"] = sorted(set(newer) - set(broken_off))
-    if broken_off:
-        facts["broken_off"] = broken_off
-    if ctx.values["folder"] == LATEST and not known and _is_young(ctx, folder):
+        facts |= await _empty_backup_facts(ctx, target, folder, inventory)
+    recorded = _find_recorded_backup(ctx, folder)
+    facts["newer"] = sorted(set(_newer_folders(folder, backups)) - set(incomplete))
+    if incomplete:
+        facts["broken_off"] = incomplete
+    if ctx.values["folder"] == LATEST and not recorded and _may_still_run(ctx, folder):
         facts["may_be_unfinished"] = True
     if inventory and not inventory.get("external_keys_known"):
         facts["external_keys"] = "not known"
-    if known and known["digest"] != facts["digest"]:
-        facts["copy_of"] = _copied_from(known, facts, contents_digest(blobs), url)
+    if recorded and recorded["digest"] != facts["digest"]:
+        facts["copy_of"] = _copied_from(recorded, facts, contents_digest(blobs), url)
     return facts
 
 
-async def _unlisted(
+def _read_inventory_parameter(ctx: StepContext) -> Inventory:
+    """Return the inventory that the discovery was given; empty if it was given none."""
+    inventory_file = ctx.values.get("inventory")
+    return read_inventory(ctx.objects, inventory_file) if inventory_file else {}
+
+
+def _newer_folders(folder: str, backups: Backups) -> list[str]:
+    """Return the usable backups that were taken after `folder`."""
+    taken_ms = folder_time_ms(folder) or 0
+    return [other for other in backups.usable if (folder_time_ms(other) or 0) > taken_ms]
+
+
+async def _discover_unlisted_backup(
     ctx: StepContext, inventory: Inventory, lineage: Lineage, refusal: AzureError
 ) -> dict[str, Any]:
-    """Check a named folder by its name and the inventory alone; the HSM checks its content.
+    """Return the facts of a named folder in a container that this machine can't list.
+
+    The folder is checked only by its name and the inventory; the HSM checks its content.
 
     Raises:
-        AzureError: the refusal is not the firewall's, or no folder is named: the inventory's
-            newest may not be the container's.
+        AzureError: the storage firewall is not the cause of `refusal`. Or no folder was named: the
+            newest backup in the inventory may not be the newest in the container.
         InputError: there is no such container, or the folder is another HSM's.
     """
     if refusal.status == _NOT_FOUND:
@@ -152,33 +171,35 @@ async def _unlisted(
         if refusal.transient and not refusal.hint and not is_secondary(url):
             refusal.hint = (
                 "If the storage account's region is lost and it is RA-GRS or RA-GZRS, read its"
-                f" secondary: --input container_url={secondary_url(url)} {_NAME_WRITABLE}"
+                f" secondary: --input container_url={secondary_url(url)} {_TARGET_CONTAINER_OPTION}"
             )
         raise refusal
-    source, folder = str(ctx.values["source_hsm"]), str(ctx.values["folder"])
+    source = str(ctx.values["source_hsm"])
+    folder = str(ctx.values["folder"])
     backups = backups_for(source, {*recorded_folders(inventory), folder}, lineage)
     if folder == LATEST:
         newest = f" The inventory's newest is {backups.usable[0]}." if backups.usable else ""
         refusal.hint = NAME_THE_FOLDER + newest
         raise refusal
-    facts = unlisted_facts(folder) | _origin(source, folder, backups, lineage)
+    facts = unlisted_facts(folder) | _origin_facts(source, folder, backups, lineage)
     if relative := await _named_relative(ctx, inventory, lineage):
         facts[SHARED_KEY] = relative.evidence
     else:
-        await _chosen(ctx, backups, lineage)
-    taken_ms = folder_time_ms(folder) or 0
-    facts["newer"] = sorted(one for one in backups.usable if (folder_time_ms(one) or 0) > taken_ms)
+        await _choose_folder(ctx, backups, lineage)  # raises if the folder is another HSM's
+    facts["newer"] = sorted(_newer_folders(folder, backups))
     if inventory and not inventory.get("external_keys_known"):
         facts["external_keys"] = "not known"
     return facts
 
 
 async def _lost_region(ctx: StepContext, error: AzureError) -> str:
-    """Return the region of a source that is written off, if that can explain an error."""
-    if error.transient and (name := ctx.values.get("region_lost_with")):
-        with suppress(AzureError):
-            if hsm := find_named(await ctx.cloud.hsms.all(), str(name)):
-                return hsm.location
+    """Return the region of a written-off source if its loss can explain `error`; else empty."""
+    hsm_name = ctx.values.get("region_lost_with")
+    if not error.transient or not hsm_name:
+        return ""
+    with suppress(AzureError):
+        if hsm := find_named(await ctx.cloud.hsms.all(), str(hsm_name)):
+            return hsm.location
     return ""
 
 
@@ -188,29 +209,29 @@ async def _check_writable(ctx: StepContext) -> None:
     Raises:
         InputError: it is read-only, or doesn't exist.
     """
-    other = ctx.values.get("target_container_url")
-    ctx = replace(ctx, inputs={**ctx.inputs, "target_container_url": other})
-    there = writable(ctx)
-    url = str(there.inputs["container_url"])
+    target_url = ctx.values.get("target_container_url")
+    ctx = replace(ctx, inputs={**ctx.inputs, "target_container_url": target_url})
+    write_ctx = writable(ctx)
+    url = str(write_ctx.inputs["container_url"])
     if is_secondary(url):
         raise InputError(
             f"{url} is a read-only secondary endpoint, and Azure requires a backup of the target"
             " HSM before a restore; nothing was sent",
             hint="Name a container of another storage account for that backup. There, the HSM's"
             " identity needs Storage Blob Data Contributor, and you need Storage Blob Data Reader:"
-            f" {_NAME_WRITABLE}",
+            f" {_TARGET_CONTAINER_OPTION}",
         )
-    if there is ctx:
+    if write_ctx is ctx:  # the same container as the backup's, which is listed anyway
         return
     try:
-        await ctx.cloud.storage.list_folders(await storage_of(there), FOLDER_START)
+        await ctx.cloud.storage.list_folders(await storage_of(write_ctx), FOLDER_START)
     except AzureError as error:
         if error.status == _NOT_FOUND:
             raise InputError(
                 f"there is no container {url} ({error.message})",
                 hint="Correct target_container_url, then plan again; nothing was sent.",
             ) from None
-        if not await only_hsm_reaches(there, error):
+        if not await only_hsm_reaches(write_ctx, error):
             raise
 
 
@@ -218,31 +239,33 @@ def _check_sas(ctx: StepContext, target: StorageTarget) -> None:
     """Check the SAS for the container, if one is used.
 
     Raises:
-        InputError: it lacks rights, or is not valid now.
+        InputError: it lacks permissions, or is not valid now.
     """
-    rights, reference = LIST_RIGHT if is_minted(ctx) else RIGHTS, ctx.inputs["storage_sas"]
-    if target.sas is not None and (
-        wrong := sas_problems(sas_facts(target.sas), rights, ctx.now_ms, 0)
-    ):
+    if target.sas is None:
+        return
+    rights = LIST_RIGHT if is_minted(ctx) else RIGHTS
+    reference = ctx.inputs["storage_sas"]
+    if problems := sas_problems(sas_facts(target.sas), rights, ctx.now_ms, 0):
         raise InputError(
-            f"the SAS in {reference}: {'; '.join(wrong)}; nothing was sent",
+            f"the SAS in {reference}: {'; '.join(problems)}; nothing was sent",
             hint="Create one for the container, with the permissions crdwl and several hours of"
             " validity.",
         )
 
 
 def _is_rollback(ctx: StepContext) -> bool:
-    """Whether the run goes back to a restore point of the HSM itself: no other HSM counts."""
+    """Return whether the run restores the HSM's own restore point. No other HSM counts then."""
     return bool(ctx.values.keys() & {"restored_at", "restored_by"})
 
 
-async def _relatives(ctx: StepContext, inventory: Inventory) -> list[Relative]:
-    """Return the HSMs that share key material with the source. The plan shares the search."""
+async def _source_relatives(ctx: StepContext, inventory: Inventory) -> list[Relative]:
+    """Return the HSMs that share key material with the source. The plan reuses this search."""
     if _is_rollback(ctx):
         return []
-    source, lost = str(ctx.values["source_hsm"]), as_names(ctx.values.get("written_off"))
+    source = str(ctx.values["source_hsm"])
+    written_off = as_names(ctx.values.get("written_off"))
     users = await find_users(
-        ctx.cloud, ctx.where, source, inventory=inventory, quick=True, skipped=lost
+        ctx.cloud, ctx.where, source, inventory=inventory, quick=True, skipped=written_off
     )
     return await find_relatives(ctx.cloud, users, source, ctx.where.hsm_suffix)
 
@@ -250,28 +273,31 @@ async def _relatives(ctx: StepContext, inventory: Inventory) -> list[Relative]:
 async def _named_relative(
     ctx: StepContext, inventory: Inventory, lineage: Lineage
 ) -> Relative | None:
-    """Return the relative whose folder a person has named, if the folder doesn't count anyway."""
-    source, folder = str(ctx.values["source_hsm"]), str(ctx.values["folder"])
+    """Return the related HSM that the named folder belongs to.
+
+    Return None if the folder is restorable anyway, or belongs to no related HSM.
+    """
+    source = str(ctx.values["source_hsm"])
+    folder = str(ctx.values["folder"])
     if not folder_time_ms(folder) or is_restorable(source, folder, lineage):
         return None
-    return relative_of(folder, await _relatives(ctx, inventory), lineage.names(source))
+    return relative_of(folder, await _source_relatives(ctx, inventory), lineage.names(source))
 
 
-async def _doubt(
+async def _empty_backup_facts(
     ctx: StepContext, target: StorageTarget, folder: str, inventory: Inventory
 ) -> dict[str, Any]:
     """Return what rule H04 needs to know about a folder that may be an empty restore point."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_DOUBT_SECONDS):
-            if doubt := await doubt_about(
-                ctx.cloud, target, folder, await _relatives(ctx, inventory)
-            ):
+            relatives = await _source_relatives(ctx, inventory)
+            if doubt := await doubt_about(ctx.cloud, target, folder, relatives):
                 return {"may_be_empty": doubt}
     return {}
 
 
-async def _lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
-    """Return what inventory, journals and tags say of the source's predecessors and backups."""
+async def _source_lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
+    """Return the source's predecessors and restore points from inventory, journals and tags."""
     if _is_rollback(ctx):
         return Lineage()
     source = str(ctx.values["source_hsm"])
@@ -281,45 +307,50 @@ async def _lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
 
 
 async def discover_lineage(ctx: StepContext) -> dict[str, Any]:
-    """Return which HSMs this one has replaced, by the journals: its own tag names only the last."""
+    """Return the HSM's predecessors from the journals. Its own tag names only the last one."""
     recorded = ctx.past_lineage(str(ctx.values["hsm"]))
     return {LINEAGE: Lineage(recorded.successions).to_json()}
 
 
-def _origin(source: str, folder: str, backups: Backups, lineage: Lineage) -> dict[str, Any]:
+def _origin_facts(source: str, folder: str, backups: Backups, lineage: Lineage) -> dict[str, Any]:
     """Return what rule H04 needs to know about a predecessor's folder or a restore point."""
     if not is_folder_of(source, folder):
         return {LINEAGE: Lineage(lineage.successions).to_json()}
     return {"restore_point": True} if folder in backups.set_aside else {}
 
 
-def _newest(source: str, backups: Backups) -> str:
+def _newest_folders_hint(source: str, backups: Backups) -> str:
     return f"Folders of {source}: {', '.join(reversed(backups.usable[:5])) or 'none'}"
 
 
-async def _chosen(ctx: StepContext, backups: Backups, lineage: Lineage) -> tuple[str, list[str]]:
-    """Return the folder that is meant, and later ones that seem to have broken off.
+async def _choose_folder(
+    ctx: StepContext, backups: Backups, lineage: Lineage
+) -> tuple[str, list[str]]:
+    """Return the folder to restore, and the newer folders that seem to be incomplete.
 
     Raises:
-        InputError: there is none, or the one that was named is another HSM's.
+        InputError: the source has no usable backup, or the named folder is another HSM's.
     """
-    source, folder = str(ctx.values["source_hsm"]), str(ctx.values["folder"])
-    url, (_, *earlier) = ctx.inputs["container_url"], lineage.names(source)
+    source = str(ctx.values["source_hsm"])
+    folder = str(ctx.values["folder"])
+    url = ctx.inputs["container_url"]
+    _, *predecessors = lineage.names(source)
     if folder != LATEST:
         if is_restorable(source, folder, lineage):
             return folder, []
-        nor = f", and it is not one of {' or '.join(earlier)} from before the succession"
+        nor = f", and it is not one of {' or '.join(predecessors)} from before the succession"
         raise InputError(
             f"folder {folder!r} is not a backup of {source}: its name is not"
-            f" {folder_form(source)}{nor if earlier else ''} (H04)",
-            hint=_newest(source, backups),
+            f" {folder_form(source)}{nor if predecessors else ''} (H04)",
+            hint=_newest_folders_hint(source, backups),
         )
     if backups.usable:
-        return await _latest(ctx, backups.usable)
+        return await _find_latest_complete(ctx, backups.usable)
     if backups.set_aside:
+        names = " or ".join([source, *predecessors])
         raise InputError(
             f"{url} holds only backups of {source} from before it got its current keys",
-            hint=f"Look in other containers for a backup of {' or '.join([source, *earlier])}. To"
+            hint=f"Look in other containers for a backup of {names}. To"
             f" restore the earlier state anyway, name the folder: backup={backups.set_aside[0]}",
         )
     raise InputError(
@@ -328,132 +359,138 @@ async def _chosen(ctx: StepContext, backups: Backups, lineage: Lineage) -> tuple
     )
 
 
-async def _latest(ctx: StepContext, folders: Sequence[str]) -> tuple[str, list[str]]:
-    """Return the last whole backup, and the later ones that seem to be incomplete or empty.
+async def _find_latest_complete(ctx: StepContext, folders: Sequence[str]) -> tuple[str, list[str]]:
+    """Return the newest complete backup, and the newer ones that seem to be incomplete or empty.
 
-    The service marks no folder as whole: one of less than half the size of those around it, or of
-    those that the inventory has, is not taken for one. Where all are, the newest is both. A new HSM
-    under the old name leaves backups of its empty self, all within hours: so the last backups of
-    the days before are compared, too.
+    Azure doesn't mark a folder as complete. So a folder counts as incomplete if it is less than
+    half as large as the largest of the recent backups, in the container or in the inventory. If
+    all are incomplete, the newest is returned, and also listed as incomplete.
+
+    A new HSM under the old name leaves several backups of its empty state within hours. That is why
+    the last backups of the days before are compared, too.
     """
-    ordered = sorted(folders, key=lambda name: folder_time_ms(name) or 0, reverse=True)
-    if len(ordered) > 1 and await _is_being_written(ctx, ordered[0]):
-        del ordered[0]
-    last_of_day = {(folder_time_ms(name) or 0) // DAY_MS: name for name in reversed(ordered)}
-    compared = {*ordered[:_COMPARED], *[*last_of_day.values()][-_COMPARED:]}
-    sizes = await _sizes(ctx, compared)
-    given = ctx.values.get("inventory")
-    known = read_inventory(ctx.objects, given).get("backups") or () if given else ()
-    recorded = [int(one.get("size") or 0) for one in known][-_COMPARED:]
-    largest = max(*sizes.values(), *recorded, 0)
-    for at, folder in enumerate(ordered[: max(map(ordered.index, compared)) + 1]):
+    newest_first = sorted(folders, key=lambda name: folder_time_ms(name) or 0, reverse=True)
+    if len(newest_first) > 1 and await _is_being_written(ctx, newest_first[0]):
+        del newest_first[0]
+    last_of_day = {(folder_time_ms(name) or 0) // DAY_MS: name for name in reversed(newest_first)}
+    compared = {*newest_first[:_BACKUPS_COMPARED], *list(last_of_day.values())[-_BACKUPS_COMPARED:]}
+    sizes = await _folder_sizes(ctx, compared)
+    recorded_backups = _read_inventory_parameter(ctx).get("backups") or ()
+    recorded_sizes = [int(backup.get("size") or 0) for backup in recorded_backups]
+    largest = max(*sizes.values(), *recorded_sizes[-_BACKUPS_COMPARED:], 0)
+    oldest_compared = max(map(newest_first.index, compared))
+    for index, folder in enumerate(newest_first[: oldest_compared + 1]):
         if folder not in sizes:
-            sizes |= await _sizes(ctx, [folder])
+            sizes |= await _folder_sizes(ctx, [folder])
         if 2 * sizes[folder] >= largest:
-            return folder, ordered[:at]
-    return ordered[0], [ordered[0]]
+            return folder, newest_first[:index]
+    return newest_first[0], [newest_first[0]]
 
 
-async def _sizes(ctx: StepContext, folders: Iterable[str]) -> dict[str, int]:
-    listings = {folder: folder_blobs(ctx, folder) for folder in folders}
-    found = await gather(*listings.values())
+async def _folder_sizes(ctx: StepContext, folders: Iterable[str]) -> dict[str, int]:
+    requests = {folder: folder_blobs(ctx, folder) for folder in folders}
+    listings = await gather(*requests.values())
     return {
         folder: sum(blob.size for blob in blobs)
-        for folder, blobs in zip(listings, found, strict=True)
+        for folder, blobs in zip(requests, listings, strict=True)
     }
 
 
 async def _is_being_written(ctx: StepContext, folder: str) -> bool:
-    """Look twice at a backup that has only just begun: an unfinished one cannot be restored.
+    """Return whether a recent backup changes between two listings. It can't be restored yet then.
 
-    The service marks no folder as finished. One that the inventory has as it is now is.
+    Azure doesn't mark a folder as finished. A folder that matches its record in the inventory is
+    finished, and is listed only once.
     """
-    if not _is_young(ctx, folder):
+    if not _may_still_run(ctx, folder):
         return False
-    blobs, known = await folder_blobs(ctx, folder), _recorded(ctx, folder)
-    if known and known["digest"] == facts_of_folder(folder, blobs)["digest"]:
+    blobs = await folder_blobs(ctx, folder)
+    recorded = _find_recorded_backup(ctx, folder)
+    if recorded and recorded["digest"] == facts_of_folder(folder, blobs)["digest"]:
         return False
-    await asyncio.sleep(_BETWEEN_LOOKS_SECONDS)
+    await asyncio.sleep(_RELIST_SECONDS)
     return await folder_blobs(replace(ctx, cloud=later(ctx.cloud)), folder) != blobs
 
 
-def _is_young(ctx: StepContext, folder: str) -> bool:
+def _may_still_run(ctx: StepContext, folder: str) -> bool:
+    """Return whether a backup began so recently that it may not have finished."""
     return ctx.now_ms - (folder_time_ms(folder) or 0) <= _LONGEST_BACKUP_MS
 
 
-def _recorded(ctx: StepContext, folder: str) -> BackupEntry | None:
-    """Return what the inventory recorded of a folder, None where it is not in it."""
-    given = ctx.values.get("inventory")
-    if not given:
-        return None
-    inventory = read_inventory(ctx.objects, given)
-    return next((one for one in inventory.get("backups", []) if one["folder"] == folder), None)
+def _find_recorded_backup(ctx: StepContext, folder: str) -> BackupEntry | None:
+    """Return the inventory's record of a folder; None if it has none."""
+    backups = _read_inventory_parameter(ctx).get("backups", [])
+    return next((backup for backup in backups if backup["folder"] == folder), None)
 
 
-def _copied_from(known: BackupEntry, found: Mapping[str, Any], contents: str, url: str) -> str:
-    """Return the container that this folder is a copy of.
+def _copied_from(recorded: BackupEntry, facts: Mapping[str, Any], contents: str, url: str) -> str:
+    """Return the original container of a folder whose listing differs from the inventory's.
 
-    A copy in another account has new ETags; its names and sizes are those of the original. What
-    the blobs hold is sealed by the HSM itself, which refuses what was changed.
+    A copy in another account has new ETags, but the names and sizes of the original. The content of
+    the blobs is sealed by the HSM itself, which refuses a backup that was changed.
 
     Raises:
-        InputError: the folder holds something else than when the inventory was taken.
+        InputError: the folder is no copy, so it has changed since the inventory was taken.
     """
-    place = str(known.get("container") or "")
-    is_copy = place != url and (
-        known["contents"] == contents
-        if "contents" in known
-        else (known["blobs"], known["size"]) == (found["blobs"], found["size"])
-    )
+    recorded_url = str(recorded.get("container") or "")
+    if recorded_url == url:
+        is_copy = False
+    elif "contents" in recorded:
+        is_copy = recorded["contents"] == contents
+    else:
+        is_copy = (recorded["blobs"], recorded["size"]) == (facts["blobs"], facts["size"])
     if is_copy:
-        return place or "the container of the inventory"
+        return recorded_url or "the container of the inventory"
     raise InputError(
-        f"backup folder {found['folder']} holds {found['blobs']} blobs, {found['size']}"
-        f" bytes; when the inventory was taken it held {known['blobs']}, {known['size']}"
+        f"backup folder {facts['folder']} holds {facts['blobs']} blobs, {facts['size']}"
+        f" bytes; when the inventory was taken it held {recorded['blobs']}, {recorded['size']}"
         " bytes: it is incomplete or was changed",
         hint="Name an older folder, or find out what happened to this one.",
     )
 
 
 async def discover_domain(ctx: StepContext) -> dict[str, Any]:
-    """Read what a security-domain file says of itself: quorum and custodians; nothing is opened.
+    """Return the quorum and custodians of a security-domain file, without decrypting it.
 
     Raises:
-        DomainError: it is damaged or not one.
+        DomainError: the file is damaged, or is no security domain.
     """
     return describe_domain(ctx.objects.get_object(str(ctx.values["file"]["sha256"])))
 
 
 async def discover_inventory(ctx: StepContext) -> dict[str, Any]:
-    """Read the head of an inventory file, so that a wrong file is refused before anything else.
+    """Return a summary of an inventory file, so that a wrong file is refused before any step.
 
     Raises:
-        InputFileError: it is not an inventory, or not of the source HSM.
+        InputFileError: the file is not a complete inventory, or not that of the source HSM.
     """
-    given = ctx.values["file"]
-    doc = read_inventory(ctx.objects, given)
-    hsm = doc.get("hsm")
-    known = isinstance(hsm, dict) and bool(hsm.get("name"))
-    if missing := [*([] if known else ["hsm with its name"]), *missing_members(doc)]:
+    inventory_file = ctx.values["file"]
+    inventory = read_inventory(ctx.objects, inventory_file)
+    hsm = inventory.get("hsm")
+    missing = missing_members(inventory)
+    if not isinstance(hsm, dict) or not hsm.get("name"):
+        missing.insert(0, "hsm with its name")
+    if missing:
         raise InputFileError(
-            f"{given['path']}: this inventory lacks {', '.join(missing)}; nothing was sent",
+            f"{inventory_file['path']}: this inventory lacks {', '.join(missing)};"
+            " nothing was sent",
             hint="It was changed or cut off: take another copy, as `drengine inventory` wrote it.",
         )
-    name = str(doc["hsm"]["name"])
+    name = str(inventory["hsm"]["name"])
     if name.lower() != str(ctx.values["hsm"]).lower():
         raise InputFileError(
-            f"{given['path']} is the inventory of {name}, not {ctx.values['hsm']}",
+            f"{inventory_file['path']} is the inventory of {name}, not {ctx.values['hsm']}",
             hint=f"Give the inventory of {ctx.values['hsm']}, or correct the name of the HSM.",
         )
     return {
-        "taken_at": doc.get("taken_at", ""),
-        "keys": len(doc["keys"]),
-        "security_domain": doc.get("security_domain"),
-        "location": str(doc["hsm"].get("location", "")),
-        "consumers": [str(one["name"]) for one in doc.get("consumers") or ()],
+        "taken_at": inventory.get("taken_at", ""),
+        "keys": len(inventory["keys"]),
+        "security_domain": inventory.get("security_domain"),
+        "location": str(inventory["hsm"].get("location", "")),
+        "consumers": [str(consumer["name"]) for consumer in inventory.get("consumers") or ()],
         "consumer_types": [
             [str(consumer["name"]), str(consumer.get("type", ""))]
-            for consumer in doc.get("consumers") or ()
+            for consumer in inventory.get("consumers") or ()
         ],
     }
 

@@ -62,17 +62,19 @@ def _hsm_facts(hsm: HsmResource | None) -> dict[str, Any]:
 
 
 async def observe_source(ctx: StepContext) -> dict[str, Any]:
-    """Is the lost HSM alive, or only soft-deleted? Then there is a cheaper way."""
+    """Return whether the lost HSM still exists or is soft-deleted, which is easier to recover."""
     name = ctx.source.name
     trace = await find_recorded_hsm(ctx, name)
     live, deleted = trace.live, trace.deleted
-    facts = {"name": name, **_hsm_facts(None if live and is_successor(ctx, live) else live)}
+    if live and is_successor(ctx, live):  # this run's new HSM has taken the source's name
+        live = None
+    facts = {"name": name, **_hsm_facts(live)}
     facts["soft_deleted"] = deleted.to_json() if deleted else None
     return facts
 
 
 async def observe_source_unknown(ctx: StepContext) -> dict[str, str]:
-    """Why is it not known whether the source exists or is soft-deleted? Empty if it is known.
+    """Return why it's unknown whether the source exists or is soft-deleted; empty if it's known.
 
     This is not part of `source-hsm`, so that a read that fails once doesn't void an approval.
     """
@@ -80,9 +82,9 @@ async def observe_source_unknown(ctx: StepContext) -> dict[str, str]:
 
 
 async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
-    """Does a source that was extended to a second region still answer?
+    """Return the extended regions of the source, and whether it still responds.
 
-    One region is enough for it: it still reads and writes when the other is lost.
+    One region is enough: such an HSM still reads and writes when the other region is lost.
     """
     hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
     if hsm is None or not hsm.regions:
@@ -90,45 +92,56 @@ async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
     try:
         await ctx.cloud.hsm(hsm.uri).ask()
     except AzureError as error:
-        # a refusal is an answer, too; a fault may be that of something in between
-        answers = bool(error.status) and not error.transient
-        return {"regions": list(hsm.regions), "answers": answers}
+        # A refusal is a response, too. A transient error may come from something in between.
+        responds = bool(error.status) and not error.transient
+        return {"regions": list(hsm.regions), "answers": responds}
     return {"regions": list(hsm.regions), "answers": True}
 
 
 async def observe_target(ctx: StepContext) -> dict[str, Any]:
-    """The target as the resource manager shows it.
+    """Return the target as Resource Manager shows it.
 
-    People approve these facts. That the service works on a change of tags or network rules is
-    none of them: this engine's own tag of the holder would void the approval, twice.
+    People approve these facts, so an update of tags or network rules that is in progress counts as
+    provisioned. Otherwise, writing drengine's own holder tag would void the approval twice.
     """
     facts = {"name": ctx.target.name, **_hsm_facts(await target_hsm(ctx))}
-    if (state := facts.pop("provisioning", None)) is not None:
+    state = facts.pop("provisioning", None)
+    if state is not None:
         facts["provisioned"] = str(state).lower() in _PROVISIONED
     return facts
 
 
 async def observe_target_name(ctx: StepContext) -> dict[str, Any]:
-    """Is the target's name free: in the subscription, among the soft-deleted, in the cloud?"""
+    """Return whether the target's name is used by an HSM, a soft-deleted one, or elsewhere."""
     name = ctx.target.name
     listed = await find_listed_hsm(ctx, name)
-    live, deleted = listed.live, listed.deleted
-    check, unread = await try_read(ctx.cloud.hsms.check_name(name))
-    return {
+    name_check, unread = await try_read(ctx.cloud.hsms.check_name(name))
+    facts: dict[str, Any] = {
         "name": name,
-        "live": live.id if live else "",
-        "run_tag": live.tags.get(RUN_TAG, "") if live else "",
-        "soft_deleted": deleted.to_json() if deleted else None,
-        "free": None if check is None else check.available,
-        "reason": check.reason if check else "",
-        "message": check.message if check else unread,
+        "live": "",
+        "run_tag": "",
+        "soft_deleted": None,
+        "free": None,
+        "reason": "",
+        "message": unread,
     }
+    if listed.live:
+        facts["live"] = listed.live.id
+        facts["run_tag"] = listed.live.tags.get(RUN_TAG, "")
+    if listed.deleted:
+        facts["soft_deleted"] = listed.deleted.to_json()
+    if name_check is not None:
+        facts["free"] = name_check.available
+        facts["reason"] = name_check.reason
+        facts["message"] = name_check.message
+    return facts
 
 
 async def observe_target_place(ctx: StepContext) -> dict[str, Any]:
-    """Is the target's resource group there, and may an HSM be created in its region?
+    """Return whether the target's resource group exists, and which regions offer an HSM.
 
-    The group is asked for through the provider of HSMs, which answers nothing unregistered.
+    The group is read through the resource provider of HSMs. If that isn't registered, it can't be
+    read, and `exists` is None.
     """
     group = str(ctx.inputs["resource_group"])
     offer, unread = await try_read(ctx.cloud.subscription.hsm_offer())
@@ -146,42 +159,43 @@ async def observe_target_place(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_neighbours(ctx: StepContext) -> dict[str, Any]:
-    """How many HSMs has the subscription in the target's region already?
+    """Return how many HSMs the subscription already has in the target's region.
 
-    Deleted ones keep their hardware until they are purged.
+    Deleted HSMs count, because they keep their hardware until they are purged.
     """
     location = region_key(str(ctx.inputs.get("location") or ""))
     live, _ = await try_read(ctx.cloud.hsms.all())
     deleted, _ = await try_read(ctx.cloud.hsms.deleted())
-    places = [region_key(hsm.location) for hsm in live or ()]
-    places += [region_key(hsm.location) for hsm in deleted or ()]
-    return {"hsms": places.count(location)}
+    regions = [region_key(hsm.location) for hsm in live or ()]
+    regions += [region_key(hsm.location) for hsm in deleted or ()]
+    return {"hsms": regions.count(location)}
 
 
 async def observe_network_before(ctx: StepContext) -> dict[str, Any]:
-    """Was the lost HSM closed to all but its private endpoints?"""
-    if not (inventory := inventory_if_any(ctx)):
+    """Return whether the lost HSM was reachable only through private endpoints, and their ids."""
+    inventory = inventory_if_any(ctx)
+    if not inventory:
         return {"needs_endpoint": None, "endpoints": []}
     endpoints = inventory["hsm"].get("private_endpoints") or ()
     return {"needs_endpoint": needs_endpoint(ctx), "endpoints": list(endpoints)}
 
 
 async def observe_geography(ctx: StepContext) -> dict[str, Any]:
-    """In which geographies do the lost HSM and the target lie?"""
-    known, unread = await try_read(ctx.cloud.subscription.geographies())
-    places = {
+    """Return the regions and geographies of the lost HSM and of the target."""
+    geographies, unread = await try_read(ctx.cloud.subscription.geographies())
+    regions = {
         "source": await source_region(ctx),
         "target": region_key(str(ctx.inputs.get("location") or "")),
     }
     facts: dict[str, Any] = {
-        role: {"location": place, "geography": (known or {}).get(place, "")}
-        for role, place in places.items()
+        role: {"location": region, "geography": (geographies or {}).get(region, "")}
+        for role, region in regions.items()
     }
     return {**facts, "unread": unread}
 
 
 async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
-    """The names of the keys that the target holds; none before it is active."""
+    """Return the names of the target's keys. It has none before it is active."""
     hsm = await target_hsm(ctx)
     if hsm is None or hsm.activation_status != "Active":
         return {"active": False, "names": []}
@@ -189,9 +203,9 @@ async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
-    """The exchange key that the target shows now.
+    """Return the thumbprint of the target's exchange key; empty if it is absent or active.
 
-    To ask for it puts an HSM into recovery mode: only this run's own target is asked.
+    Reading that key puts an HSM into recovery mode, so it is only read from this run's own target.
 
     Raises:
         GuardError: the target carries another run's tag or none.
@@ -201,22 +215,26 @@ async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
     if hsm is None or hsm.activation_status == "Active":
         return {"x5t_256": ""}
     refuse_unless_ours(ctx, hsm)
-    if (kept := unstable_key(ctx)) is not None:
-        return {"x5t_256": kept}
+    recorded_thumbprint = unstable_key(ctx)
+    if recorded_thumbprint is not None:
+        return {"x5t_256": recorded_thumbprint}
     key = await ctx.cloud.hsm(hsm.uri).transfer_key()
     return {"x5t_256": key.x5t_256}
 
 
 async def observe_restore_blob(ctx: StepContext) -> dict[str, Any]:
-    """The restore blob that was delivered, as far as it can be read without a key."""
-    blobs = {one.id for one in ctx.steps if one.delivery and one.delivery.kind == "restore_blob"}
-    for step, outputs in ctx.outputs.items():
-        if blobs and step not in blobs:  # without such a step, it may come as a plain file
+    """Return what the delivered restore blob shows without a key; empty if there is none."""
+    blob_steps = {
+        step.id for step in ctx.steps if step.delivery and step.delivery.kind == "restore_blob"
+    }
+    for step_id, outputs in ctx.outputs.items():
+        # Without a step for a restore blob, the blob may be delivered as a plain file.
+        if blob_steps and step_id not in blob_steps:
             continue
         if "sha256" in outputs and "size" in outputs:
             blob = inspect_restore_blob(ctx.objects.get_object(str(outputs["sha256"])))
             return {
-                "step": step,
+                "step": step_id,
                 "sha256": blob.sha256,
                 "size": blob.size_bytes,
                 "exchange": blob.exchange_x5t_256,
@@ -226,14 +244,14 @@ async def observe_restore_blob(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_backup(ctx: StepContext) -> dict[str, Any]:
-    """The planned backup folder as it is in storage now."""
+    """Return the facts of the planned backup folder, as it is in storage now."""
     planned = ctx.plan.get("backup") or {}
     folder = str(planned.get("folder") or ctx.values.get("folder") or "")
     return await folder_facts(ctx, folder)
 
 
 async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
-    """The backup of the target that this run took."""
+    """Return the facts of the backup that this run has taken of the target."""
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
         if folder and folder != (ctx.plan.get("backup") or {}).get("folder"):
@@ -242,8 +260,9 @@ async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_inventory(ctx: StepContext) -> dict[str, Any]:
-    """What the inventory says that decisions rest on; nothing where the run has none."""
-    if not (inventory := inventory_if_any(ctx)):
+    """Return the parts of the inventory that decisions are based on; empty if there is none."""
+    inventory = inventory_if_any(ctx)
+    if not inventory:
         return {}
     return {
         "sha256": given_inventory(ctx)["sha256"],
@@ -256,12 +275,12 @@ async def observe_inventory(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_kept_values(ctx: StepContext) -> dict[str, Any]:
-    """Which values of the inventory are older than the inventory itself?"""
+    """Return which values of the inventory were kept from an earlier inventory."""
     return {"summary": summarize_kept(inventory_if_any(ctx))}
 
 
 async def observe_external_keys(ctx: StepContext) -> list[dict[str, Any]]:
-    """Which keys of the inventory stand for keys outside Azure?"""
+    """Return the keys in the inventory that refer to keys outside Azure."""
     keys = inventory_if_any(ctx).get("keys") or ()
     return [
         {"name": key["name"], "created_ms": 1000 * (key.get("created") or 0)}
@@ -271,7 +290,7 @@ async def observe_external_keys(ctx: StepContext) -> list[dict[str, Any]]:
 
 
 async def observe_target_access(ctx: StepContext) -> dict[str, Any]:
-    """May this principal list keys and roles of the target?"""
+    """Return whether this principal can list the target's keys and roles: True, or the error."""
     data = ctx.cloud.hsm(ctx.target.uri)
     facts: dict[str, Any] = {"principal": ctx.where.principal, "keys": True, "roles": True}
     try:
@@ -286,27 +305,27 @@ async def observe_target_access(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_group(ctx: StepContext) -> dict[str, Any]:
-    """Roles, protectors, keys, databases and running operations of one group."""
-    members = _members_of(ctx)
+    """Return the roles, protectors, keys, databases and running operations of the step's group."""
+    members = _member_ids(ctx)
     states, keys, databases = await gather(
-        each(partial(_state_of, ctx), members),
+        each(partial(_instance_state, ctx), members),
         observe_group_keys(ctx),
         each(ctx.cloud.sql.databases, members),
     )
-    parts = {one["id"]: one for one in keys["members"]}
-    found = [
-        {**parts[one], **state, "databases": sorted([d.name, d.status] for d in listed)}
-        for one, state, listed in zip(members, states, databases, strict=True)
-    ]
-    return {**keys, "members": sorted(found, key=lambda member: str(member["id"]))}
+    keys_by_id = {member["id"]: member for member in keys["members"]}
+    member_facts = []
+    for instance_id, state, instance_databases in zip(members, states, databases, strict=True):
+        statuses = sorted([database.name, database.status] for database in instance_databases)
+        member_facts.append({**keys_by_id[instance_id], **state, "databases": statuses})
+    return {**keys, "members": sorted(member_facts, key=lambda member: str(member["id"]))}
 
 
 async def observe_group_state(ctx: StepContext) -> dict[str, Any]:
-    """State, identities and running operations of one group's instances."""
-    return {"members": await each(partial(_state_of, ctx), _members_of(ctx))}
+    """Return the state, identities and running operations of the group's instances."""
+    return {"members": await each(partial(_instance_state, ctx), _member_ids(ctx))}
 
 
-async def _state_of(ctx: StepContext, instance: str) -> dict[str, Any]:
+async def _instance_state(ctx: StepContext, instance: str) -> dict[str, Any]:
     live = await ctx.cloud.sql.get(instance)
     # Azure doesn't list the operations of a stopped instance.
     busy = () if live and live.is_stopped else await ctx.cloud.sql.busy(instance)
@@ -319,14 +338,14 @@ async def _state_of(ctx: StepContext, instance: str) -> dict[str, Any]:
 
 
 async def observe_group_keys(ctx: StepContext) -> dict[str, Any]:
-    """Roles, protectors and keys of one group."""
-    group = _group(ctx)
+    """Return the roles, protectors and keys of the step's group."""
+    group = _step_group(ctx)
     roles, members = await gather(
-        _roles_if_any(ctx, group), each(partial(_keys_of, ctx), _members_of(ctx))
+        _roles_if_any(ctx, group), each(partial(_instance_keys, ctx), _member_ids(ctx))
     )
-    by_id = {instance.lower(): role for role, instance in roles.items()}
+    role_by_id = {instance.lower(): role for role, instance in roles.items()}
     for member in members:
-        member["role"] = by_id.get(str(member["id"]).lower(), "")
+        member["role"] = role_by_id.get(str(member["id"]).lower(), "")
         member["elsewhere"] = is_elsewhere(ctx, member["protector"]["uri"])
     return {
         "name": group["name"],
@@ -335,7 +354,7 @@ async def observe_group_keys(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def _keys_of(ctx: StepContext, instance: str) -> dict[str, Any]:
+async def _instance_keys(ctx: StepContext, instance: str) -> dict[str, Any]:
     sql = ctx.cloud.sql
     keys, protector = await gather(sql.keys(instance), sql.protector(instance))
     protector = protector.with_row(keys)
@@ -346,20 +365,20 @@ async def _keys_of(ctx: StepContext, instance: str) -> dict[str, Any]:
     }
 
 
-def _group(ctx: StepContext) -> Mapping[str, Any]:
-    """Return the step's group; when a plan is made, a step has no values yet."""
+def _step_group(ctx: StepContext) -> Mapping[str, Any]:
+    """Return the step's group. During planning a step has no values, so the plan's is used."""
     group: Mapping[str, Any] | None = ctx.inputs.get("group") or ctx.values.get("group")
     return group or ctx.plan.get("pair", {})["group"]
 
 
-def _members_of(ctx: StepContext) -> list[str]:
-    return [str(member["id"]) for member in _group(ctx)["members"]]
+def _member_ids(ctx: StepContext) -> list[str]:
+    return [str(member["id"]) for member in _step_group(ctx)["members"]]
 
 
 async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return the roles, none where the group is gone: a late heal may cost it (rule T02).
+    """Return the roles in a group; empty if it is gone, as after a late heal (rule T02).
 
-    What is written in the order of roles is kept by G01, which does not accept that.
+    Steps that write in the order of the roles are guarded by rule G01, which doesn't accept that.
     """
     try:
         return await roles_now(ctx, group)
@@ -368,45 +387,49 @@ async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str,
 
 
 async def observe_roles(ctx: StepContext) -> dict[str, str]:
-    """Which instance has which role in its group."""
-    return await roles_for_writes(ctx, _group(ctx))
+    """Return which instance has which role in the step's group."""
+    return await roles_for_writes(ctx, _step_group(ctx))
 
 
 async def observe_group_roles(ctx: StepContext) -> dict[str, Any]:
-    """Only the roles and protectors: what an approval of a switch binds."""
+    """Return only the group's roles and protectors, to which the approval of a switch is bound."""
     roles, members = await gather(
-        observe_roles(ctx), each(partial(_keys_of, ctx), _members_of(ctx))
+        observe_roles(ctx), each(partial(_instance_keys, ctx), _member_ids(ctx))
     )
-    by_id = {instance.lower(): role for role, instance in roles.items()}
-    found = [
-        {"id": one["id"], "role": by_id.get(one["id"].lower(), ""), "protector": one["protector"]}
-        for one in members
+    role_by_id = {instance.lower(): role for role, instance in roles.items()}
+    member_facts = [
+        {
+            "id": member["id"],
+            "role": role_by_id.get(member["id"].lower(), ""),
+            "protector": member["protector"],
+        }
+        for member in members
     ]
     return {
-        "name": _group(ctx)["name"],
+        "name": _step_group(ctx)["name"],
         "target_host": ctx.target.host,
-        "members": sorted(found, key=lambda member: str(member["id"])),
+        "members": sorted(member_facts, key=lambda member: str(member["id"])),
     }
 
 
 async def observe_planned(ctx: StepContext) -> dict[str, Any]:
-    """What the plan is to do, in words of its inputs: nothing is asked of Azure for it."""
-    given = ctx.inputs
-    storage = given.get("storage_sas") or given.get("storage_identity") or ""
+    """Return the main inputs of the plan. Nothing is read from Azure."""
+    inputs = ctx.inputs
+    storage = inputs.get("storage_sas") or inputs.get("storage_identity") or ""
     return {
-        "source": given.get("source_hsm"),
-        "target": given.get("target_hsm"),
-        "resource_group": given.get("resource_group"),
-        "location": given.get("location"),
+        "source": inputs.get("source_hsm"),
+        "target": inputs.get("target_hsm"),
+        "resource_group": inputs.get("resource_group"),
+        "location": inputs.get("location"),
         "backup": (ctx.plan.get("backup") or {}).get("folder"),
-        "container": given.get("container_url"),
+        "container": inputs.get("container_url"),
         "storage": str(storage),
     }
 
 
-def _planned_protector(protector: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return what is worth knowing of a protector, beside that it moves."""
-    if protector is None:  # of a plan from before
+def _protector_remark(protector: Mapping[str, Any] | None) -> dict[str, str]:
+    """Return a remark on a protector that stays or loses automatic rotation; empty for others."""
+    if protector is None:  # the plan was made by an earlier release
         return {}
     if not protector["moves"]:
         return {"protector": f"{protector['uri'] or 'of the service'}: left as it is"}
@@ -415,35 +438,37 @@ def _planned_protector(protector: Mapping[str, Any] | None) -> dict[str, str]:
     return {}
 
 
-_LACKING: Final = ("written_off", "elsewhere", "unread")
+_WHY_INCOMPLETE: Final = ("written_off", "elsewhere", "unread")
 """Members of a planned group that say why a part of it is missing."""
 
 
 async def observe_planned_groups(ctx: StepContext) -> dict[str, Any]:
-    """Which instances are to take their protector from the target, as the plan found them."""
-    given_up = as_names(ctx.inputs.get("written_off_instances"))
-    lost = {"instances": given_up, "reason": ctx.inputs.get("write_off_reason")}
+    """Return the instances that the plan switches to the target, by group."""
+    facts: dict[str, Any] = {}
+    if written_off := as_names(ctx.inputs.get("written_off_instances")):
+        reason = ctx.inputs.get("write_off_reason")
+        facts["written_off"] = {"instances": written_off, "reason": reason}
+    facts["target"] = ctx.inputs.get("target_hsm")
+    facts["groups"] = [_planned_group_facts(group) for group in planned_groups(ctx)]
+    return facts
+
+
+def _planned_group_facts(group: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        **({"written_off": lost} if given_up else {}),
-        "target": ctx.inputs.get("target_hsm"),
-        "groups": [
-            {
-                "name": group["name"],
-                **{why: group[why] for why in _LACKING if why in group},
-                "instances": [
-                    {
-                        "name": member["name"],
-                        "role": member["role"],
-                        "location": member["location"],
-                        "databases": [database["name"] for database in member["databases"]],
-                        "keys": member["keys"],
-                        **_planned_protector(member.get("protector")),
-                    }
-                    for member in group["members"]
-                ],
-            }
-            for group in planned_groups(ctx)
-        ],
+        "name": group["name"],
+        **{why: group[why] for why in _WHY_INCOMPLETE if why in group},
+        "instances": [_planned_instance_facts(member) for member in group["members"]],
+    }
+
+
+def _planned_instance_facts(member: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "name": member["name"],
+        "role": member["role"],
+        "location": member["location"],
+        "databases": [database["name"] for database in member["databases"]],
+        "keys": member["keys"],
+        **_protector_remark(member.get("protector")),
     }
 
 

@@ -1,6 +1,6 @@
-"""Name the work that people do outside a run, and check what of it is done.
+"""List the manual tasks of a run, and check which of them are done.
 
-What is left open is the step's output: `status` and the report close with it.
+The open tasks are the step's output. `status` and the report show them at their end.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from drengine.model.resources import Change, Next, one_line
 from drengine.model.run import WORK_LEFT
 from drengine.shell import command, name_subscriptions
 
-Check = Callable[[StepContext, HsmResource], Awaitable[bool]]
-"""Whether nothing of the work is left to do at the target HSM."""
+TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
+"""Returns whether a manual task has been done on the target HSM."""
 
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
@@ -49,16 +49,16 @@ async def _has_regions(ctx: StepContext, hsm: HsmResource) -> bool:
     return set(before) <= {*hsm.regions, region_key(hsm.location)}
 
 
-async def _has(kind: str, ctx: StepContext, hsm: HsmResource) -> bool:
+async def _has_extension(kind: str, ctx: StepContext, hsm: HsmResource) -> bool:
     return await ctx.cloud.subscription.has_extension(hsm.id, kind)
 
 
-CHECKS: Final[Mapping[str, Check]] = {
+CHECKS: Final[Mapping[str, TaskCheck]] = {
     "private-endpoints": _has_endpoints,
     "firewall": _admits_instances,
     "regions": _has_regions,
-    "lock": partial(_has, "Microsoft.Authorization/locks"),
-    "diagnostic-settings": partial(_has, "Microsoft.Insights/diagnosticSettings"),
+    "lock": partial(_has_extension, "Microsoft.Authorization/locks"),
+    "diagnostic-settings": partial(_has_extension, "Microsoft.Insights/diagnosticSettings"),
 }
 _ABOUT: Final = {
     "private-endpoints": "endpoints",
@@ -69,8 +69,8 @@ _ABOUT: Final = {
 }
 """A check -> the kind of resource that its task is about, unless the runbook names another."""
 
-_OF_ENDPOINTS: Final = ("private-endpoints", "firewall")
-_RECORDED: Final = {
+_ENDPOINT_CHECKS: Final = ("private-endpoints", "firewall")
+_RECORDED_RESOURCES: Final = {
     "lock": (Lock.MEMBER, lock_changes),
     "diagnostic-settings": (DiagnosticSetting.MEMBER, diagnostic_changes),
 }
@@ -78,98 +78,112 @@ _RECORDED: Final = {
 
 
 class PeopleWork(ReadAction):
-    """List the work for people that is not done.
+    """List the manual tasks that are not done.
 
-    The run stops for work with `wait` until its check holds, and continues with `resume`.
+    A task with `wait` stops the run until its check passes; `resume` continues it.
     """
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Check each piece of work.
+        """Check each task.
 
         Raises:
-            Waiting: one of them must be done before the run can continue.
+            Waiting: an open task must be done before the run can continue.
         """
-        work = ctx.values[WORK]
-        left = [one for one in await each(partial(_left_of, ctx), work) if one]
-        for one in left:
-            if one.get("wait"):
+        tasks = ctx.values[WORK]
+        open_tasks = [task for task in await each(partial(_remaining_task, ctx), tasks) if task]
+        for task in open_tasks:
+            if task.get("wait"):
                 resume = command("drengine resume {}", ctx.root)
                 skip = command("drengine skip {} {} --reason TEXT", ctx.run, ctx.step)
                 raise Waiting(
-                    f"the run waits for people: {_told(one)}",
+                    f"the run waits for people: {_format_task(task)}",
                     hint=f"Then: {resume}   # where it is not needed: {skip}",
                 )
-        text = f"{len(work) - len(left)} of {len(work)} manual tasks are done"
+        text = f"{len(tasks) - len(open_tasks)} of {len(tasks)} manual tasks are done"
         outputs: dict[str, Any] = {}
-        for task in left:
+        for task in open_tasks:
             if kind := task.get("about") or _ABOUT.get(str(task.get("check"))):
-                outputs = mark_tasks(kind, [_told(task)], outputs)
-        return Verified((ok("work", text),), {WORK_LEFT: [_told(one) for one in left], **outputs})
+                outputs = mark_tasks(kind, [_format_task(task)], outputs)
+        descriptions = [_format_task(task) for task in open_tasks]
+        return Verified((ok("work", text),), {WORK_LEFT: descriptions, **outputs})
 
     def manual(self, ctx: StepContext) -> str:
-        """Return the commands of all the work."""
-        commands = (str(work["command"]) for work in ctx.values[WORK] if work.get("command"))
+        """Return the commands of all tasks."""
+        commands = (str(task["command"]) for task in ctx.values[WORK] if task.get("command"))
         return "\n".join(map(name_subscriptions, commands))
 
 
-def _told(work: Mapping[str, Any]) -> str:
-    how = f": {name_subscriptions(str(work['command']))}" if work.get("command") else ""
-    return f"{work['who']}: {work['do']}{how}"
+def _format_task(task: Mapping[str, Any]) -> str:
+    how = f": {name_subscriptions(str(task['command']))}" if task.get("command") else ""
+    return f"{task['who']}: {task['do']}{how}"
 
 
-async def _left_of(ctx: StepContext, work: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return a task unless it is done. It gets the commands of the missing recorded resources."""
-    check = str(work.get("check"))
-    if check in _RECORDED and not work.get("wait"):
-        member, compare = _RECORDED[check]
-        recorded = await compare(ctx)
+async def _remaining_task(ctx: StepContext, task: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return what remains of a task; None if it is done.
+
+    If recorded resources are missing, the task gets the commands that create exactly those.
+    """
+    check = str(task.get("check"))
+    if check in _RECORDED_RESOURCES and not task.get("wait"):
+        member, compare = _RECORDED_RESOURCES[check]
+        changes = await compare(ctx)
         # An empty list says that the HSM had none; null says that they couldn't be read.
-        if recorded or inventory_if_any(ctx).get(member) is not None:
-            missing = [change for change in recorded if change.next is not Next.NOTHING]
+        if changes or inventory_if_any(ctx).get(member) is not None:
+            missing = [change for change in changes if change.next is not Next.NOTHING]
             missing = [await explain_failure(ctx, change) for change in missing]
-            return _creating(work, missing) if missing else None
-    is_done = await _is_done(ctx, work)
+            return _with_create_commands(task, missing) if missing else None
+    is_done = await _is_done(ctx, task)
     if check == "regions" and not is_done:
-        return _adding_region(ctx, work)
-    if work.get("check") not in _OF_ENDPOINTS or (is_done and work["check"] == "firewall"):
-        return None if is_done else work
-    found = await survey(ctx, "endpoints")
-    if not found.missing:
-        return None if is_done else work
-    task = _creating(work, found.missing)
-    return {**task, "do": f"{task['do']} ({named(found.obstacles)})"} if found.obstacles else task
+        return _with_recorded_region(ctx, task)
+    if check == "firewall" and is_done:
+        return None
+    if check in _ENDPOINT_CHECKS:
+        endpoints = await survey(ctx, "endpoints")
+        if endpoints.missing:
+            remaining = _with_create_commands(task, endpoints.missing)
+            if endpoints.obstacles:
+                return {**remaining, "do": f"{remaining['do']} ({named(endpoints.obstacles)})"}
+            return remaining
+    return None if is_done else task
 
 
-def _adding_region(ctx: StepContext, work: Mapping[str, Any]) -> Mapping[str, Any]:
+def _with_recorded_region(ctx: StepContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
     """Put the recorded second region into a task's command, in place of `REGION`."""
     regions = (inventory_if_any(ctx).get("hsm") or {}).get("regions")
-    if not regions or not work.get("command"):
-        return work
+    if not regions or not task.get("command"):
+        return task
     option = command("--region {}", region_key(str(regions[0])))
-    return {**work, "command": str(work["command"]).replace("--region REGION", option)}
+    return {**task, "command": str(task["command"]).replace("--region REGION", option)}
 
 
-def _creating(work: Mapping[str, Any], missing: Sequence[Change]) -> Mapping[str, Any]:
-    titles = ", ".join(f"{one.title} ({one.why})" if one.why else one.title for one in missing)
-    how = one_line(missing) or work.get("command")
-    return {**work, "do": f"create {titles}", "command": how, "about": ""}
+def _with_create_commands(task: Mapping[str, Any], missing: Sequence[Change]) -> Mapping[str, Any]:
+    """Return a task whose text and command are those for creating the `missing` resources."""
+    titles = ", ".join(
+        f"{change.title} ({change.why})" if change.why else change.title for change in missing
+    )
+    commands = one_line(missing) or task.get("command")
+    return {**task, "do": f"create {titles}", "command": commands, "about": ""}
 
 
-async def _is_done(ctx: StepContext, work: Mapping[str, Any]) -> bool:
-    """Return whether a check says that it is done; what cannot be checked is left to do."""
-    if not work.get("check"):
+async def _is_done(ctx: StepContext, task: Mapping[str, Any]) -> bool:
+    """Return whether a task's check passes. A task that can't be checked is not done.
+
+    Raises:
+        AzureError: the check of a task with `wait` failed to read.
+    """
+    if not task.get("check"):
         return False
     try:
-        hsm = await _target(ctx)
-        return hsm is not None and await CHECKS[work["check"]](ctx, hsm)
+        hsm = await _find_target(ctx)
+        return hsm is not None and await CHECKS[task["check"]](ctx, hsm)
     except AzureError:
-        if work.get("wait"):
+        if task.get("wait"):
             raise
         return False
 
 
-async def _target(ctx: StepContext) -> HsmResource | None:
-    """Return the target; where a runbook has no input for its resource group, it is looked for."""
+async def _find_target(ctx: StepContext) -> HsmResource | None:
+    """Return the target, or None. Without the input `resource_group`, all HSMs are searched."""
     if ctx.inputs.get("resource_group"):
         return await target_hsm(ctx)
     return find_named(await ctx.cloud.hsms.all(), ctx.target.name)

@@ -7,7 +7,7 @@ can change during a run. So a finding is only a warning, and no warning is no gu
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -36,12 +36,12 @@ from drengine.rules.roles import restriction_warnings
 Needed = dict[str, tuple[str, ...]]
 """Scope (a resource id) -> the actions that the run needs there."""
 
-_Answer = Sequence[Permission] | str
-"""What is allowed, or why that is not known."""
+_PermissionsOrError = Sequence[Permission] | str
+"""The principal's permissions at a scope, or why they can't be read."""
 
 _SQL: Final = "Microsoft.Sql/managedInstances"
 _HSM_WRITE: Final = "Microsoft.KeyVault/managedHSMs/write"
-_RESULTS: Final = {
+_RESULT_READS: Final = {
     _HSM_WRITE: "Microsoft.KeyVault/locations/managedHsmOperationResults/read",
     f"{_SQL}/keys/write": "Microsoft.Sql/locations/managedInstanceKeyAzureAsyncOperation/read",
     f"{_SQL}/encryptionProtector/write": (
@@ -66,7 +66,7 @@ _SEARCH_READS: Final = (
     "Microsoft.Authorization/locks/read",
     "Microsoft.Authorization/roleAssignments/read",
 )
-"""What finds the users of an HSM's keys, and the settings that a new HSM must get."""
+"""The reads that find the consumers of an HSM, and the settings that a new HSM must get."""
 
 _LOSS_READS: Final = (
     f"{_SQL}/restorableDroppedDatabases/read",
@@ -89,69 +89,86 @@ def needed(
 ) -> Needed:
     """Return the Resource Manager permissions that the actions need, by scope.
 
-    Those for a failover are left to `observe_failover_rights`, which knows the groups that need it.
+    The permissions for a failover are left to `observe_failover_rights`, which knows the groups.
 
     Parameters:
-        inputs: of the runbook. They name the target HSM, its resource group and its identity.
+        inputs: the runbook's inputs. They name the target HSM, its resource group and its identity.
         instances: resource ids of the managed instances that the run changes.
-        consumers: resource ids of the other users of the keys that it switches.
+        consumers: resource ids of the other consumers that it switches.
     """
-    target, subscription_id = [], f"/subscriptions/{subscription}"
+    hsm_scopes = []
+    subscription_id = f"/subscriptions/{subscription}"
     if inputs.get("resource_group"):
         group = group_id(subscription, str(inputs["resource_group"]))
         subscription_id = group.partition("/resourceGroups/")[0]
-        # An HSM that doesn't exist yet has no role assignments of its own.
-        name = None if any(spec.creates for spec in specs) else inputs.get("target_hsm")
-        target = [f"{group}/providers/Microsoft.KeyVault/managedHSMs/{name}" if name else group]
+        name = inputs.get("target_hsm")
+        if not name or any(spec.creates for spec in specs):
+            # An HSM that doesn't exist yet has no role assignments of its own.
+            hsm_scopes = [group]
+        else:
+            hsm_scopes = [f"{group}/providers/Microsoft.KeyVault/managedHSMs/{name}"]
     identity = str(inputs.get("storage_identity") or "")
     identities = [] if subscription_of_identity(identity) is None else [identity]
-    found: Needed = {}
-    for wanted in dict.fromkeys(spec.permissions for spec in specs):
-        for scopes, actions in (
-            (target, wanted.hsm_resource),
-            ([subscription_id], wanted.subscription),
-            (identities, wanted.identity),
-            (instances, wanted.instances),
-            *(([one], _of_type(one, wanted.consumers)) for one in consumers),
-        ):
-            for scope in scopes if actions else ():
-                found[scope] = tuple(dict.fromkeys((*found.get(scope, ()), *actions)))
-    return found
+    required: Needed = {}
+    for permissions in dict.fromkeys(spec.permissions for spec in specs):
+        for scope in hsm_scopes:
+            _add_actions(required, scope, permissions.hsm_resource)
+        _add_actions(required, subscription_id, permissions.subscription)
+        for scope in identities:
+            _add_actions(required, scope, permissions.identity)
+        for scope in instances:
+            _add_actions(required, scope, permissions.instances)
+        for scope in consumers:
+            _add_actions(required, scope, _actions_for_resource(scope, permissions.consumers))
+    return required
+
+
+def _add_actions(required: Needed, scope: str, actions: Sequence[str]) -> None:
+    """Add actions to a scope, in order and without duplicates. No scope is added without any."""
+    if actions:
+        required[scope] = tuple(dict.fromkeys((*required.get(scope, ()), *actions)))
 
 
 def _type_of(resource: str) -> str:
     """Return the type in a resource id in lower case; empty for a group or a subscription."""
-    namespace, *rest = resource.lower().partition("/providers/")[2].split("/")
-    return "/".join((namespace, *rest[::2]))
+    namespace, *segments = resource.lower().partition("/providers/")[2].split("/")
+    return "/".join((namespace, *segments[::2]))
 
 
-def _of_type(resource: str, actions: Iterable[str]) -> tuple[str, ...]:
-    return tuple(one for one in actions if one.lower().startswith(f"{_type_of(resource)}/"))
+def _actions_for_resource(resource: str, actions: Iterable[str]) -> tuple[str, ...]:
+    """Return the actions that apply to the type of a resource."""
+    prefix = f"{_type_of(resource)}/"
+    return tuple(action for action in actions if action.lower().startswith(prefix))
 
 
 async def observe_rights(ctx: StepContext) -> dict[str, Any]:
-    """Which of the actions that the run needs are not among this principal's permissions?"""
-    return await check_permissions(ctx, await _changes(ctx))
+    """Return the actions of the run that this principal lacks, or that a restriction refuses."""
+    return await check_permissions(ctx, await _run_permissions(ctx))
 
 
-async def _changes(ctx: StepContext) -> Needed:
+async def _run_permissions(ctx: StepContext) -> Needed:
+    """Return the permissions that the planned steps declare, by scope."""
     switched = (ctx.plan.get("consumers") or {}).get("switched") or ()
     consumers = [str(consumer["id"]) for consumer in switched if _needs_request(ctx, consumer)]
-    specs, inputs = ctx.planned_actions(), ctx.inputs
+    specs = ctx.planned_actions()
+    inputs = ctx.inputs
     if not inputs.get("resource_group") and any(spec.permissions.hsm_resource for spec in specs):
-        inputs = {**inputs, **await _place_of(ctx, str(inputs.get("target_hsm") or ""))}
-    return needed(specs, inputs, ctx.where.subscription, _instances(ctx), consumers)
+        inputs = {**inputs, **await _hsm_location_inputs(ctx, str(inputs.get("target_hsm") or ""))}
+    return needed(specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers)
 
 
 def _needs_request(ctx: StepContext, consumer: Mapping[str, Any]) -> bool:
-    """Whether a run changes a consumer. Under the old name it only revalidates SQL servers."""
+    """Return whether the run sends a request to a consumer.
+
+    If the HSM keeps its name, only SQL servers get one, to revalidate their key.
+    """
     if consumer["type"] == SQL_SERVER or "target_hsm" not in ctx.inputs:
         return True
     return not ctx.target.holds(str(consumer["key_uri"]))
 
 
-async def _place_of(ctx: StepContext, name: str) -> dict[str, str]:
-    """Return the inputs that say where an HSM is; none if it isn't found."""
+async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
+    """Return the inputs that locate an HSM's resource group; empty if the HSM isn't found."""
     if deleted := (ctx.plan.get("deleted") or {}).get("hsm_id"):
         # Its own role assignments and locks were deleted with it: only its group's apply.
         return {"resource_group": group_of(str(deleted)), "target_hsm": ""}
@@ -161,46 +178,51 @@ async def _place_of(ctx: StepContext, name: str) -> dict[str, str]:
 
 
 async def read_findings(ctx: StepContext) -> list[Finding]:
-    """Return a warning for each scope at which the steps read what this principal may not read."""
-    specs, changes = ctx.planned_actions(), await _changes(ctx)
+    """Return a warning if the steps read resources that this principal may not read."""
+    specs = ctx.planned_actions()
+    changes = await _run_permissions(ctx)
     declared = {action for actions in changes.values() for action in actions}
     recovers = any(spec.brings_key_back for spec in specs)
-    wanted: Needed = {}
+    creates = any(spec.creates for spec in specs)
+    required: Needed = {}
     for scope, actions in changes.items():
-        reads = [_RESULTS[action] for action in actions if action in _RESULTS]
+        reads = [_RESULT_READS[action] for action in actions if action in _RESULT_READS]
         if _HSM_WRITE in actions:
             reads.append("Microsoft.KeyVault/managedHSMs/read")
-            reads += _SEARCH_READS if recovers or any(spec.creates for spec in specs) else ()
+            if recovers or creates:
+                reads += _SEARCH_READS
         if _type_of(scope) == _SQL.lower():
             reads += _INSTANCE_READS
-            reads += _LOSS_READS if recovers else ()
+            if recovers:
+                reads += _LOSS_READS
         if _type_of(scope) == "microsoft.managedidentity/userassignedidentities":
             reads.append("Microsoft.ManagedIdentity/userAssignedIdentities/read")
             reads.append("Microsoft.Authorization/roleAssignments/read")
-        wanted |= {scope: tuple(one for one in reads if one not in declared)} if reads else {}
-    if not (pairs := (await _by_roles(ctx, wanted))["lacking"]):
+        if reads:
+            required[scope] = tuple(action for action in reads if action not in declared)
+    missing = (await _check_roles(ctx, required))["lacking"]
+    if not missing:
         return []
-    text = f"principal {ctx.where.principal} may not do {_by_place(pairs)}"
-    return [
-        warn("rights", text, "The role Reader on the subscription allows that.").refusing(
-            Refusal.POSSIBLE
-        )
-    ]
+    text = f"principal {ctx.where.principal} may not do {_format_actions(missing)}"
+    warning = warn("rights", text, "The role Reader on the subscription allows that.")
+    return [warning.refusing(Refusal.POSSIBLE)]
 
 
-def _by_place(pairs: Iterable[Sequence[str]]) -> str:
-    """Return actions with their scopes; those with the same scopes are named together."""
-    places: dict[str, list[str]] = {}
+def _format_actions(pairs: Iterable[Sequence[str]]) -> str:
+    """Format (scope, action) pairs. Actions with the same scopes are named together."""
+    scopes_by_action: dict[str, list[str]] = {}
     for scope, action in pairs:
-        places.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
-    actions: dict[str, list[str]] = {}
-    for action, names in places.items():
-        actions.setdefault(named(names), []).append(action)
-    return "; ".join(f"{', '.join(some)} on {where}" for where, some in actions.items())
+        scopes_by_action.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
+    actions_by_scopes: dict[str, list[str]] = {}
+    for action, names in scopes_by_action.items():
+        actions_by_scopes.setdefault(named(names), []).append(action)
+    return "; ".join(
+        f"{', '.join(actions)} on {scopes}" for scopes, actions in actions_by_scopes.items()
+    )
 
 
 async def observe_failover_rights(ctx: StepContext) -> dict[str, Any]:
-    """May this principal fail the groups over that the plan names?"""
+    """Return what would keep this principal from failing over the groups in the plan."""
     members = [member for group in ctx.plan["lost"]["failovers"] for member in group["members"]]
     scopes = sorted({group_of(str(member["id"])) for member in members})
     return await check_permissions(
@@ -212,19 +234,23 @@ async def restriction_findings(ctx: StepContext, hsm_id: str = "") -> list[Findi
     """Return the locks and deny assignments that would refuse a recovery of today's estate.
 
     This is for the daily check, whose principal need not be the operator of a recovery. So only a
-    lock on a user of the keys or on the network is a warning: it applies to everyone, and another
-    resource group for the HSM doesn't avoid it.
+    lock on a consumer or on the network is a warning: it applies to everyone, and another resource
+    group for the HSM doesn't avoid it. The other restrictions are only information.
     """
-    seen = await _by_restrictions(ctx, _of_a_recovery(ctx, hsm_id))
-    locks = [
-        one
-        for one in seen["restricted"]
-        if one["kind"] != DENY_ASSIGNMENT and any(_type_of(scope) for scope, _ in one["refuses"])
+    facts = await _check_restrictions(ctx, _recovery_permissions(ctx, hsm_id))
+    unavoidable, others = [], []
+    for restriction in facts["restricted"]:
+        is_lock = restriction["kind"] != DENY_ASSIGNMENT
+        if is_lock and any(_type_of(scope) for scope, _ in restriction["refuses"]):
+            unavoidable.append(restriction)
+        else:
+            others.append(restriction)
+    findings = restriction_warnings({"restricted": unavoidable}, "locks")
+    findings += [
+        replace(finding, severity=Severity.INFO)
+        for finding in restriction_warnings(facts | {"restricted": others}, "locks")
     ]
-    rest = seen | {"restricted": [one for one in seen["restricted"] if one not in locks]}
-    found = restriction_warnings({"restricted": locks}, "locks")
-    found += [replace(one, severity=Severity.INFO) for one in restriction_warnings(rest, "locks")]
-    return [replace(one, message=f"in a recovery, {one.message}") for one in found]
+    return [replace(finding, message=f"in a recovery, {finding.message}") for finding in findings]
 
 
 async def operator_findings(ctx: StepContext, hsm_id: str = "") -> list[Finding]:
@@ -232,34 +258,36 @@ async def operator_findings(ctx: StepContext, hsm_id: str = "") -> list[Finding]
 
     Both are only information. An identity that just takes backups is meant to lack them.
     """
-    wanted = _of_a_recovery(ctx, hsm_id, ctx.inputs.get("storage_identity"))
-    pairs = (await _by_roles(ctx, wanted))["lacking"]
-    found = list(await ctx.cloud.identity.warnings())
-    if pairs:
+    required = _recovery_permissions(ctx, hsm_id, ctx.inputs.get("storage_identity"))
+    missing = (await _check_roles(ctx, required))["lacking"]
+    findings = list(await ctx.cloud.identity.warnings())
+    if missing:
         text = f"principal {ctx.where.principal}, which runs this check, could not run a recovery"
         advice = (
             "That is fine if someone else recovers. To check their permissions, have them plan"
             " the recovery with --class tabletop."
         )
-        found.append(warn("rights", f"{text}: it may not do {_by_place(pairs)}", advice))
-    return [replace(one, severity=Severity.INFO) for one in found]
+        findings.append(warn("rights", f"{text}: it may not do {_format_actions(missing)}", advice))
+    return [replace(finding, severity=Severity.INFO) for finding in findings]
 
 
-def _of_a_recovery(ctx: StepContext, hsm_id: str, identity: object = None) -> Needed:
-    """Return what it takes to create the HSM and its endpoints again, and to switch its users."""
+def _recovery_permissions(ctx: StepContext, hsm_id: str, identity: object = None) -> Needed:
+    """Return the permissions to create the HSM and its endpoints, and to switch its consumers."""
     actions = (create.CREATE, *protectors.ACTIONS, *repoint_consumer.ACTIONS)
-    consumers = [str(one["id"]) for one in inventory_if_any(ctx).get("consumers") or ()]
-    place = {"resource_group": hsm_id and group_of(hsm_id), "storage_identity": identity}
+    consumers = [str(consumer["id"]) for consumer in inventory_if_any(ctx).get("consumers") or ()]
+    inputs = {"resource_group": hsm_id and group_of(hsm_id), "storage_identity": identity}
     specs = [action.spec for action in actions]
-    found = needed(specs, place, ctx.where.subscription, _instances(ctx), consumers)
-    for one in map(Endpoint.from_json, inventory_if_any(ctx).get("endpoints") or ()):
-        for scope, action in () if one.unread else replacement_permissions(one):
-            found[scope] = tuple(dict.fromkeys((*found.get(scope, ()), action)))
-    return found
+    required = needed(specs, inputs, ctx.where.subscription, _switched_instance_ids(ctx), consumers)
+    for endpoint in map(Endpoint.from_json, inventory_if_any(ctx).get("endpoints") or ()):
+        if endpoint.unread:
+            continue
+        for scope, action in replacement_permissions(endpoint):
+            _add_actions(required, scope, [action])
+    return required
 
 
 async def observe_groups(ctx: StepContext) -> list[str] | None:
-    """In which groups is this principal? None if its token doesn't say."""
+    """Return the ids of this principal's groups; None if its token doesn't list them."""
     try:
         groups = await ctx.cloud.identity.groups()
     except AzureError:
@@ -267,70 +295,96 @@ async def observe_groups(ctx: StepContext) -> list[str] | None:
     return None if groups is None else sorted(group.lower() for group in groups)
 
 
-async def check_permissions(ctx: StepContext, wanted: Needed) -> dict[str, Any]:
-    """Return the missing permissions, and the locks and deny assignments in the way."""
-    roles, restrictions = await gather(_by_roles(ctx, wanted), _by_restrictions(ctx, wanted))
+async def check_permissions(ctx: StepContext, required: Needed) -> dict[str, Any]:
+    """Return the missing permissions, and the locks and deny assignments that refuse an action."""
+    roles, restrictions = await gather(
+        _check_roles(ctx, required), _check_restrictions(ctx, required)
+    )
     return roles | restrictions
 
 
-async def _by_restrictions(ctx: StepContext, wanted: Needed) -> dict[str, Any]:
-    """Return the locks and deny assignments in the way, from two lists for each subscription."""
-    port, found, unread = ctx.cloud.subscription, list[Restriction](), list[list[str]]()
+async def _check_restrictions(ctx: StepContext, required: Needed) -> dict[str, Any]:
+    """Return the locks and deny assignments that refuse a required action.
+
+    Both are listed once for each subscription. `restrictions_unread` has the lists that failed.
+    """
+    port = ctx.cloud.subscription
+    restrictions: list[Restriction] = []
+    unread: list[list[str]] = []
 
     async def read(subscription: str) -> None:
         lists = try_read(port.locks(subscription)), try_read(port.deny_assignments(subscription))
-        for some, why in await gather(*lists):
-            found.extend(some or ())
-            unread.extend([[subscription, why]] if some is None else ())
+        for listed, why in await gather(*lists):
+            if listed is None:
+                unread.append([subscription, why])
+            else:
+                restrictions.extend(listed)
 
-    await each(read, sorted({part_of_id(scope, "subscriptions").lower() for scope in wanted}))
-    is_personal = any(one.excluded or EVERYONE not in one.principals for one in found)
-    groups = await observe_groups(ctx) if is_personal else []
+    await each(read, sorted({part_of_id(scope, "subscriptions").lower() for scope in required}))
+    depends_on_principal = any(
+        restriction.excluded or EVERYONE not in restriction.principals
+        for restriction in restrictions
+    )
+    groups = await observe_groups(ctx) if depends_on_principal else []
     ids = {ctx.where.principal.lower(), *(groups or ())}
-    restricted = [
-        {
-            "id": one.id,
-            "name": one.name,
-            "kind": one.kind,
-            "scope": one.scope,
+    by_id = {restriction.id: restriction for restriction in restrictions}
+    restricted = []
+    for _, restriction in sorted(by_id.items()):
+        refused = refused_by(restriction, required, ids)
+        if not refused:
+            continue
+        facts = {
+            "id": restriction.id,
+            "name": restriction.name,
+            "kind": restriction.kind,
+            "scope": restriction.scope,
             "refuses": refused,
-            "may_be_excluded": groups is None and bool(one.excluded),
-            **({"notes": one.notes} if one.notes else {}),
+            "may_be_excluded": groups is None and bool(restriction.excluded),
         }
-        for _, one in sorted({one.id: one for one in found}.items())
-        if (refused := refused_by(one, wanted, ids))
-    ]
+        if restriction.notes:
+            facts["notes"] = restriction.notes
+        restricted.append(facts)
     return {"restricted": restricted, "restrictions_unread": sorted(unread)}
 
 
-def refused_by(restriction: Restriction, wanted: Needed, ids: Collection[str]) -> list[list[str]]:
+def refused_by(restriction: Restriction, required: Needed, ids: Collection[str]) -> list[list[str]]:
     """Return each scope and action that a lock or a deny assignment refuses.
 
     Parameters:
-        ids: of the principal and its groups, in lower case.
+        ids: the object ids of the principal and its groups, in lower case.
     """
-    if {*ids} & {*restriction.excluded} or not {EVERYONE, *ids} & {*restriction.principals}:
+    if {*ids} & {*restriction.excluded}:
         return []
-    at = f"{restriction.scope.lower().rstrip('/')}/"
-    if not at.startswith("/subscriptions/"):  # a management group above the listed subscription
-        at = "/"
+    if not {EVERYONE, *ids} & {*restriction.principals}:
+        return []
+    restricted_path = f"{restriction.scope.lower().rstrip('/')}/"
+    if not restricted_path.startswith("/subscriptions/"):
+        restricted_path = "/"  # a management group above the listed subscription
 
-    def reaches(resource: str) -> bool:
-        return resource == at or (restriction.is_inherited and resource.startswith(at))
+    def applies_to(resource: str) -> bool:
+        if resource == restricted_path:
+            return True
+        return restriction.is_inherited and resource.startswith(restricted_path)
 
-    return [
-        [scope, action]
-        for scope, actions in sorted(wanted.items())
-        if (own := f"{scope.lower()}/").startswith(at) or at.startswith(own)
-        for action in actions
-        if reaches(_addressed(scope, action)) and not lacking(restriction.refuses, [action])
-    ]
+    refused = []
+    for scope, actions in sorted(required.items()):
+        path = f"{scope.lower()}/"
+        if not (path.startswith(restricted_path) or restricted_path.startswith(path)):
+            continue
+        refused += [
+            [scope, action]
+            for action in actions
+            if applies_to(_changed_resource_id(scope, action))
+            and not lacking(restriction.refuses, [action])
+        ]
+    return refused
 
 
-def _addressed(scope: str, action: str) -> str:
+def _changed_resource_id(scope: str, action: str) -> str:
     """Return the id of what an action changes, in lower case and with a slash at its end.
 
-    A child has the name `*`, except for the protector: there is one, and it can be locked itself.
+    A child resource gets the name `*`. The protector is the exception: there is only one, and it
+    can have a lock of its own.
     """
     kind = action.lower().removesuffix("/action").rpartition("/")[0]
     if kind == _type_of(scope):
@@ -339,53 +393,56 @@ def _addressed(scope: str, action: str) -> str:
     return f"{scope.lower()}/{child}/"
 
 
-async def _by_roles(ctx: StepContext, wanted: Needed) -> dict[str, Any]:
-    """Return which actions are not among this principal's permissions.
+async def _check_roles(ctx: StepContext, required: Needed) -> dict[str, Any]:
+    """Return the required actions that this principal lacks, and the scopes that can't be read.
 
-    A resource inherits from its group: it is asked itself only where the group does not do.
+    A resource inherits from its resource group. So the permissions on the resource itself are only
+    read if those on the group are not enough.
     """
-    answers = await _answers(ctx, {group_of(scope) for scope in wanted})
-    left = {
+    permissions = await _read_permissions(ctx, {group_of(scope) for scope in required})
+    uncovered = {
         scope: actions
-        for scope, actions in wanted.items()
-        if _is_short(answers[group_of(scope)], actions)
+        for scope, actions in required.items()
+        if _may_lack(permissions[group_of(scope)], actions)
     }
-    answers |= await _answers(ctx, left.keys() - answers.keys())
-    unread = {scope: said for scope in left if isinstance(said := answers[scope], str)}
+    permissions |= await _read_permissions(ctx, uncovered.keys() - permissions.keys())
+    missing: list[list[str]] = []
+    unread: list[list[str]] = []
+    for scope, actions in uncovered.items():
+        allowed = permissions[scope]
+        if isinstance(allowed, str):
+            unread.append([scope, allowed])
+        else:
+            missing += [[scope, action] for action in lacking(allowed, actions)]
     return {
         "principal": ctx.where.principal,
-        "scopes": len(wanted),
-        "lacking": sorted(_pairs(left, answers)),
-        "unread": sorted([scope, said] for scope, said in unread.items()),
+        "scopes": len(required),
+        "lacking": sorted(missing),
+        "unread": sorted(unread),
     }
 
 
-def _instances(ctx: StepContext) -> list[str]:
+def _switched_instance_ids(ctx: StepContext) -> list[str]:
     return [str(member["id"]) for group in switched_groups(ctx) for member in group["members"]]
 
 
-async def _answers(ctx: StepContext, scopes: Iterable[str]) -> dict[str, _Answer]:
+async def _read_permissions(
+    ctx: StepContext, scopes: Iterable[str]
+) -> dict[str, _PermissionsOrError]:
     ordered = sorted(scopes)
-    answers = await gather(*(_asked(ctx, scope) for scope in ordered))
-    return dict(zip(ordered, answers, strict=True))
+    permissions = await gather(*(_read_scope_permissions(ctx, scope) for scope in ordered))
+    return dict(zip(ordered, permissions, strict=True))
 
 
-async def _asked(ctx: StepContext, scope: str) -> _Answer:
+async def _read_scope_permissions(ctx: StepContext, scope: str) -> _PermissionsOrError:
     try:
         return await ctx.cloud.subscription.permissions(scope)
-    except AzureError as error:  # a missing permission is only a warning: it holds nothing up
+    except AzureError as error:  # a missing permission is only a warning, so this blocks nothing
         return error.message
 
 
-def _is_short(answer: _Answer, actions: Iterable[str]) -> bool:
-    return isinstance(answer, str) or bool(lacking(answer, actions))
-
-
-def _pairs(left: Needed, by_scope: Mapping[str, _Answer]) -> Iterator[list[str]]:
-    for scope, actions in left.items():
-        answer = by_scope[scope]
-        if not isinstance(answer, str):
-            yield from ([scope, action] for action in lacking(answer, actions))
+def _may_lack(allowed: _PermissionsOrError, actions: Iterable[str]) -> bool:
+    return isinstance(allowed, str) or bool(lacking(allowed, actions))
 
 
 FACTS: Final = (

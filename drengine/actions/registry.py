@@ -127,15 +127,18 @@ ROLES: Final = frozenset(
 )
 
 
-def _exported(name: str) -> Iterator[Any]:
+def _collect_exports(name: str) -> Iterator[Any]:
+    """Yield the items that the modules export under `name`, such as `ACTIONS`."""
     for module in MODULES:
         yield from getattr(module, name, ())
 
 
-_ACTIONS: Final[dict[str, Action]] = {each.spec.name: each for each in _exported("ACTIONS")}
-_FACTS: Final[dict[str, FactSpec]] = {each.name: each for each in _exported("FACTS")}
+_ACTIONS: Final[dict[str, Action]] = {
+    action.spec.name: action for action in _collect_exports("ACTIONS")
+}
+_FACTS: Final[dict[str, FactSpec]] = {fact.name: fact for fact in _collect_exports("FACTS")}
 _DISCOVERIES: Final[dict[str, DiscoverySpec]] = {
-    each.source: each for each in _exported("DISCOVERIES")
+    discovery_spec.source: discovery_spec for discovery_spec in _collect_exports("DISCOVERIES")
 }
 
 OTHERS: Final = load_others({*_ACTIONS, *_FACTS, *RULES})
@@ -147,7 +150,7 @@ REGISTRY: Final = Registry(
     actions={**_ACTIONS, **OTHERS.actions},
     rules={**RULES, **OTHERS.rules},
     observers={name: fact.read for name, fact in _ALL_FACTS.items()},
-    discoverers={source: each.read for source, each in _DISCOVERIES.items()},
+    discoverers={source: discovery_spec.read for source, discovery_spec in _DISCOVERIES.items()},
     deliveries={
         "restore_blob": security_domain.check_restore_blob,
         "file": check_file,
@@ -161,7 +164,7 @@ REGISTRY: Final = Registry(
 )
 
 
-def _readers() -> Iterator[tuple[str, Needs, tuple[str, ...]]]:
+def _list_input_readers() -> Iterator[tuple[str, Needs, tuple[str, ...]]]:
     """Yield each action, fact and rule with its required and its optional inputs."""
     for name, spec in REGISTRY.specs.items():
         yield f"action {name}", spec.needs, spec.reads
@@ -171,25 +174,29 @@ def _readers() -> Iterator[tuple[str, Needs, tuple[str, ...]]]:
         yield f"rule {name}", rule.needs_inputs, rule.reads
 
 
-def _read_if_given() -> dict[str, frozenset[str]]:
+def _optional_input_readers() -> dict[str, frozenset[str]]:
+    """Return for each optional input the actions, facts and rules that read it."""
     readers: dict[str, set[str]] = {}
-    for reader, _, reads in _readers():
+    for reader, _, reads in _list_input_readers():
         for name in reads:
             readers.setdefault(name, set()).add(reader)
-    return {name: frozenset(found) for name, found in readers.items()}
+    return {name: frozenset(names) for name, names in readers.items()}
 
+
+_DISCOVERY_PARAMETERS: Final = {source: spec.parameters for source, spec in _DISCOVERIES.items()}
+_RULE_FACTS: Final = {name: rule.needs for name, rule in REGISTRY.rules.items()}
 
 CATALOGUE: Final = Catalogue(
     actions=REGISTRY.specs,
     rules=frozenset(REGISTRY.rules),
     observations=frozenset(REGISTRY.observers),
-    discoveries={source: each.parameters for source, each in _DISCOVERIES.items()},
+    discoveries=_DISCOVERY_PARAMETERS,
     delivery_kinds=frozenset(REGISTRY.deliveries),
     work_checks=frozenset(people_work.CHECKS),
     roles=ROLES,
-    facts_of={name: rule.needs for name, rule in REGISTRY.rules.items()},
-    needs={reader: needs for reader, needs, _ in _readers() if needs != Needs()},
-    read_if_given=_read_if_given(),
+    facts_of=_RULE_FACTS,
+    needs={reader: needs for reader, needs, _ in _list_input_readers() if needs != Needs()},
+    read_if_given=_optional_input_readers(),
     others=frozenset(OTHERS.actions),
     unusable=OTHERS.unusable,
 )

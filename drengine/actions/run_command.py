@@ -1,8 +1,8 @@
-"""Run the commands of a runbook's author: the action `command`.
+"""Run a command that the author of a runbook has written: the action `command`.
 
-Nothing is known of them but what they say: a `check` tells with its exit code whether the command's
-work is done. Without one, only a person can tell after a crash. A read-only command can simply run
-again.
+drengine can't see what such a command does. An optional `check` command shows by its exit code
+whether the work is done. Without a check, a person must decide that after a crash. A read-only
+command can simply run again.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ from drengine.shell import command
 
 DONE: Final = 0
 NOT_DONE: Final = 3
-"""The exit code of a check that found nothing: `az … show` has it for what does not exist."""
+"""The exit code of a check that found nothing. `az … show` uses it for a missing resource."""
 
 _CHECK_SECONDS: Final = 120.0
-_SHOWN: Final = 2_000
+_MAX_SHOWN_CHARACTERS: Final = 2_000
 _LAST_LINES: Final = 10
 _RUN: Final = "run"
 _CHECK: Final = "check"
@@ -51,104 +51,116 @@ _CHECK: Final = "check"
 
 @dataclass(frozen=True)
 class RunCommand(Action):
-    """Run a command once, and ask its check before and after."""
+    """Run a command once, and run its check before and after."""
 
     stays = "what the command did stays, unless a step that cleans up has taken it away"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Ask the check; a command that outlived its drengine is waited for.
+        """Run the check. Wait first for a command that an earlier drengine process left running.
 
         Raises:
-            GuardError: the check cannot tell, after a command that failed; or an argument is
-                missing.
+            GuardError: the command has failed before and the check can't tell whether it is done,
+                or an argument has no value.
         """
-        _arguments(ctx.values[_RUN])
-        if ctx.sends and ctx.commands.is_running(_name(ctx)):
+        _format_arguments(ctx.values[_RUN])  # raises if an argument has no value
+        if ctx.sends and ctx.commands.is_running(_process_name(ctx)):
             return Busy("the command that an earlier process started still runs", 5_000)
         if _CHECK not in ctx.values:
-            return _unknown(ctx) if ctx.sends else Absent()
-        ended = await _call(ctx, _CHECK, _CHECK_SECONDS)
+            if ctx.sends:
+                return _unknown_outcome(ctx)
+            return Absent()
+        ended = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
         if ended.exit_code == DONE:
-            return Present(_outputs(ctx, ended), "its check says that it is done")
+            return Present(_step_outputs(ctx, ended), "its check says that it is done")
         if ended.exit_code == NOT_DONE:
             return Absent("its check says that it is not done")
-        why = f"its check could not tell: {_result(ended)}"
+        why = f"its check could not tell: {_describe_exit(ended)}"
         if ctx.refused:
-            raise GuardError(f"{why}; nothing was started", hint=_correct(ctx, "the check"))
-        return _unknown(ctx, why) if ctx.sends else Undecidable(why, _correct(ctx, "the check"))
+            raise GuardError(f"{why}; nothing was started", hint=_resume_hint(ctx, "the check"))
+        if ctx.sends:
+            return _unknown_outcome(ctx, why)
+        return Undecidable(why, _resume_hint(ctx, "the check"))
 
     async def start(self, ctx: StepContext) -> JsonObject:
-        """Run the command to its end.
+        """Run the command and wait until it exits.
 
         Raises:
             CommandFailed: it failed, and no check says that its work is done.
         """
-        ended = await _call(ctx, _RUN, ctx.timeout_ms / 1000)
+        ended = await _run_command(ctx, _RUN, ctx.timeout_ms / 1000)
         if ended.exit_code == DONE:
-            return _outputs(ctx, ended)
-        what, is_unknown = "the command failed", self.spec.changes
+            return _step_outputs(ctx, ended)
+        failure = "the command failed"
+        is_unknown = self.spec.changes
         if _CHECK in ctx.values:
             with suppress(StepFailed):  # the command has run, even if its check can't start
-                checked = await _call(ctx, _CHECK, _CHECK_SECONDS)
-                if checked.exit_code == DONE:
-                    return _outputs(ctx, ended)
-                if checked.exit_code == NOT_DONE:
-                    what, is_unknown = f"{what}, and its check says it is not done", False
+                check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
+                if check_result.exit_code == DONE:
+                    return _step_outputs(ctx, ended)
+                if check_result.exit_code == NOT_DONE:
+                    failure = f"{failure}, and its check says it is not done"
+                    is_unknown = False
         outputs = {"exit_code": ended.exit_code, "output": _last_lines(ended)}
-        hint = _correct(ctx, "the cause")
-        raise CommandFailed(f"{what}: {_result(ended)}", outputs, hint=hint, is_unknown=is_unknown)
+        hint = _resume_hint(ctx, "the cause")
+        raise CommandFailed(
+            f"{failure}: {_describe_exit(ended)}", outputs, hint=hint, is_unknown=is_unknown
+        )
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Ask the check, and require every output that the runbook names."""
-        known: Mapping[str, Any] = ctx.outputs.get(ctx.step, {})
+        """Run the check, and require every output that the runbook declares."""
+        outputs: Mapping[str, Any] = ctx.outputs.get(ctx.step, {})
         if _CHECK in ctx.values:
-            ended = await _call(ctx, _CHECK, _CHECK_SECONDS)
+            ended = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
             if ended.exit_code != DONE:
-                return Verified((block(_CHECK, f"the check does not hold: {_result(ended)}"),))
-            known = {**known, **_named(ctx, ended)}
-        missing = [name for name in ctx.values.get("outputs", ()) if name not in known]
+                return Verified(
+                    (block(_CHECK, f"the check does not hold: {_describe_exit(ended)}"),)
+                )
+            outputs = {**outputs, **_parse_declared_outputs(ctx, ended)}
+        missing = [name for name in ctx.values.get("outputs", ()) if name not in outputs]
         if missing:
             advice = "Let the command or its check print a line NAME=VALUE, without a secret."
             return Verified((block("outputs", f"not printed: {', '.join(missing)}", advice),))
-        written = str(known.get("output") or "nothing")
-        result = "its check holds" if _CHECK in ctx.values else "nothing checks it"
-        found = ok(COMMAND, f"{result}; the command wrote: {written[-_SHOWN:]}")
-        return Verified((found,), _named_of(ctx, known))
+        written = str(outputs.get("output") or "nothing")
+        verdict = "its check holds" if _CHECK in ctx.values else "nothing checks it"
+        finding = ok(COMMAND, f"{verdict}; the command wrote: {written[-_MAX_SHOWN_CHARACTERS:]}")
+        declared = {name: outputs[name] for name in ctx.values.get("outputs", ())}
+        return Verified((finding,), declared)
 
     def manual(self, ctx: StepContext) -> str:
         return command("{}", ctx.values[_RUN])
 
 
-def _unknown(ctx: StepContext, of_check: str = "") -> Undecidable:
+def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
+    """Return the probe result that asks a person to find out what the command did."""
     advice = command(
         "Find out what the command did, then: drengine resolve {} {} --reason TEXT   # and --found"
         " or --absent",
         ctx.run,
         ctx.step,
     )
-    if not of_check:
+    if not check_problem:
         advice += "\nIf it changes nothing, add `read_only: true` to its `with` for future runs."
-    why = "\n".join(filter(None, (ctx.lost_why, of_check)))
+    why = "\n".join(filter(None, (ctx.lost_why, check_problem)))
     return Undecidable(why or "no check tells what the command did", advice)
 
 
-def _correct(ctx: StepContext, what: str) -> str:
-    return command(f"Correct {what}, then: drengine resume {{}}", ctx.root)
+def _resume_hint(ctx: StepContext, subject: str) -> str:
+    return command(f"Correct {subject}, then: drengine resume {{}}", ctx.root)
 
 
-def _name(ctx: StepContext) -> str:
+def _process_name(ctx: StepContext) -> str:
     return f"{ctx.run} {ctx.step}"
 
 
-def _arguments(values: Sequence[Any]) -> list[str]:
-    return [_text(value) for value in values]
+def _format_arguments(values: Sequence[Any]) -> list[str]:
+    return [_format_argument(value) for value in values]
 
 
-def _text(value: object) -> str:
-    """Return an argument; an expression may have given a number or a truth value.
+def _format_argument(value: object) -> str:
+    """Return an argument as text. An expression may have produced a number or a boolean.
 
     Raises:
-        GuardError: it is neither, nor text.
+        GuardError: the value is no text, integer or boolean.
     """
     if isinstance(value, bool):
         return "true" if value else "false"
@@ -160,11 +172,17 @@ def _text(value: object) -> str:
     return str(value)
 
 
-async def _call(ctx: StepContext, part: str, seconds: float) -> Ended:
+async def _run_command(ctx: StepContext, part: str, seconds: float) -> Ended:
+    """Run the step's `run` or `check` command for at most `seconds`.
+
+    Raises:
+        StepFailed: the step has no time left, or the command could not be started.
+    """
     variables: Mapping[str, Any] = ctx.values.get("environment", {})
     step = next(step for step in ctx.steps if step.id == ctx.step)
     grace = GRACE_SECONDS
-    if (left_ms := ctx.time_left_ms()) is not None:
+    left_ms = ctx.time_left_ms()
+    if left_ms is not None:
         if left_ms <= 0:
             raise StepFailed(
                 f"the step timed out before its `{part}` could start", hint="Raise its `timeout`."
@@ -172,24 +190,32 @@ async def _call(ctx: StepContext, part: str, seconds: float) -> Ended:
         # Ending a command that hangs takes time, too.
         grace = min(grace, left_ms / 1000 / 50)
         seconds = min(seconds, left_ms / 1000 - 3 * grace)
+    may_change_something = part == _RUN and step.action != READ_COMMAND
     return await ctx.commands.run(
         Call(
-            _name(ctx) if part == _RUN and step.action != READ_COMMAND else "",
-            tuple(_arguments(ctx.values[part])),
-            {name: _text(value) for name, value in variables.items()},
-            seconds,
-            tuple(step.secrets),
-            grace,
+            name=_process_name(ctx) if may_change_something else "",
+            arguments=tuple(_format_arguments(ctx.values[part])),
+            environment={name: _format_argument(value) for name, value in variables.items()},
+            seconds=seconds,
+            secrets=tuple(step.secrets),
+            grace_seconds=grace,
         )
     )
 
 
-def _outputs(ctx: StepContext, ended: Ended) -> dict[str, Any]:
-    return {**_named(ctx, ended), "output": _kept(ended), "exit_code": ended.exit_code}
+def _step_outputs(ctx: StepContext, ended: Ended) -> dict[str, Any]:
+    return {
+        **_parse_declared_outputs(ctx, ended),
+        "output": _text_for_journal(ended),
+        "exit_code": ended.exit_code,
+    }
 
 
-def _named(ctx: StepContext, ended: Ended) -> dict[str, str]:
-    """Return the declared outputs: lines `name=value` of what the command printed."""
+def _parse_declared_outputs(ctx: StepContext, ended: Ended) -> dict[str, str]:
+    """Return the declared outputs from the printed `name=value` lines.
+
+    If the output looks as if it has a secret, none is returned.
+    """
     if looks_secret(ended.output):
         return {}
     pairs = (line.partition("=") for line in ended.output.splitlines() if MASK not in line)
@@ -197,24 +223,24 @@ def _named(ctx: StepContext, ended: Ended) -> dict[str, str]:
     return {name: printed[name] for name in ctx.values.get("outputs", ()) if name in printed}
 
 
-def _named_of(ctx: StepContext, known: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: known[name] for name in ctx.values.get("outputs", ())}
-
-
-def _kept(ended: Ended) -> str:
-    """Return what the command wrote, as the journal keeps it."""
+def _text_for_journal(ended: Ended) -> str:
+    """Return what the command printed, or a placeholder if that looks like a secret."""
     text = "\n".join(filter(None, (ended.output.strip(), ended.errors.strip())))
     return "(not kept: it looks like a secret)" if looks_secret(text) else text
 
 
 def _last_lines(ended: Ended) -> str:
-    return "\n".join(_kept(ended)[-_SHOWN:].splitlines()[-_LAST_LINES:])
+    return "\n".join(_text_for_journal(ended)[-_MAX_SHOWN_CHARACTERS:].splitlines()[-_LAST_LINES:])
 
 
-def _result(ended: Ended) -> str:
-    how = "it took too long and was ended" if ended.exit_code is None else ""
-    text = _last_lines(ended)
-    return f"{how or f'exit code {ended.exit_code}'}" + (f": {text}" if text else "")
+def _describe_exit(ended: Ended) -> str:
+    """Return how a command ended, with the last lines that it printed."""
+    if ended.exit_code is None:
+        outcome = "it took too long and was ended"
+    else:
+        outcome = f"exit code {ended.exit_code}"
+    last_lines = _last_lines(ended)
+    return f"{outcome}: {last_lines}" if last_lines else outcome
 
 
 _PARAMETERS: Final = (

@@ -22,14 +22,14 @@ from drengine.model.run import WOULD_SEND
 from drengine.rules.contract import Rule, RuleContext
 
 _NOT_CHECKED: Final = "not checked in a tabletop"
-_OF_TARGET: Final = frozenset(
+_TARGET_FACTS: Final = frozenset(
     {
         *("target-hsm", "target-keys", "target-access", "target-backup"),
         *("exchange-key", "restore-blob"),
     }
 )
-_OF_GROUPS: Final = frozenset({"group", "group-roles", "group-keys", "group-state", "roles"})
-_TYPED: Final[Mapping[str, Json]] = {
+_GROUP_FACTS: Final = frozenset({"group", "group-roles", "group-keys", "group-state", "roles"})
+_PLACEHOLDERS: Final[Mapping[str, Json]] = {
     "access": {},
     "certificate": "",
     "custodians": [],
@@ -40,35 +40,40 @@ _TYPED: Final[Mapping[str, Json]] = {
     "size": 0,
     "stable": True,
 }
-"""Placeholders of outputs that are no names; an empty certificate is one that does not exist."""
+"""Placeholders for outputs that aren't names. An empty certificate means that there is none."""
 
 
 def talked_through(registry: Registry) -> Registry:
     """Return the same catalogue with actions that send nothing, and rules that stop nothing."""
+    actions = {name: TabletopAction.of(action) for name, action in registry.actions.items()}
+    rules = {name: _tabletop_rule(rule) for name, rule in registry.rules.items()}
+    observers = {
+        name: _tabletop_observer(name, observer) for name, observer in registry.observers.items()
+    }
     return replace(
         registry,
-        actions={name: TalkedThrough.of(action) for name, action in registry.actions.items()},
-        rules={name: _telling(rule) for name, rule in registry.rules.items()},
-        observers={name: _if_there(name, each) for name, each in registry.observers.items()},
-        deliveries={**dict.fromkeys(registry.deliveries, _any_file), NOTE: check_note},
+        actions=actions,
+        rules=rules,
+        observers=observers,
+        deliveries={**dict.fromkeys(registry.deliveries, _accept_any_file), NOTE: check_note},
         evidence={},
     )
 
 
 @dataclass(frozen=True)
-class TalkedThrough(Action):
-    """An action that is only talked through."""
+class TabletopAction(Action):
+    """A stand-in for an action, which only records what the real action would send."""
 
     real: Action
 
     @classmethod
-    def of(cls, real: Action) -> TalkedThrough:
-        """Return `real` as a tabletop has it: one that only reads, for the engine."""
+    def of(cls, real: Action) -> TabletopAction:
+        """Return the stand-in for `real`. The engine treats it as an action that only reads."""
         return cls(replace(real.spec, repeat=Repeat.READ, settle_ms=0), real)
 
     async def start(self, ctx: StepContext) -> JsonObject:
         """Send nothing; return what would be sent, and placeholders for the outputs."""
-        return {**self._placeholders(ctx), WOULD_SEND: self._request(ctx)}
+        return {**self._placeholders(ctx), WOULD_SEND: self._describe_request(ctx)}
 
     async def verify(self, ctx: StepContext) -> Verified:
         request = str(ctx.outputs[ctx.step].get(WOULD_SEND, ""))
@@ -78,7 +83,7 @@ class TalkedThrough(Action):
     def manual(self, ctx: StepContext) -> str:
         return self.real.manual(ctx)
 
-    def _request(self, ctx: StepContext) -> str:
+    def _describe_request(self, ctx: StepContext) -> str:
         spec = self.real.spec
         request = f"{spec.title}: {spec.rest}" if spec.rest else spec.title
         try:
@@ -87,26 +92,33 @@ class TalkedThrough(Action):
             return request  # its command needs what only a real run has
 
     def _placeholders(self, ctx: StepContext) -> dict[str, Any]:
-        known: dict[str, Json] = {**_TYPED, "since": ctx.now_ms}
+        placeholders: dict[str, Json] = {**_PLACEHOLDERS, "since": ctx.now_ms}
         if ctx.inputs.get("target_hsm"):
-            known |= {"name": ctx.target.name, "uri": ctx.target.uri}
-            known["location"] = str(ctx.inputs.get("location") or "")
+            placeholders |= {"name": ctx.target.name, "uri": ctx.target.uri}
+            placeholders["location"] = str(ctx.inputs.get("location") or "")
         declared = ctx.values.get("outputs", ()) if self.spec.name in COMMANDS else ()
         return {
-            name: known.get(name, f"no {name}: {ctx.step} was only talked through")
+            name: placeholders.get(name, f"no {name}: {ctx.step} was only talked through")
             for name in (*self.spec.outputs, *declared)
         }
 
 
-def _if_there(name: str, observer: Observer) -> Observer:
-    """Return an observer that does not look for what this run would have made."""
+def _tabletop_observer(name: str, observer: Observer) -> Observer:
+    """Return an observer that skips the resources that a real run would have created or changed.
+
+    For those, and after a failed read, the fact is `not_checked` with the reason.
+    """
 
     async def observe(ctx: StepContext) -> Any:
-        is_late = any(WOULD_SEND in outputs for outputs in ctx.outputs.values())
-        if is_late and name in _OF_TARGET | _OF_GROUPS:
+        has_skipped_request = any(WOULD_SEND in outputs for outputs in ctx.outputs.values())
+        if has_skipped_request and name in _TARGET_FACTS | _GROUP_FACTS:
             return {"not_checked": "nothing was sent that would have made or changed it"}
         try:
-            if name in _OF_TARGET and "target_hsm" in ctx.inputs and await target_hsm(ctx) is None:
+            if (
+                name in _TARGET_FACTS
+                and "target_hsm" in ctx.inputs
+                and await target_hsm(ctx) is None
+            ):
                 return {"not_checked": f"{ctx.target.name} does not exist"}
             return await observer(ctx)
         except (InternalError, JournalError):
@@ -117,28 +129,30 @@ def _if_there(name: str, observer: Observer) -> Observer:
     return observe
 
 
-def _telling(rule: Rule) -> Rule:
-    """Return a rule that says what it finds and refuses nothing."""
+def _tabletop_rule(rule: Rule) -> Rule:
+    """Return a rule that warns where `rule` would refuse, and skips facts that weren't checked."""
 
     def check(facts: JsonObject, ctx: RuleContext) -> Findings:
         for need in rule.needs:
-            if why := _unchecked(facts[need]):
+            if why := _why_not_checked(facts[need]):
                 return (Finding(rule.id, Severity.INFO, f"{_NOT_CHECKED}: {why}"),)
-        return tuple(
-            found
-            if found.holds
-            else warn(found.rule, f"a run would be refused here: {found.message}", found.advice)
-            for found in rule.check(facts, ctx)
-        )
+        findings = []
+        for finding in rule.check(facts, ctx):
+            if finding.holds:
+                findings.append(finding)
+            else:
+                text = f"a run would be refused here: {finding.message}"
+                findings.append(warn(finding.rule, text, finding.advice))
+        return tuple(findings)
 
     return replace(rule, check=check)
 
 
-def _unchecked(fact: object) -> str:
+def _why_not_checked(fact: object) -> str:
     return str(fact.get("not_checked", "")) if isinstance(fact, Mapping) else ""
 
 
-def _any_file(data: bytes, expects: JsonObject) -> Findings:
-    """Take any file: the notes of what was said stand for what would be delivered."""
+def _accept_any_file(data: bytes, expects: JsonObject) -> Findings:
+    """Accept any file, so that notes from the exercise can replace the real delivery."""
     del data, expects
     return (Finding("tabletop", Severity.INFO, f"{_NOT_CHECKED}: any file stands for it"),)

@@ -1,9 +1,9 @@
-"""Make canaries with the keys of an HSM, and use them to prove the same keys on another.
+"""Create canaries with the keys of an HSM, and use them to prove that another HSM has these keys.
 
-A canary is random bytes that a key has wrapped or encrypted, the wish that it signs, or what an
-AES key that works in one direction only made of random bytes. Used are the newest enabled version
-of each key and the versions that databases need. Of the others, and there may be half a million,
-only the public parts are compared.
+A canary is one of three things: random bytes that a key has wrapped or encrypted; a note that the
+key must sign; or the result that a one-way AES key gave for random bytes. Canaries are created for
+the newest enabled version of each key, and for the versions that databases need. There may be half
+a million other versions, so of those only the public parts are compared.
 """
 
 from __future__ import annotations
@@ -21,23 +21,28 @@ from drengine.model.cloud import KeyVersion
 from drengine.model.inventory import CanaryEntry, CanaryTest, InstanceEntry, Inventory, KeyEntry
 from drengine.shell import command
 
-Place = tuple[str, str]
+KeyVersionId = tuple[str, str]
 """Name and version of a key."""
 
-Use = Callable[[str, str, bytes], Awaitable[bytes]]
+KeyOperation = Callable[[str, str, bytes], Awaitable[bytes]]
 """A request that uses a key: its id, an algorithm and a value."""
 
-_BYTES: Final = 32
+_SECRET_BYTES: Final = 32
 _BAD_REQUEST: Final = 400
 _FORBIDDEN: Final = 403
-_SIGNS: Final = {"P-256": "ES256", "P-384": "ES384", "P-521": "ES512", "P-256K": "ES256K"}
+_SIGNATURE_BY_CURVE: Final = {
+    "P-256": "ES256",
+    "P-384": "ES384",
+    "P-521": "ES512",
+    "P-256K": "ES256K",
+}
 _HASHES: Final = {"ES384": "sha384", "ES512": "sha512"}
 _OAEP: Final = "RSA-OAEP-256"
 _KW: Final = ("A256KW", "A192KW", "A128KW")
 _CBC: Final = ("A256CBC", "A192CBC", "A128CBC")
 """Only preview APIs say how long an AES key is, but each length has an algorithm."""
 
-_NEEDS: Final = {"unwrap": "unwrapKey", "decrypt": "decrypt", "sign": "sign"}
+_REQUIRED_OPERATION: Final = {"unwrap": "unwrapKey", "decrypt": "decrypt", "sign": "sign"}
 """The operation that a key must allow for each kind of canary."""
 
 _REPEATABLE: Final = {"decrypt": _CBC, "wrapKey": _KW, "encrypt": _CBC, "sign": ("HS256",)}
@@ -48,24 +53,29 @@ _STOPPED_BY_DATES: Final = frozenset({"wrapKey", "encrypt", "sign"})
 """A key that has expired, or is not valid yet, still unwraps and decrypts."""
 
 
-def used_versions(keys: Iterable[KeyEntry], instances: Iterable[InstanceEntry]) -> set[Place]:
-    """Return which key versions of an inventory are proved by use."""
+def used_versions(
+    keys: Iterable[KeyEntry], instances: Iterable[InstanceEntry]
+) -> set[KeyVersionId]:
+    """Return the key versions that get a canary.
+
+    These are the newest enabled version of each key, and the versions that instances have linked.
+    """
     newest: dict[str, KeyEntry] = {}
     names = set()
     for key in keys:
-        names.add(str(key["name"]))
-        known = newest.get(str(key["name"]))
-        if key.get("enabled") is not False and (
-            known is None or (key.get("created") or 0) >= (known.get("created") or 0)
-        ):
-            newest[str(key["name"])] = key
+        name = str(key["name"])
+        names.add(name)
+        if key.get("enabled") is False:
+            continue
+        if name not in newest or (key.get("created") or 0) >= (newest[name].get("created") or 0):
+            newest[name] = key
     used = {(name, str(key["version"])) for name, key in newest.items()}
-    spelled = {name.lower(): name for name in names}
+    spellings = {name.lower(): name for name in names}
     for instance in instances:
-        for one in (instance.get("protector") or {}, *(instance.get("keys") or ())):
-            name, version = place_of(str(one.get("uri") or ""))
+        for link in (instance.get("protector") or {}, *(instance.get("keys") or ())):
+            name, version = place_of(str(link.get("uri") or ""))
             if version:
-                used.add((spelled.get(name.lower(), name), version.lower()))
+                used.add((spellings.get(name.lower(), name), version.lower()))
     return used
 
 
@@ -76,42 +86,45 @@ def needs_signing(inventory: Inventory) -> bool:
     """
     keys = inventory.get("keys") or ()
     used = used_versions(keys, inventory.get("instances") or ())
-    return any(
-        key["kty"].startswith("oct") and _REPEATABLE.keys() & (key.get("key_ops") or ()) == {"sign"}
-        for key in keys
-        if (key["name"], key["version"]) in used
-    )
+
+    def can_only_sign(key: KeyEntry) -> bool:
+        if not key["kty"].startswith("oct"):
+            return False
+        return _REPEATABLE.keys() & (key.get("key_ops") or ()) == {"sign"}
+
+    return any(can_only_sign(key) for key in keys if (key["name"], key["version"]) in used)
 
 
-def place_of(kid: str) -> Place:
-    """Return name and version of a key; empty ones where it is no identifier of a version."""
+def place_of(kid: str) -> KeyVersionId:
+    """Return name and version of a key identifier; both empty if `kid` is not one."""
     try:
         return key_parts(kid)
-    except DrError:  # a key of the service has no identifier
+    except DrError:  # a service-managed key has no identifier
         return "", ""
 
 
 async def make_canary(
     data: HsmData, key: KeyVersion, entropy: Callable[[int], bytes], now_ms: int
 ) -> CanaryEntry | None:
-    """Make a canary by kind and allowed operations; None where no use would prove anything."""
+    """Create a canary that fits a key's type and allowed operations; None if none does."""
     if not key.enabled:
         return None
-    allowed, is_rsa = _allowed_now(key, now_ms), key.kty.startswith("RSA")
-    algorithm = "RS256" if is_rsa else _SIGNS.get(key.crv, "")
+    allowed = _allowed_now(key, now_ms)
+    is_rsa = key.kty.startswith("RSA")
+    algorithm = "RS256" if is_rsa else _SIGNATURE_BY_CURVE.get(key.crv, "")
     if {"wrapKey", "unwrapKey"} <= allowed:
-        made = await _seal("unwrap", data.wrap, key, _KW, entropy(_BYTES))
+        test = await _seal("unwrap", data.wrap, key, _KW, entropy(_SECRET_BYTES))
     elif {"encrypt", "decrypt"} <= allowed:
-        made = await _seal("decrypt", data.encrypt, key, _CBC, entropy(_BYTES))
+        test = await _seal("decrypt", data.encrypt, key, _CBC, entropy(_SECRET_BYTES))
     elif is_rsa and key.n and key.e and allowed & {"unwrapKey", "decrypt"}:
-        made = _seal_with_public_key(key, entropy(_BYTES))
-    elif "sign" in allowed and algorithm:  # late, because it stops when the key expires
-        made = {"kind": "sign", "algorithm": algorithm}
+        test = _seal_with_public_key(key, entropy(_SECRET_BYTES))
+    elif "sign" in allowed and algorithm:  # tried late, because an expired key no longer signs
+        test = {"kind": "sign", "algorithm": algorithm}
     elif operation := _operation_to_repeat(key, now_ms):
-        made = await _result_to_repeat(data, key, operation, entropy(_BYTES))
+        test = await _make_repeat_canary(data, key, operation, entropy(_SECRET_BYTES))
     else:
         return None
-    return {"name": key.name, "version": key.version, **made}
+    return {"name": key.name, "version": key.version, **test}
 
 
 def _allowed_now(key: KeyVersion, now_ms: int) -> set[str]:
@@ -121,16 +134,17 @@ def _allowed_now(key: KeyVersion, now_ms: int) -> set[str]:
 
 
 def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
+    """Return the first repeatable operation that an AES key allows now; otherwise empty."""
     allowed = _allowed_now(key, now_ms) if key.kty.startswith("oct") else ()
     return next((name for name in _REPEATABLE if name in allowed), "")
 
 
 async def _seal(
-    kind: str, call: Use, key: KeyVersion, aes: Sequence[str], secret: bytes
+    kind: str, call: KeyOperation, key: KeyVersion, aes_algorithms: Sequence[str], secret: bytes
 ) -> CanaryTest:
     """Have the HSM wrap or encrypt a secret, and return the canary."""
-    algorithms = [_OAEP] if key.kty.startswith("RSA") else aes
-    algorithm, sealed = await _first_that_fits(call, key.kid, algorithms, secret)
+    algorithms = [_OAEP] if key.kty.startswith("RSA") else aes_algorithms
+    algorithm, sealed = await _call_with_first_accepted(call, key.kid, algorithms, secret)
     return _sealed_canary(kind, algorithm, sealed, secret)
 
 
@@ -151,13 +165,17 @@ def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> C
     }
 
 
-# Only the result's digest is kept: the result itself may be a MAC that an application accepts.
-async def _result_to_repeat(
+async def _make_repeat_canary(
     data: HsmData, key: KeyVersion, operation: str, value: bytes
 ) -> CanaryTest:
-    """Use an AES key that cannot undo its own work; only the same key gives the same result."""
-    call = _call_of(data, operation)
-    algorithm, result = await _first_that_fits(call, key.kid, _REPEATABLE[operation], value)
+    """Create a canary for a one-way AES key: only the same key gives the same result again.
+
+    Only the result's digest is kept. The result itself may be a MAC that an application accepts.
+    """
+    call = _method_for(data, operation)
+    algorithm, result = await _call_with_first_accepted(
+        call, key.kid, _REPEATABLE[operation], value
+    )
     return {
         "kind": "repeat",
         "operation": operation,
@@ -167,14 +185,15 @@ async def _result_to_repeat(
     }
 
 
-def _call_of(data: HsmData, operation: str) -> Use:
-    call: Use = getattr(data, operation.removesuffix("Key"))
+def _method_for(data: HsmData, operation: str) -> KeyOperation:
+    call: KeyOperation = getattr(data, operation.removesuffix("Key"))
     return call
 
 
-async def _first_that_fits(
-    call: Use, kid: str, algorithms: Sequence[str], secret: bytes
+async def _call_with_first_accepted(
+    call: KeyOperation, kid: str, algorithms: Sequence[str], secret: bytes
 ) -> tuple[str, bytes]:
+    """Try each algorithm until the HSM accepts one, and return that algorithm and its result."""
     *others, last = algorithms
     for algorithm in others:
         try:
@@ -187,69 +206,75 @@ async def _first_that_fits(
 
 async def use_canary(
     data: HsmData,
-    found: KeyVersion,
+    key: KeyVersion,
     expected: KeyEntry,
     canary: CanaryEntry | None,
     now_ms: int,
 ) -> tuple[str, str]:
-    """Use a key of the target; return what came of it, and why.
+    """Test a key of the target with its canary. Return the outcome and the reason for it.
+
+    Parameters:
+        expected: the inventory's record of the key, whose public key checks a signature.
 
     Raises:
-        AzureError: the HSM did not use it.
+        AzureError: the HSM did not carry out the operation.
     """
-    odd = why_unusable(found, now_ms)
+    problem = why_unusable(key, now_ms)
     if canary is None:
-        return "unprovable", f"it {odd}" if odd else "no canary could be made with it"
+        return "unprovable", f"it {problem}" if problem else "no canary could be made with it"
     repeats = canary["kind"] == "repeat" and canary["operation"] in _REPEATABLE
-    use = canary["operation"] if repeats else _NEEDS.get(canary["kind"], "sign")
-    if found.key_ops and use not in found.key_ops:
-        return "unprovable", f"{use} is no longer among its allowed operations"
-    if odd and use in _STOPPED_BY_DATES:
-        return "unprovable", f"it {odd}"
+    operation = canary["operation"] if repeats else _REQUIRED_OPERATION.get(canary["kind"], "sign")
+    if key.key_ops and operation not in key.key_ops:
+        return "unprovable", f"{operation} is no longer among its allowed operations"
+    if problem and operation in _STOPPED_BY_DATES:
+        return "unprovable", f"it {problem}"
     if repeats:
-        return await _repeat_canary(data, found, canary)
-    if use == "sign":
-        return await _sign_canary(data, found, expected, canary)
-    call, outcome = (data.decrypt, "decrypted") if use == "decrypt" else (data.unwrap, "unwrapped")
-    plain = await call(found.kid, canary["algorithm"], unb64(canary["ciphertext"]))
+        return await _repeat_canary(data, key, canary)
+    if operation == "sign":
+        return await _sign_canary(data, key, expected, canary)
+    if operation == "decrypt":
+        call, outcome = data.decrypt, "decrypted"
+    else:
+        call, outcome = data.unwrap, "unwrapped"
+    plain = await call(key.kid, canary["algorithm"], unb64(canary["ciphertext"]))
     if hashlib.sha256(plain).hexdigest() == canary["plaintext_sha256"]:
         return outcome, ""
     return "failed", "it opens to something else"
 
 
 def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple[str, str]:
-    """Return what it says about a key that the HSM did not use it, and why.
+    """Return the outcome and the reason for a key that the HSM refused to use.
 
     Raises:
-        AzureError: it says nothing, because the service is busy or out of reach.
+        AzureError: `error` itself if it is transient, because it then says nothing about the key.
     """
     if error.transient:
         raise error
-    odd = why_unusable(key, now_ms)
+    problem = why_unusable(key, now_ms)
     # Dates explain a 403, but never a ciphertext that does not open.
-    if odd and (not key.enabled or error.status == _FORBIDDEN):
-        return "unprovable", f"it {odd}"
+    if problem and (not key.enabled or error.status == _FORBIDDEN):
+        return "unprovable", f"it {problem}"
     if error.status == _BAD_REQUEST and _operation_to_repeat(key, now_ms) == "sign":
         # API 7.5 has no HMAC. A wrong key would give another result, not an error.
         return "unprovable", f"the HSM made no HMAC: {error.message}"
     return "failed", error.message
 
 
-async def _repeat_canary(data: HsmData, found: KeyVersion, canary: CanaryEntry) -> tuple[str, str]:
-    call = _call_of(data, canary["operation"])
-    result = await call(found.kid, canary["algorithm"], unb64(canary["input"]))
+async def _repeat_canary(data: HsmData, key: KeyVersion, canary: CanaryEntry) -> tuple[str, str]:
+    call = _method_for(data, canary["operation"])
+    result = await call(key.kid, canary["algorithm"], unb64(canary["input"]))
     if hashlib.sha256(result).hexdigest() == canary["result_sha256"]:
         return "same result", f"{canary['operation']} with {canary['algorithm']} was repeated"
     return "failed", "it gives another result for the same input"
 
 
 async def _sign_canary(
-    data: HsmData, found: KeyVersion, expected: KeyEntry, canary: CanaryEntry
+    data: HsmData, key: KeyVersion, expected: KeyEntry, canary: CanaryEntry
 ) -> tuple[str, str]:
     algorithm = str(canary["algorithm"])
-    message = command("drengine canary {}/{}", found.name, found.version).encode()
+    message = command("drengine canary {}/{}", key.name, key.version).encode()
     digest = hashlib.new(_HASHES.get(algorithm, "sha256"), message).digest()
-    signature = await data.sign(found.kid, algorithm, digest)
+    signature = await data.sign(key.kid, algorithm, digest)
     from drengine.trust.jwk import is_signed_by  # noqa: PLC0415 - loads cryptography
 
     if is_signed_by(expected, algorithm, digest, signature):

@@ -35,19 +35,19 @@ _BUSY: Final = ("updating", "creating", "deleting")
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WantedEndpoints:
     """The endpoints that an HSM is to have.
 
     Attributes:
         replaced: lower-case id -> address of each endpoint that may be deleted once it is
             Disconnected. The plan found them, and the first gate shows them.
         left_to_people: why the run must not create any of them; empty if it may.
-        given_up: id -> why this step doesn't try an endpoint again. It is not read, either.
-        predecessors: id -> id of the recorded endpoint, for each one that is created beside it.
-        without_address: id -> free addresses of its subnet when the plan was made, for each
-            endpoint for which none was left.
-        deletes_predecessor: the ids of those among them that get the address of their
-            disconnected predecessor. The first gate shows that.
+        given_up: id -> why this step has abandoned an endpoint. It is neither read nor tried again.
+        predecessors: id of a new endpoint -> id of the recorded one, if it is created beside that.
+        without_address: id -> the free addresses in its subnet when the plan was made, for each
+            endpoint for which no address was left.
+        deletes_predecessor: the ids in `without_address` whose disconnected predecessor is deleted
+            to free an address. The first gate shows that.
     """
 
     hsm_id: str
@@ -61,7 +61,7 @@ class Wanted:
 
 
 def planned_network(ctx: StepContext) -> Mapping[str, Any]:
-    """Return what the discovery `hsm.network` has frozen; nothing in a plan without it."""
+    """Return the result of the discovery `hsm.network`; empty if the plan has none."""
     network = ctx.plan.get("network")
     return network if isinstance(network, Mapping) and "endpoints" in network else {}
 
@@ -72,22 +72,24 @@ def endpoints_before(ctx: StepContext) -> int:
 
 
 async def lets_instances_in(ctx: StepContext, hsm: HsmResource) -> bool:
-    """Whether instances get through the firewall: it is open, trusts them, or has an endpoint."""
-    closed = (
+    """Whether managed instances can reach an HSM through its firewall."""
+    is_private = (
         str(hsm.network.get("defaultAction", "")).lower() == "deny"
         or hsm.public_access.lower() == "disabled"
     )
-    trusts = str(hsm.network.get("bypass", "")).lower() == "azureservices"
-    through = trusts and not endpoints_before(ctx)
-    return not closed or through or bool(hsm.private_endpoints)
+    trusts_services = str(hsm.network.get("bypass", "")).lower() == "azureservices"
+    # Trusted services only count if the inventory shows no private endpoints.
+    admits_as_trusted = trusts_services and not endpoints_before(ctx)
+    return not is_private or admits_as_trusted or bool(hsm.private_endpoints)
 
 
-def planned_endpoints(ctx: StepContext) -> Wanted:
+def planned_endpoints(ctx: StepContext) -> WantedEndpoints:
     """Return the endpoints that the plan has for the target."""
-    if not (network := planned_network(ctx)):
-        return Wanted("", (), {})
-    endpoints = [Endpoint.from_json(one) for one in network["endpoints"]]
-    return Wanted(
+    network = planned_network(ctx)
+    if not network:
+        return WantedEndpoints("", (), {})
+    endpoints = [Endpoint.from_json(entry) for entry in network["endpoints"]]
+    return WantedEndpoints(
         network["id"],
         endpoints,
         network["replaced"],
@@ -107,156 +109,173 @@ async def endpoint_changes(ctx: StepContext) -> list[Change]:
 
 def first_endpoint_changes(ctx: StepContext, changes: Sequence[Change]) -> list[Change]:
     """Return the changes of the endpoints that this machine needs, and of their DNS records."""
-    first = planned_network(ctx).get("first_endpoints") or ()
-    endpoints = [endpoint for endpoint in planned_endpoints(ctx).endpoints if endpoint.id in first]
+    first_ids = planned_network(ctx).get("first_endpoints") or ()
+    endpoints = [
+        endpoint for endpoint in planned_endpoints(ctx).endpoints if endpoint.id in first_ids
+    ]
     owners = [owner for endpoint in endpoints for owner in (endpoint.id, *endpoint.records)]
     prefixes = tuple(f"{owner}/" for owner in owners)
     return [change for change in changes if f"{change.id}/".startswith(prefixes)]
 
 
 async def left_out_changes(ctx: StepContext) -> list[Change]:
-    """Return the endpoints that the plan left out. Each is missing until it has a replacement.
+    """Return a change for each endpoint that the plan left out; a manual task until it's replaced.
 
-    That is an approved endpoint of the HSM that stands for no other one. The HSM lists those, so
-    this needs no permission on the network.
+    A replacement is an approved endpoint of the HSM that matches no other planned endpoint. The HSM
+    lists its endpoints, so this needs no permission on the network.
     """
-    network = planned_network(ctx)
-    if not (left_out := network.get("left_out")):
+    left_out = planned_network(ctx).get("left_out")
+    if not left_out:
         return []
     hsms, _ = await try_read(ctx.cloud.hsms.all())
     hsm = find_named(hsms or (), ctx.target.name)
-    approved = {one.lower() for one in hsm.private_endpoints} if hsm else set()
-    new = [Endpoint.from_json(one["endpoint"]).for_hsm(ctx.target.name) for one in left_out]
-    spare = approved - {one.id.lower() for one in (*new, *planned_endpoints(ctx).endpoints)}
-    absent = [one.id for one in new if one.id.lower() not in approved]
-    # Which endpoint one with another name replaces isn't known, so all stay until there are enough.
-    unsure = f"; {len(spare)} of {len(absent)} such endpoints have a replacement" if spare else ""
+    approved = set(map(str.lower, hsm.private_endpoints)) if hsm else set()
+    endpoints = [
+        Endpoint.from_json(omission["endpoint"]).for_hsm(ctx.target.name) for omission in left_out
+    ]
+    planned = (*endpoints, *planned_endpoints(ctx).endpoints)
+    spare = approved - {endpoint.id.lower() for endpoint in planned}
+    absent = [endpoint.id for endpoint in endpoints if endpoint.id.lower() not in approved]
+    # It isn't known which absent endpoint a spare one replaces. So all of them stay manual tasks
+    # until there are enough spare ones.
+    remark = f"; {len(spare)} of {len(absent)} such endpoints have a replacement" if spare else ""
     changes = []
-    for one, endpoint in zip(left_out, new, strict=True):
+    for omission, endpoint in zip(left_out, endpoints, strict=True):
         title = f"the private endpoint {endpoint.name} with its DNS record"
-        change = Change(one["id"], title, TEAM, Next.NOTHING, commands=tuple(one["commands"]))
+        commands = tuple(omission["commands"])
+        change = Change(omission["id"], title, TEAM, Next.NOTHING, commands=commands)
         if endpoint.id in absent and len(spare) < len(absent):
-            change = replace(change, next=Next.PEOPLE, why=one["why"] + unsure)
+            change = replace(change, next=Next.PEOPLE, why=omission["why"] + remark)
         changes.append(change)
     return changes
 
 
 def given_up(ctx: StepContext) -> Mapping[str, str]:
-    """Return the resources that this step has failed to put back, each with the reason."""
-    found: Any = (ctx.outputs.get(ctx.step) or {}).get(GIVEN_UP) or {}
-    return dict(found)
+    """Return id -> reason for each resource that this step has failed to restore."""
+    reasons: Any = (ctx.outputs.get(ctx.step) or {}).get(GIVEN_UP) or {}
+    return dict(reasons)
 
 
-async def compare_endpoints(cloud: Cloud, wanted: Wanted) -> list[Change]:
-    """Return what each endpoint and DNS record needs next. What can't be read is for people."""
-    seen = await each(partial(_endpoint_and_group, cloud, wanted), wanted.endpoints)
-    # An endpoint that is left to people doesn't block a record that it shares with others.
-    addresses = {own[0].id: address for own, address in seen if own[0].next is not Next.PEOPLE}
-    zones = sorted({zone for one in wanted.endpoints for zone in one.records})
-    records = await each(partial(_record, cloud, wanted, addresses), zones)
-    return [*(change for changes, _ in seen for change in changes), *records]
+async def compare_endpoints(cloud: Cloud, wanted: WantedEndpoints) -> list[Change]:
+    """Return what each endpoint and DNS record needs next. An unreadable one is a manual task."""
+    compared = await each(partial(_compare_endpoint_and_group, cloud, wanted), wanted.endpoints)
+    changes = []
+    addresses = {}
+    for endpoint_change, group_change, address in compared:
+        changes.append(endpoint_change)
+        if group_change is not None:
+            changes.append(group_change)
+        # An endpoint that is left to people doesn't block a record that it shares with others.
+        if endpoint_change.next is not Next.PEOPLE:
+            addresses[endpoint_change.id] = address
+    zones = sorted({zone for endpoint in wanted.endpoints for zone in endpoint.records})
+    return changes + await each(partial(_compare_record, cloud, wanted, addresses), zones)
 
 
 def commands_for(hsm_id: str, endpoint: Endpoint) -> list[str]:
-    """Return the commands that create an endpoint and its DNS records, where none exists yet."""
+    """Return the commands that create an endpoint and its DNS records from scratch."""
     if endpoint.unread:
         return endpoint.copy_commands(hsm_id)
-    records = (
-        _record_commands(zone, endpoint.hsm.lower(), [endpoint], ()) for zone in endpoint.records
-    )
-    return [
-        endpoint.create_command(hsm_id),
-        *_new_group(endpoint).commands,
-        *(line for some in records for line in some),
-        endpoint.approve_command(hsm_id),
-    ]
+    commands = [endpoint.create_command(hsm_id), *_new_zone_group(endpoint).commands]
+    for zone in endpoint.records:
+        commands += _record_commands(zone, endpoint.hsm.lower(), [endpoint], ())
+    return [*commands, endpoint.approve_command(hsm_id)]
 
 
 def replacement_permissions(endpoint: Endpoint) -> list[tuple[str, str]]:
     """Return each scope and action in the network that replacing an existing endpoint needs."""
-    return [
-        *((endpoint.id, f"{_NETWORK}/privateEndpoints/{verb}") for verb in ("write", "delete")),
-        (endpoint.subnet, f"{_NETWORK}/virtualNetworks/subnets/join/action"),
-        *(_new_group(endpoint).permissions if endpoint.zones else ()),
-        *((zone, f"{_NETWORK}/privateDnsZones/A/write") for zone in endpoint.records),
+    permissions = [
+        (endpoint.id, f"{_NETWORK}/privateEndpoints/{verb}") for verb in ("write", "delete")
     ]
+    permissions.append((endpoint.subnet, f"{_NETWORK}/virtualNetworks/subnets/join/action"))
+    if endpoint.zones:
+        permissions += _new_zone_group(endpoint).permissions
+    permissions += [(zone, f"{_NETWORK}/privateDnsZones/A/write") for zone in endpoint.records]
+    return permissions
 
 
 def connection_of(endpoint: Mapping[str, Any]) -> tuple[str, str]:
     """Return the id that an endpoint connects to, and the connection's status in lower case."""
-    own = endpoint.get("properties") or {}
+    properties = endpoint.get("properties") or {}
     for kind in ("privateLinkServiceConnections", "manualPrivateLinkServiceConnections"):
-        for connection in own.get(kind) or ():
-            about = connection.get("properties") or {}
-            status = (about.get("privateLinkServiceConnectionState") or {}).get("status")
-            return str(about.get("privateLinkServiceId")), str(status).lower()
+        for connection in properties.get(kind) or ():
+            details = connection.get("properties") or {}
+            status = (details.get("privateLinkServiceConnectionState") or {}).get("status")
+            return str(details.get("privateLinkServiceId")), str(status).lower()
     return "", ""
 
 
-def _state(doc: Mapping[str, Any]) -> str:
+def _provisioning_state(doc: Mapping[str, Any]) -> str:
     return str((doc.get("properties") or {}).get("provisioningState")).lower()
 
 
-def _unread(change: Change, error: AzureError) -> Change:
+def _as_unreadable(change: Change, error: AzureError) -> Change:
     return replace(change, next=Next.PEOPLE, why=f"it can't be read: {error.message}")
 
 
-async def _endpoint_and_group(
-    cloud: Cloud, wanted: Wanted, endpoint: Endpoint
-) -> tuple[list[Change], str]:
-    """Return the changes of an endpoint and its zone group, and its address if it is ready."""
-    change, address = _new_endpoint(wanted, endpoint), ""
-    group = _new_group(endpoint)
+async def _compare_endpoint_and_group(
+    cloud: Cloud, wanted: WantedEndpoints, endpoint: Endpoint
+) -> tuple[Change, Change | None, str]:
+    """Compare an endpoint and its DNS zone group with Azure.
+
+    Return the endpoint's change, the group's change (None if it needs no group), and the endpoint's
+    address (empty unless it is ready and has DNS records of its own).
+    """
+    change = _new_endpoint(wanted, endpoint)
+    group = _new_zone_group(endpoint) if endpoint.zones else None
     if why := wanted.given_up.get(endpoint.id):
-        change = replace(change, next=Next.PEOPLE, why=why)
-        return [change, group] if endpoint.zones else [change], ""
+        return replace(change, next=Next.PEOPLE, why=why), group, ""
+    address = ""
     try:
         doc = await cloud.resources.get(endpoint.id)
         if doc is not None:
-            change = _compared(change, wanted, endpoint, doc)
+            change = _compare_endpoint(change, wanted, endpoint, doc)
         elif endpoint.id in wanted.without_address:
             change = await _find_address(cloud, wanted, endpoint, change)
         if doc is not None and change.next is Next.NOTHING:
-            address = await address_of(cloud, doc) if endpoint.records else ""
-            if endpoint.zones:
-                group = _compared_group(group, endpoint, await zone_groups(cloud, endpoint.id))
+            if endpoint.records:
+                address = await address_of(cloud, doc)
+            if group is not None:
+                group = _compare_zone_group(group, endpoint, await zone_groups(cloud, endpoint.id))
     except AzureError as error:
-        change = _unread(change, error)
+        change = _as_unreadable(change, error)
     if wanted.left_to_people and change.next in (Next.PUT, Next.DELETE):
         change = replace(change, next=Next.PEOPLE, why=wanted.left_to_people)
-    return [change, group] if endpoint.zones else [change], address
+    return change, group, address
 
 
-def _new_endpoint(wanted: Wanted, endpoint: Endpoint) -> Change:
-    hsm = wanted.hsm_id
+def _new_endpoint(wanted: WantedEndpoints, endpoint: Endpoint) -> Change:
+    hsm_id = wanted.hsm_id
     join = f"{_NETWORK}/applicationSecurityGroups/joinIpConfiguration/action"
     return Change(
         endpoint.id,
         f"the private endpoint {endpoint.name} in {endpoint.place}",
         TEAM,
         Next.PUT,
-        body=endpoint.body(hsm),
+        body=endpoint.body(hsm_id),
         parties=(endpoint.subnet,),
         # The endpoint and the HSM may not exist yet, and inherit from their resource groups.
         permissions=(
             (group_of(endpoint.id), f"{_NETWORK}/privateEndpoints/write"),
             (endpoint.subnet, f"{_NETWORK}/virtualNetworks/subnets/join/action"),
-            (group_of(hsm), _APPROVE),
-            *((one, join) for one in endpoint.security_groups),
+            (group_of(hsm_id), _APPROVE),
+            *((security_group, join) for security_group in endpoint.security_groups),
         ),
-        commands=(endpoint.create_command(hsm),),
-        last_commands=(endpoint.approve_command(hsm),),
+        commands=(endpoint.create_command(hsm_id),),
+        last_commands=(endpoint.approve_command(hsm_id),),
     )
 
 
-async def _find_address(cloud: Cloud, wanted: Wanted, endpoint: Endpoint, new: Change) -> Change:
+async def _find_address(
+    cloud: Cloud, wanted: WantedEndpoints, endpoint: Endpoint, new: Change
+) -> Change:
     """Return the change of an absent endpoint whose subnet the plan found full."""
     if endpoint.id in wanted.deletes_predecessor:
         old_id = wanted.predecessors[endpoint.id]
         old = await cloud.resources.get(old_id)
         if old is None:
             return new
-        if _state(old) in _BUSY:
+        if _provisioning_state(old) in _BUSY:
             return replace(new, next=Next.WAIT)
         if is_abandoned_in(old, endpoint.subnet):
             old_name = old_id.rpartition("/")[2]
@@ -266,7 +285,7 @@ async def _find_address(cloud: Cloud, wanted: Wanted, endpoint: Endpoint, new: C
     free = count_free_addresses(await cloud.resources.get(endpoint.subnet) or {})
     if free is None or free > wanted.without_address[endpoint.id]:
         return new
-    return replace(await _without_address(cloud, wanted, endpoint, new), next=Next.PEOPLE)
+    return replace(await _explain_no_address(cloud, wanted, endpoint, new), next=Next.PEOPLE)
 
 
 async def explain_full_subnet(ctx: StepContext, change: Change) -> Change:
@@ -274,11 +293,13 @@ async def explain_full_subnet(ctx: StepContext, change: Change) -> Change:
     wanted = planned_endpoints(ctx)
     for endpoint in wanted.endpoints:
         if endpoint.id == change.id:
-            return await _without_address(ctx.cloud, wanted, endpoint, change)
+            return await _explain_no_address(ctx.cloud, wanted, endpoint, change)
     return change
 
 
-async def _without_address(cloud: Cloud, wanted: Wanted, endpoint: Endpoint, new: Change) -> Change:
+async def _explain_no_address(
+    cloud: Cloud, wanted: WantedEndpoints, endpoint: Endpoint, new: Change
+) -> Change:
     """Return a change whose commands free an address, or else use another subnet."""
     cause = "its subnet has no free address (SubnetIsFull)"
     if old_id := wanted.predecessors.get(endpoint.id):
@@ -309,11 +330,14 @@ def _after_deleting(new: Change, old_id: str, old: Mapping[str, Any]) -> Change:
     )
 
 
-def _compared(new: Change, wanted: Wanted, endpoint: Endpoint, doc: Mapping[str, Any]) -> Change:
+def _compare_endpoint(
+    new: Change, wanted: WantedEndpoints, endpoint: Endpoint, doc: Mapping[str, Any]
+) -> Change:
+    """Return what an existing endpoint needs. `new` is the change that would create it."""
     target, status = connection_of(doc)
     is_for_hsm = is_same_id(target, wanted.hsm_id)
     subnet = subnet_in(doc)
-    if _state(doc) in _BUSY:
+    if _provisioning_state(doc) in _BUSY:
         return replace(new, next=Next.WAIT)
     if status == "disconnected":
         new = _after_deleting(new, endpoint.id, doc)
@@ -325,10 +349,11 @@ def _compared(new: Change, wanted: Wanted, endpoint: Endpoint, doc: Mapping[str,
     if not is_for_hsm or not is_same_network(subnet, endpoint.subnet):
         why = f"an endpoint with its name connects {subnet} to {target}"
         return replace(new, next=Next.PEOPLE, why=why, commands=(), last_commands=())
-    if _state(doc) == "failed":
+    if _provisioning_state(doc) == "failed":
         return new
     if status != "approved":
-        why, approve = f"its connection is {status}", new.last_commands * (status == "pending")
+        approve = new.last_commands if status == "pending" else ()
+        why = f"its connection is {status}"
         return replace(new, next=Next.PEOPLE, why=why, commands=(), last_commands=approve)
     return replace(new, next=Next.NOTHING)
 
@@ -338,12 +363,25 @@ def connects_to(endpoint: Mapping[str, Any], hsm: str) -> bool:
     return connection_of(endpoint)[0].lower().endswith(f"/managedhsms/{hsm.lower()}")
 
 
-def _new_group(endpoint: Endpoint) -> Change:
+def _new_zone_group(endpoint: Endpoint) -> Change:
+    """Return the change that creates an endpoint's DNS zone group, once the endpoint is ready."""
     name = endpoint.zone_group or "default"
-    zones = {f"managedhsm-{at}": zone for at, zone in enumerate(endpoint.zones, 1)}
-    configs = [{"name": key, "properties": {"privateDnsZoneId": one}} for key, one in zones.items()]
+    resource_group = group_of(endpoint.id)
+    configs = []
+    commands = []
+    for number, zone in enumerate(endpoint.zones, 1):
+        config_name = f"managedhsm-{number}"
+        configs.append({"name": config_name, "properties": {"privateDnsZoneId": zone}})
+        verb = "create" if number == 1 else "add"
+        commands.append(
+            command(
+                "az network private-endpoint dns-zone-group {} -g {} --endpoint-name {} -n {}"
+                " --zone-name {} --private-dns-zone {}",
+                *(verb, resource_group, endpoint.name, name, config_name, zone),
+            )
+        )
     permissions = (
-        (group_of(endpoint.id), f"{_NETWORK}/privateEndpoints/privateDnsZoneGroups/write"),
+        (resource_group, f"{_NETWORK}/privateEndpoints/privateDnsZoneGroups/write"),
         *((zone, f"{_NETWORK}/privateDnsZones/join/action") for zone in endpoint.zones),
     )
     return Change(
@@ -353,42 +391,45 @@ def _new_group(endpoint: Endpoint) -> Change:
         Next.LATER,
         body={"properties": {"privateDnsZoneConfigs": configs}},
         parties=endpoint.zones,
-        # Where a policy creates the group, the operator usually has no permission on the zone.
+        # If a policy creates the group, the operator usually has no permission on the zone.
         permissions=() if name.lower() == _BY_POLICY else permissions,
-        commands=tuple(
-            command(
-                "az network private-endpoint dns-zone-group {} -g {} --endpoint-name {} -n {}"
-                " --zone-name {} --private-dns-zone {}",
-                *("add" if at else "create", group_of(endpoint.id), endpoint.name, name, key, zone),
-            )
-            for at, (key, zone) in enumerate(zones.items())
-        ),
+        commands=tuple(commands),
     )
 
 
-def _compared_group(new: Change, endpoint: Endpoint, groups: Sequence[Mapping[str, Any]]) -> Change:
-    """Compare with whichever group the endpoint has: a policy may have created one."""
-    if not groups or _state(groups[0]) == "failed":
+def _compare_zone_group(
+    new: Change, endpoint: Endpoint, groups: Sequence[Mapping[str, Any]]
+) -> Change:
+    """Return what an endpoint's zone group needs. Any name counts: a policy may have created it."""
+    if not groups or _provisioning_state(groups[0]) == "failed":
         return replace(new, next=Next.PUT)
-    if _state(groups[0]) in _BUSY:
+    if _provisioning_state(groups[0]) in _BUSY:
         return replace(new, next=Next.WAIT)
-    has = {zone.lower() for zone in zones_in(groups[0])}
-    if lacks := [zone for zone in endpoint.zones if zone.lower() not in has]:
-        return replace(new, next=Next.PEOPLE, why=f"it lacks {', '.join(lacks)}", commands=())
+    present = {zone.lower() for zone in zones_in(groups[0])}
+    if missing := [zone for zone in endpoint.zones if zone.lower() not in present]:
+        return replace(new, next=Next.PEOPLE, why=f"it lacks {', '.join(missing)}", commands=())
     return replace(new, next=Next.NOTHING)
 
 
-async def _record(cloud: Cloud, wanted: Wanted, addresses: Mapping[str, str], zone: str) -> Change:
-    """Return the change of an A record that no zone group maintains."""
-    endpoints = [one for one in wanted.endpoints if zone in one.records]
+async def _compare_record(
+    cloud: Cloud, wanted: WantedEndpoints, addresses: Mapping[str, str], zone: str
+) -> Change:
+    """Return the change of an A record that no zone group maintains.
+
+    Parameters:
+        addresses: endpoint id -> its address, which is empty while the endpoint is not ready.
+    """
+    endpoints = [endpoint for endpoint in wanted.endpoints if zone in endpoint.records]
     name = endpoints[0].hsm.lower()
-    new = {addresses[one.id] for one in endpoints if one.id in addresses} or {""}
-    records = [{"ipv4Address": address} for address in sorted(new)]
+    expected = {addresses[endpoint.id] for endpoint in endpoints if endpoint.id in addresses} or {
+        ""
+    }
+    records = [{"ipv4Address": address} for address in sorted(expected)]
     change = Change(
         f"{zone}/A/{name}",
         f"the DNS record {name} in the zone in {group_of(zone).rpartition('/')[2]}",
         TEAM,
-        Next.LATER if "" in new else Next.PUT,
+        Next.LATER if "" in expected else Next.PUT,
         body={"properties": {"ttl": endpoints[0].records[zone], "aRecords": records}},
         parties=(zone,),
         permissions=((zone, f"{_NETWORK}/privateDnsZones/A/write"),),
@@ -397,17 +438,18 @@ async def _record(cloud: Cloud, wanted: Wanted, addresses: Mapping[str, str], zo
     try:
         doc = await cloud.resources.get(change.id)
     except AzureError as error:
-        return _unread(change, error)
-    found = addresses_in((doc or {}).get("properties") or {})
-    if found == new:
+        return _as_unreadable(change, error)
+    actual = addresses_in((doc or {}).get("properties") or {})
+    if actual == expected:
         return replace(change, next=Next.NOTHING)
     # Only the addresses of the endpoints that are replaced may be taken out of a record.
-    stale = found & ({*wanted.replaced.values()} - new)
+    stale = actual & ({*wanted.replaced.values()} - expected)
     change = replace(change, commands=tuple(_record_commands(zone, name, endpoints, sorted(stale))))
-    if others := found - stale - new:
-        if change.next is Next.PUT and new <= found and not stale:
+    if unknown := actual - stale - expected:
+        # Other addresses don't matter if the record already has all that it needs.
+        if change.next is Next.PUT and expected <= actual and not stale:
             return replace(change, next=Next.NOTHING)
-        why = f"it has {', '.join(sorted(others))}, which is none of these endpoints"
+        why = f"it has {', '.join(sorted(unknown))}, which is none of these endpoints"
         return replace(change, next=Next.PEOPLE, why=why)
     return change
 
@@ -415,10 +457,12 @@ async def _record(cloud: Cloud, wanted: Wanted, addresses: Mapping[str, str], zo
 def _record_commands(
     zone: str, name: str, endpoints: Sequence[Endpoint], stale: Sequence[str]
 ) -> Iterator[str]:
-    place = command("-g {} -z {} -n {}", group_of(zone), zone.rpartition("/")[2], name)
+    """Yield the commands that remove `stale` addresses from an A record, and add the endpoints'."""
+    record = command("-g {} -z {} -n {}", group_of(zone), zone.rpartition("/")[2], name)
     for address in stale:
         # Otherwise the CLI deletes the empty record set, which a lock on the zone refuses.
         keep = "--keep-empty-record-set"
-        yield f"az network private-dns record-set a remove-record {place} -a {address} {keep}"
-    for one in endpoints:
-        yield f"az network private-dns record-set a add-record {place} -a {one.address_command()}"
+        yield f"az network private-dns record-set a remove-record {record} -a {address} {keep}"
+    for endpoint in endpoints:
+        address = endpoint.address_command()
+        yield f"az network private-dns record-set a add-record {record} -a {address}"

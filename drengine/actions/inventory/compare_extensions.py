@@ -62,8 +62,8 @@ class _Target:
     scope: str
     region: str
 
-    def new(self, kind: str, name: str, title: str, properties: Any, line: str) -> Change:
-        """Return the change that creates a resource on it."""
+    def create_change(self, kind: str, name: str, title: str, properties: Any, line: str) -> Change:
+        """Return the change that creates a resource on the HSM; `line` is the same as a command."""
         return Change(
             f"{self.id}/providers/{kind}/{name}",
             title,
@@ -77,48 +77,55 @@ class _Target:
 
 async def diagnostic_changes(ctx: StepContext) -> list[Change]:
     """Return what each recorded diagnostic setting needs."""
-    return await _changes(ctx, DiagnosticSetting, _diagnostic)
+    return await _compare_recorded(ctx, DiagnosticSetting, _compare_diagnostic)
 
 
 async def azure_role_changes(ctx: StepContext) -> list[Change]:
     """Return what each recorded Azure role assignment needs."""
-    return await _changes(ctx, AzureRole, _azure_role)
+    return await _compare_recorded(ctx, AzureRole, _compare_azure_role)
 
 
 async def lock_changes(ctx: StepContext) -> list[Change]:
     """Return what each recorded lock needs."""
-    changes = await _changes(ctx, Lock, _lock)
+    changes = await _compare_recorded(ctx, Lock, _compare_lock)
     if changes or not inventory_if_any(ctx).get("is_locked_above"):
         return changes
     # The source inherited its lock, and the target may be in another resource group.
-    hsm, _, _ = await _read(ctx, Lock)
+    hsm, _, _ = await _read_target(ctx, Lock)
     locks, why = await try_read(ctx.cloud.resources.children(f"{hsm.id}/providers/{Lock.TYPE}"))
     create = command("az lock create -n keep --lock-type CanNotDelete --resource {}", hsm.id)
     why = why or "the source inherited one from its resource group or subscription"
     change = Change(
         f"{hsm.id}/locks", f"a lock on {ctx.target.name}", _TEAMS[Lock.TYPE], Next.NOTHING
     )
-    return [change if locks else replace(change, next=Next.PEOPLE, commands=(create,), why=why)]
+    if locks:
+        return [change]
+    return [replace(change, next=Next.PEOPLE, commands=(create,), why=why)]
 
 
-async def _changes(
+async def _compare_recorded(
     ctx: StepContext,
     kind: type[T],
     compare: Callable[[StepContext, _Target, T, Sequence[T]], Awaitable[Change]],
 ) -> list[Change]:
+    """Compare each recorded resource of a kind with those that the target has.
+
+    A record that can't be parsed, or compared because a read failed, becomes a manual task.
+    """
     entries: object = inventory_if_any(ctx).get(kind.MEMBER)  # the file may be edited
     if not entries:
         return []
-    hsm, present, unread = await _read(ctx, kind)
+    hsm, present, unread = await _read_target(ctx, kind)
     changes: dict[str, Change] = {}
     for number, entry in enumerate(entries if isinstance(entries, list) else [None], 1):
         try:
             recorded = kind.parse(entry)
         except ValueError as error:
-            title, team = f"{kind.NOUN} {number} of the inventory", _TEAMS[kind.TYPE]
+            title = f"{kind.NOUN} {number} of the inventory"
+            team = _TEAMS[kind.TYPE]
             changes[title] = Change(title, title, team, Next.PEOPLE, why=str(error))
             continue
-        for part in _split(ctx, hsm, recorded):
+        for part in _split_by_region(ctx, hsm, recorded):
             change = await compare(ctx, hsm, part, present)
             if unread:
                 change = replace(change, next=Next.PEOPLE, why=f"it can't be read: {unread}")
@@ -126,8 +133,8 @@ async def _changes(
     return list(changes.values())
 
 
-def _split(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
-    """Return a recorded resource, as two if only a part of it can follow to the target's region."""
+def _split_by_region(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
+    """Return a recorded resource, split in two if only a part works in the target's region."""
     if not isinstance(recorded, DiagnosticSetting):
         return [recorded]
     if not _find_other_region(ctx, hsm, recorded):
@@ -135,24 +142,30 @@ def _split(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
     return recorded.split_for(hsm.region)
 
 
-async def _read(ctx: StepContext, kind: type[T]) -> tuple[_Target, list[T], str]:
-    """Return the target, its resources of a kind, and why they can't be read."""
-    name, given = ctx.target.name, ctx.inputs.get("resource_group")
-    group = group_id(ctx.where.subscription, str(given or "RESOURCE_GROUP"))
+async def _read_target(ctx: StepContext, kind: type[T]) -> tuple[_Target, list[T], str]:
+    """Return the target, its resources of a kind, and why they can't be read, if so."""
+    name = ctx.target.name
+    resource_group = ctx.inputs.get("resource_group")
+    group = group_id(ctx.where.subscription, str(resource_group or "RESOURCE_GROUP"))
     region = region_key(str(ctx.inputs.get("location") or ""))
     hsm = _Target(f"{group}/providers/Microsoft.KeyVault/managedHSMs/{name}", group, region)
     present: list[T] = []
     try:
-        found = await target_hsm(ctx) if given else find_named(await ctx.cloud.hsms.all(), name)
-        if found is None:
-            return hsm, [], "" if given else f"{name} was not found"
-        hsm = _Target(found.id, found.id, region_key(found.location))
+        if resource_group:
+            resource = await target_hsm(ctx)
+        else:
+            resource = find_named(await ctx.cloud.hsms.all(), name)
+        if resource is None:
+            return hsm, [], "" if resource_group else f"{name} was not found"
+        hsm = _Target(resource.id, resource.id, region_key(resource.location))
         for doc in await own_documents(ctx.cloud, hsm.id, kind.TYPE):
             with suppress(ValueError):
                 present.append(kind.parse(doc))
     except AzureError as error:
-        # An HSM that is being created may not be known to the other providers yet.
-        return hsm, [], "" if error.status == HTTPStatus.NOT_FOUND else error.message
+        if error.status == HTTPStatus.NOT_FOUND:
+            # An HSM that is being created may not be known to the other providers yet.
+            return hsm, [], ""
+        return hsm, [], error.message
     return hsm, present, ""
 
 
@@ -175,7 +188,7 @@ def _planned_ids(ctx: StepContext) -> set[str]:
     return accepted | {change["id"] for change in changes}
 
 
-async def _diagnostic(
+async def _compare_diagnostic(
     ctx: StepContext,
     hsm: _Target,
     recorded: DiagnosticSetting,
@@ -187,12 +200,15 @@ async def _diagnostic(
         return _compare_in_new_region(hsm, setting, present, categories, other_region)
     places = " and ".join(setting.destinations.values())
     title = f"the diagnostic setting {setting.name}, which sends {categories} to {places}"
-    new = hsm.new(
+    new = hsm.create_change(
         setting.TYPE, setting.name, title, setting.body(), _diagnostic_command(hsm.id, setting)
     )
-    linked = [(place, _DESTINATIONS[key][1]) for key, place in setting.destinations.items()]
-    new = replace(new, permissions=(*new.permissions, *(pair for pair in linked if pair[1])))
-    new = replace(new, parties=tuple(setting.destinations.values()))
+    permissions = list(new.permissions)
+    for key, destination in setting.destinations.items():
+        _, action = _DESTINATIONS[key]
+        if action:
+            permissions.append((destination, action))
+    new = replace(new, permissions=tuple(permissions), parties=tuple(setting.destinations.values()))
     if setting.streams <= {stream for other in present for stream in other.streams}:
         return replace(new, next=Next.NOTHING)
     # Azure refuses a second setting that sends the same category to the same destination.
@@ -210,10 +226,10 @@ async def _diagnostic(
 
 
 def _find_other_region(ctx: StepContext, hsm: _Target, setting: DiagnosticSetting) -> str:
-    """Return the region to which a destination ties a setting, unless that is the target's.
+    """Return the region that a setting's destination is tied to; empty if the target is there.
 
-    Azure accepted the destination for the recorded HSM, so it is in that HSM's region. Nothing has
-    to be read there, which may be lost.
+    Azure accepted the destination for the recorded HSM, so it is in that HSM's region. This needs
+    no read in that region, which may be lost.
     """
     if not hsm.region or not setting.destinations.keys() & REGIONAL_DESTINATIONS.keys():
         return ""
@@ -229,11 +245,14 @@ def _compare_in_new_region(
     categories: str,
     old_region: str,
 ) -> Change:
-    """Compare a setting whose destinations Azure would refuse. Any of their kind counts."""
+    """Compare a setting whose destinations Azure would refuse in the target's region.
+
+    The setting counts as present if the target sends the same to any destination of the same kind.
+    """
     kinds = " and ".join(REGIONAL_DESTINATIONS[key] for key in setting.destinations)
     title = f"the diagnostic setting {setting.name}, which sends {categories} to {kinds}"
-    own = f"{hsm.id}/providers/{setting.TYPE}/{setting.name}"
-    change = Change(own, title, _TEAMS[setting.TYPE], Next.NOTHING)
+    setting_id = f"{hsm.id}/providers/{setting.TYPE}/{setting.name}"
+    change = Change(setting_id, title, _TEAMS[setting.TYPE], Next.NOTHING)
     if setting.kinds_of_streams <= {kind for other in present for kind in other.kinds_of_streams}:
         return change
     places = " and ".join(setting.destinations.values())
@@ -243,9 +262,10 @@ def _compare_in_new_region(
     )
     # The command would overwrite a setting that has the name.
     is_name_taken = setting.name.lower() in {other.name.lower() for other in present}
+    name = f"{setting.name}-{hsm.region}" if is_name_taken else setting.name
     template = replace(
         setting,
-        name=f"{setting.name}-{hsm.region}" if is_name_taken else setting.name,
+        name=name,
         destinations={key: _PLACEHOLDERS[key] for key in setting.destinations},
         event_hub="EVENT_HUB_NAME" if setting.event_hub else "",
     )
@@ -254,9 +274,10 @@ def _compare_in_new_region(
 
 
 def _diagnostic_command(hsm_id: str, setting: DiagnosticSetting) -> str:
-    options = [
-        x for key, place in setting.destinations.items() for x in (_DESTINATIONS[key][0], place)
-    ]
+    options = []
+    for key, destination in setting.destinations.items():
+        option, _ = _DESTINATIONS[key]
+        options += [option, destination]
     if setting.event_hub:
         options += ["--event-hub", setting.event_hub]
     if setting.table_type.lower() == "dedicated":
@@ -268,54 +289,68 @@ def _diagnostic_command(hsm_id: str, setting: DiagnosticSetting) -> str:
     return command(text, setting.name, hsm_id, options)
 
 
-async def _azure_role(
-    ctx: StepContext, hsm: _Target, one: AzureRole, present: Sequence[AzureRole]
+async def _compare_azure_role(
+    ctx: StepContext, hsm: _Target, recorded: AzureRole, present: Sequence[AzureRole]
 ) -> Change:
-    who = f"{one.principal} ({one.principal_type})" if one.principal_type else one.principal
-    title = f"the Azure role {await _role_name(ctx, hsm, one)} on the HSM for {who}"
-    title += f", with the condition {' '.join(one.condition.split())}" if one.condition else ""
-    name = one.name_at(hsm.id)
+    assignee = recorded.principal
+    if recorded.principal_type:
+        assignee += f" ({recorded.principal_type})"
+    title = f"the Azure role {await _role_name(ctx, hsm, recorded)} on the HSM for {assignee}"
+    if recorded.condition:
+        title += f", with the condition {' '.join(recorded.condition.split())}"
+    name = recorded.name_at(hsm.id)
     optional = {
-        "--assignee-principal-type": one.principal_type,
-        "--condition": one.condition,
-        "--condition-version": one.condition_version,
-        "--description": one.description,
+        "--assignee-principal-type": recorded.principal_type,
+        "--condition": recorded.condition,
+        "--condition-version": recorded.condition_version,
+        "--description": recorded.description,
     }
-    line = command(
+    options = []
+    for option, argument in optional.items():
+        if argument:
+            options += [option, argument]
+    create = command(
         "az role assignment create --name {} --role {} --assignee-object-id {} --scope {}",
-        *(name, one.role, one.principal),
-        [hsm.id, *(word for pair in optional.items() if pair[1] for word in pair)],
+        *(name, recorded.role, recorded.principal),
+        [hsm.id, *options],
     )
-    new = replace(hsm.new(one.TYPE, name, title, one.body(hsm.id), line), parties=(one.principal,))
-    same = [
-        other for other in present if (other.role, other.principal) == (one.role, one.principal)
+    new = hsm.create_change(recorded.TYPE, name, title, recorded.body(hsm.id), create)
+    new = replace(new, parties=(recorded.principal,))
+    same_role = [
+        other
+        for other in present
+        if other.role == recorded.role and other.principal == recorded.principal
     ]
-    if any(other.condition.split() == one.condition.split() for other in same):
+    if any(other.condition.split() == recorded.condition.split() for other in same_role):
         return replace(new, next=Next.NOTHING)
-    if same:
+    if same_role:
         text = "az role assignment delete --assignee-object-id {} --role {} --scope {}"
-        delete = command(text, one.principal, one.role, hsm.id)
+        delete = command(text, recorded.principal, recorded.role, hsm.id)
         why = "the principal has this role with another condition"
-        return replace(new, next=Next.PEOPLE, why=why, commands=(delete, line))
+        return replace(new, next=Next.PEOPLE, why=why, commands=(delete, create))
     return new
 
 
-async def _role_name(ctx: StepContext, hsm: _Target, one: AzureRole) -> str:
+async def _role_name(ctx: StepContext, hsm: _Target, assignment: AzureRole) -> str:
     """Return a role's name as Azure has it: an inventory could give a false one to the approver."""
     with suppress(AzureError):
-        doc = await ctx.cloud.resources.get(one.definition_at(hsm.id)) or {}
-        return str((doc.get("properties") or {}).get("roleName") or one.role)
-    return one.role
+        doc = await ctx.cloud.resources.get(assignment.definition_at(hsm.id)) or {}
+        return str((doc.get("properties") or {}).get("roleName") or assignment.role)
+    return assignment.role
 
 
-async def _lock(ctx: StepContext, hsm: _Target, recorded: Lock, present: Sequence[Lock]) -> Change:
+async def _compare_lock(
+    ctx: StepContext, hsm: _Target, recorded: Lock, present: Sequence[Lock]
+) -> Change:
     lock = replace(recorded, name=_name_on_target(ctx, hsm, recorded))
     line = command(
         "az lock create -n {} --lock-type {} --resource {}",
         *(lock.name, lock.level),
         [hsm.id, *(("--notes", lock.notes) if lock.notes else ())],
     )
-    new = hsm.new(lock.TYPE, lock.name, f"the {lock.level} lock {lock.name}", lock.body(), line)
+    title = f"the {lock.level} lock {lock.name}"
+    new = hsm.create_change(lock.TYPE, lock.name, title, lock.body(), line)
+    # Any lock that is at least as strict counts.
     if any(other.is_read_only or not lock.is_read_only for other in present):
         return replace(new, next=Next.NOTHING)
     if lock.is_read_only:

@@ -19,35 +19,44 @@ _TEAM: Final = "HSM administrator"
 
 
 async def tag_and_identity_changes(ctx: StepContext) -> list[Change]:
-    """Return the tags and identities that the HSM lacks. A tag may have another value by now."""
+    """Return manual tasks for the source's tags and identities that the target lacks.
+
+    Only the names of tags are compared: a tag may have another value by now.
+    """
     source = inventory_if_any(ctx).get("hsm") or {}
     removed = (ctx.plan.get("recovery") or {}).get("removed_tags") or ()
     tags = choose_tags(dict.fromkeys(removed), source.get("tags")).tags
     recorded = map(str, source.get("identities") or ())
-    identities = [one for one in recorded if subscription_of_identity(one)]
-    if not (tags or identities) or (hsm := await target_hsm(ctx)) is None:
+    identities = [identity for identity in recorded if subscription_of_identity(identity)]
+    if not tags and not identities:
         return []
-    return [*_tags(hsm, tags), *_identities(hsm, identities)]
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        return []
+    return [*_compare_tags(hsm, tags), *_compare_identities(hsm, identities)]
 
 
-def _tags(hsm: HsmResource, recorded: dict[str, str]) -> Iterator[Change]:
+def _compare_tags(hsm: HsmResource, recorded: dict[str, str]) -> Iterator[Change]:
     present = {name.lower() for name in hsm.tags}
     if missing := [name for name in recorded if name.lower() not in present]:
         pairs = [f"{name}={recorded[name]}" for name in missing]
         add = command("az tag update --resource-id {} --operation Merge --tags {}", hsm.id, pairs)
-        yield _lacking(hsm, "tags", missing, add)
+        yield _manual_change(hsm, "tags", missing, add)
 
 
-def _identities(hsm: HsmResource, recorded: list[str]) -> Iterator[Change]:
-    present = {one.lower() for one in hsm.identities}
+def _compare_identities(hsm: HsmResource, recorded: list[str]) -> Iterator[Change]:
+    present = {identity.lower() for identity in hsm.identities}
     # Another identity replaces the source's: with both, the HSM might use either one for backups.
-    if present < {one.lower() for one in recorded}:
-        missing = [one.rpartition("/")[2] for one in recorded if one.lower() not in present]
+    if present < {identity.lower() for identity in recorded}:
+        missing = [
+            identity.rpartition("/")[2] for identity in recorded if identity.lower() not in present
+        ]
         text = "az keyvault update-hsm --hsm-name {} -g {} --mi-user-assigned {}"
         attach = command(text, hsm.name, group_of(hsm.id), recorded)
-        yield _lacking(hsm, "identities", missing, attach)
+        yield _manual_change(hsm, "identities", missing, attach)
 
 
-def _lacking(hsm: HsmResource, what: str, names: list[str], remedy: str) -> Change:
-    title, why = f"the {what} of {hsm.name}", f"it lacks {named(names)}"
-    return Change(f"{hsm.id}/{what}", title, _TEAM, Next.PEOPLE, commands=(remedy,), why=why)
+def _manual_change(hsm: HsmResource, kind: str, names: list[str], remedy: str) -> Change:
+    title = f"the {kind} of {hsm.name}"
+    why = f"it lacks {named(names)}"
+    return Change(f"{hsm.id}/{kind}", title, _TEAM, Next.PEOPLE, commands=(remedy,), why=why)

@@ -16,7 +16,7 @@ from drengine.model.key_users import Notes, note_failure
 from drengine.model.resources import Change, Next
 from drengine.shell import command
 
-_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
+_SETTING_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 
 
 async def read_settings(data: HsmData, notes: Notes) -> dict[str, str] | None:
@@ -33,27 +33,35 @@ async def read_settings(data: HsmData, notes: Notes) -> dict[str, str] | None:
 
 
 async def setting_changes(ctx: StepContext) -> list[Change]:
-    """Compare the recorded settings with those of the HSM that serves now."""
-    given = inventory_if_any(ctx).get("hsm_settings")
+    """Compare the recorded HSM settings with those of the production HSM.
+
+    They are restored separately, because no source says that a backup contains them.
+    """
+    settings = inventory_if_any(ctx).get("hsm_settings")
+    if not isinstance(settings, Mapping):
+        return []
     recorded = {
         name: value
-        for name, value in (given.items() if isinstance(given, Mapping) else ())
-        if _NAME.fullmatch(name) and value in ("true", "false")
+        for name, value in settings.items()
+        if _SETTING_NAME.fullmatch(name) and value in ("true", "false")
     }
     if not recorded:
         return []
-    wanted = {name: _change(ctx, name, value) for name, value in sorted(recorded.items())}
+    wanted = {name: _new_setting(ctx, name, value) for name, value in sorted(recorded.items())}
     try:
-        now = await ctx.cloud.hsm(ctx.target.uri).settings()
+        current = await ctx.cloud.hsm(ctx.target.uri).settings()
     except AzureError as error:
         if error.transient:
             raise
         why = f"it can't be read: {error.message}"
-        return [replace(one, next=Next.PEOPLE, why=why) for one in wanted.values()]
-    return [_compared(one, recorded[name], now.get(name)) for name, one in wanted.items()]
+        return [replace(change, next=Next.PEOPLE, why=why) for change in wanted.values()]
+    return [
+        _compare_setting(change, recorded[name], current.get(name))
+        for name, change in wanted.items()
+    ]
 
 
-def _change(ctx: StepContext, name: str, value: str) -> Change:
+def _new_setting(ctx: StepContext, name: str, value: str) -> Change:
     hsm = ctx.target
     update = "az keyvault setting update --hsm-name {} -n {} --value {}"
     return Change(
@@ -66,16 +74,16 @@ def _change(ctx: StepContext, name: str, value: str) -> Change:
     )
 
 
-def _compared(change: Change, recorded: str, now: str | None) -> Change:
-    if now == recorded:
+def _compare_setting(change: Change, recorded: str, current: str | None) -> Change:
+    if current == recorded:
         return replace(change, next=Next.NOTHING)
-    if now == "false":  # the default of a new HSM; any other value is somebody's decision
+    if current == "false":  # the default of a new HSM; any other value is somebody's decision
         return change
-    why = "the HSM has no such setting" if now is None else f"it is {now} now"
+    why = "the HSM has no such setting" if current is None else f"it is {current} now"
     return replace(change, next=Next.PEOPLE, why=why)
 
 
 async def send_setting(ctx: StepContext, request: JsonObject) -> None:
-    """Change one setting of the HSM that serves now."""
+    """Change one setting of the production HSM."""
     body: Any = request["body"]
     await ctx.cloud.hsm(ctx.target.uri).put_setting(body["name"], body["value"])

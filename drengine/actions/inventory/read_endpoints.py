@@ -33,7 +33,7 @@ class DnsRecords:
 async def read_endpoints(
     cloud: Cloud, hsm: str, hsm_suffix: str, ids: Sequence[str], recorded: Sequence[Endpoint] = ()
 ) -> list[Endpoint]:
-    """Return the endpoints with these ids. One that can't be read says why."""
+    """Return the endpoints with these ids. An unreadable endpoint has the reason in `unread`."""
     if not ids:
         return []
     records = await read_records(cloud, hsm, hsm_suffix, recorded)
@@ -47,21 +47,21 @@ async def endpoints_with_records(
 
     async def read(endpoint_id: str) -> Endpoint:
         try:
-            endpoint = await _endpoint(cloud, hsm, endpoint_id)
+            endpoint = await _read_endpoint(cloud, hsm, endpoint_id)
         except AzureError as error:
             return Endpoint(endpoint_id, hsm, unread=gap_text(error))
-        own = {
+        own_records = {
             zone: record
             for zone, record in records.by_zone.items()
             if endpoint.address in addresses_in(record)
         }
         maintained = {zone.lower() for zone in endpoint.zones}
-        by_hand = {
+        manual_records = {
             zone: int(record.get("ttl") or 10)
-            for zone, record in own.items()
+            for zone, record in own_records.items()
             if zone.lower() not in maintained
         }
-        return replace(endpoint, records=by_hand, in_dns=bool(own))
+        return replace(endpoint, records=manual_records, in_dns=bool(own_records))
 
     return list(await each(read, sorted(ids, key=str.lower)))
 
@@ -75,24 +75,25 @@ def has_unknown_dns(endpoint: Endpoint) -> bool:
     return not (endpoint.unread or endpoint.zones or endpoint.records)
 
 
-async def _endpoint(cloud: Cloud, hsm: str, endpoint_id: str) -> Endpoint:
+async def _read_endpoint(cloud: Cloud, hsm: str, endpoint_id: str) -> Endpoint:
     # The HSM also lists the managed endpoints of services such as Data Factory, in other tenants.
     is_endpoint = "/providers/microsoft.network/privateendpoints/" in endpoint_id.lower()
     doc = await cloud.resources.get(endpoint_id) if is_endpoint else None
     if doc is None:
         return Endpoint(endpoint_id, hsm, unread=GONE)
-    own = doc.get("properties") or {}
+    properties = doc.get("properties") or {}
     group = next(iter(await zone_groups(cloud, endpoint_id)), {})
     connection, is_manual = connection_in(doc)
+    security_groups = properties.get("applicationSecurityGroups") or ()
     return Endpoint(
         id=endpoint_id,
         hsm=hsm,
         location=str(doc.get("location") or ""),
-        subnet=str((own.get("subnet") or {}).get("id") or ""),
+        subnet=str((properties.get("subnet") or {}).get("id") or ""),
         address=await address_of(cloud, doc),
-        is_static=bool(own.get("ipConfigurations")),
-        interface=str(own.get("customNetworkInterfaceName") or ""),
-        security_groups=tuple(str(one["id"]) for one in own.get("applicationSecurityGroups") or ()),
+        is_static=bool(properties.get("ipConfigurations")),
+        interface=str(properties.get("customNetworkInterfaceName") or ""),
+        security_groups=tuple(str(security_group["id"]) for security_group in security_groups),
         tags=dict(doc.get("tags") or {}),
         zone_group=str(group.get("name") or ""),
         zones=zones_in(group),
@@ -136,23 +137,23 @@ async def zone_groups(cloud: Cloud, endpoint_id: str) -> Sequence[Mapping[str, A
 def zones_in(group: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the ids of the HSM zones in a DNS zone group."""
     configs = (group.get("properties") or {}).get("privateDnsZoneConfigs") or ()
-    zones = (str(one["properties"]["privateDnsZoneId"]) for one in configs)
+    zones = (str(config["properties"]["privateDnsZoneId"]) for config in configs)
     return tuple(zone for zone in zones if "/privatelink.managedhsm." in zone.lower())
 
 
 def addresses_in(record: Mapping[str, Any]) -> set[str]:
     """Return the addresses in the properties of an A record set."""
-    return {str(one["ipv4Address"]) for one in record.get("aRecords") or ()}
+    return {str(a_record["ipv4Address"]) for a_record in record.get("aRecords") or ()}
 
 
 async def address_of(cloud: Cloud, endpoint: Mapping[str, Any]) -> str:
     """Return the private address of an endpoint; empty if it has none yet."""
-    own = endpoint.get("properties") or {}
-    for config in own.get("customDnsConfigs") or ():  # empty if it has a zone group
+    properties = endpoint.get("properties") or {}
+    for config in properties.get("customDnsConfigs") or ():  # empty if it has a zone group
         for address in config.get("ipAddresses") or ():
             return str(address)
-    for interface in own.get("networkInterfaces") or ():
-        found = await cloud.resources.get(str(interface["id"])) or {}
-        for config in (found.get("properties") or {}).get("ipConfigurations") or ():
+    for interface in properties.get("networkInterfaces") or ():
+        interface_doc = await cloud.resources.get(str(interface["id"])) or {}
+        for config in (interface_doc.get("properties") or {}).get("ipConfigurations") or ():
             return str(config["properties"].get("privateIPAddress") or "")
     return ""

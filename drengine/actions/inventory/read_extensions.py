@@ -24,10 +24,10 @@ _SCHEDULES: Final = "Microsoft.Authorization/roleAssignmentScheduleInstances"
 async def own_documents(cloud: Cloud, hsm_id: str, kind: str) -> list[Mapping[str, Any]]:
     """Return the resources of a type at the HSM's own scope; Azure also lists inherited ones."""
     path = f"{hsm_id}/providers/{kind}"
-    return _own(path, await cloud.resources.children(path))
+    return _without_inherited(path, await cloud.resources.children(path))
 
 
-def _own(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+def _without_inherited(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
     return [
         doc
         for doc in docs
@@ -37,17 +37,20 @@ def _own(path: str, docs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]
 
 
 async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> Inventory:
-    """Return an inventory's member for each kind; it is None if the kind can't be read."""
+    """Return the inventory's members for diagnostic settings, Azure role assignments and locks.
+
+    A member is None if its resources can't be read.
+    """
     inherited: Inventory = {}
 
-    async def member(kind: _Kind) -> list[ExtensionEntry] | None:
+    async def read_kind(kind: _Kind) -> list[ExtensionEntry] | None:
         path = f"{hsm_id}/providers/{kind.TYPE}"
         try:
             listed = await cloud.resources.children(path)
         except AzureError as error:
             note_failure(notes, f"the HSM's {kind.NOUN}s are not recorded", path, error)
             return None
-        docs = _own(path, listed)
+        docs = _without_inherited(path, listed)
         if kind is Lock and len(listed) > len(docs):
             inherited["is_locked_above"] = True
         if docs and kind is AzureRole:
@@ -66,21 +69,23 @@ async def read_extensions(cloud: Cloud, hsm_id: str, notes: Notes) -> Inventory:
                 notes[f"the {kind.NOUN} {doc['id']} is not recorded: {error}"] = str(doc["id"])
         return sorted(entries, key=encode)
 
-    members = await each(member, _KINDS)
-    own = {kind.MEMBER: found for kind, found in zip(_KINDS, members, strict=True)}
-    return cast("Inventory", own) | inherited
+    members = await each(read_kind, _KINDS)
+    by_member = {kind.MEMBER: entries for kind, entries in zip(_KINDS, members, strict=True)}
+    return cast("Inventory", by_member) | inherited
 
 
 async def _temporary_assignments(cloud: Cloud, hsm_id: str) -> set[str]:
-    """Return the ids of the assignments that expire: putting one back would make it permanent.
+    """Return the ids of the assignments that expire: restoring one would make it permanent.
 
     They come from Privileged Identity Management, and a tenant without it refuses the request.
     """
     with suppress(AzureError):
-        found = await cloud.resources.children(f"{hsm_id}/providers/{_SCHEDULES}")
-        schedules = (one.get("properties") or {} for one in found)
+        schedules = await cloud.resources.children(f"{hsm_id}/providers/{_SCHEDULES}")
+        all_properties = (schedule.get("properties") or {} for schedule in schedules)
         return {
-            str(x.get("originRoleAssignmentId")).lower() for x in schedules if x.get("endDateTime")
+            str(properties.get("originRoleAssignmentId")).lower()
+            for properties in all_properties
+            if properties.get("endDateTime")
         }
     return set()
 
@@ -93,18 +98,18 @@ async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) ->
     if not container_url:
         return {}
     try:
-        found = await cloud.subscription.storage_account(account_of(container_url))
+        account = await cloud.subscription.storage_account(account_of(container_url))
     except AzureError as error:
         consequence = "the storage account of the backups is not recorded"
         note_failure(notes, consequence, account_of(container_url), error)
-        found = None
-    if found is None:
+        account = None
+    if account is None:
         return {"backup_account": None}
-    account: BackupAccountEntry = {
-        "id": found.id,
-        "location": found.location,
-        "sku": found.sku,
-        "key_vault": found.key_vault,
-        "key": found.key_name,
+    entry: BackupAccountEntry = {
+        "id": account.id,
+        "location": account.location,
+        "sku": account.sku,
+        "key_vault": account.key_vault,
+        "key": account.key_name,
     }
-    return {"backup_account": account}
+    return {"backup_account": entry}

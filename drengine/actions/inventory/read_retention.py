@@ -14,17 +14,17 @@ from drengine.model.inventory import RetentionEntry
 from drengine.model.keep_known import path_of
 from drengine.model.key_users import Notes, note_failure
 
-_AT_ONCE: Final = 4
-"""For each instance. The pipeline keeps all reads together within Resource Manager's rate."""
+_RETENTION_READS_AT_ONCE: Final = 4
+"""The limit per instance. The pipeline keeps the total within Resource Manager's rate."""
 
 
 async def read_retention(
     cloud: Cloud, instance: Instance, databases: Sequence[Database], notes: Notes
 ) -> list[RetentionEntry | None]:
-    """Return the retention of each database; None if it can't be read or is inaccessible.
+    """Return each database's backup retention; None if it is inaccessible or can't be read.
 
-    After throttling, an outage or a refusal, the instance's other databases aren't requested: each
-    would be retried in vain.
+    The retention is recorded because a late heal resets it. After throttling, an outage or a
+    refusal, the instance's other databases aren't requested: each would be retried in vain.
     """
     errors: list[AzureError] = []
     unread: list[str] = []
@@ -40,8 +40,8 @@ async def read_retention(
         unread.append(database.name)
         return None
 
-    found = await each(read, databases, at_once=_AT_ONCE)
+    policies = await each(read, databases, at_once=_RETENTION_READS_AT_ONCE)
     if errors:
         text = f"the backup retention of {named(sorted(unread))} on {instance.name} is not recorded"
         note_failure(notes, text, path_of(instance.id, "retention", *sorted(unread)), errors[0])
-    return found
+    return policies

@@ -1,7 +1,7 @@
 """Turn a request that Azure refused into a manual task that can succeed.
 
-`_REMEDIES` has a row for each error code with a known remedy. What can be known beforehand is not
-sent at all: the comparisons leave it to people, with the same commands.
+`_REMEDIES` has a row for each error code with a known remedy. A request that is known to fail is
+not sent at all: the comparisons make it a manual task, with the same commands.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _DISCONNECT: Final = "Microsoft.KeyVault/managedHSMs/privateEndpointConnectionPr
 
 
 async def add_remedy(ctx: StepContext, change: Change) -> Change:
-    """Return a change with the cause for which this run failed to make it, and what to do."""
+    """If this run failed to make a change, return it with the cause and a remedy; else as it is."""
     response = _list_refused(ctx).get(change.id, "")
     if not response or change.why or change.next not in (Next.PUT, Next.DELETE):
         return change
@@ -79,14 +79,16 @@ async def find_target_locks(ctx: StepContext, changes: Iterable[Change]) -> list
 
 
 async def unlock_target(ctx: StepContext, change: Change) -> Change:
-    """Let the commands that delete a private endpoint remove the locks on its HSM first."""
+    """Return a change whose commands lift the locks on an HSM to delete its private endpoint."""
     return around_locks(change, await find_target_locks(ctx, [change]))
 
 
 def around_locks(change: Change, locks: Iterable[JsonObject]) -> Change:
-    """Let a change's commands remove each lock that refuses them, and create it again."""
+    """Return a change whose commands remove each lock that refuses them, and create it again."""
+    if not change.commands:
+        return change
     requests = (*change.permissions, (change.disconnects, _DISCONNECT))
-    for lock in locks if change.commands else ():
+    for lock in locks:
         remove, create = lock_commands(lock)
         is_refused = any(tuple(pair) in requests for pair in lock["refuses"])
         if is_refused and remove not in change.commands:

@@ -1,4 +1,4 @@
-"""Take an inventory: what an HSM and its users hold before a disaster.
+"""Take an inventory: a record of an HSM, its keys and their consumers before a disaster.
 
 It contains no secret, only public keys and canaries: random bytes that an HSM key has encrypted,
 with their SHA-256.
@@ -91,8 +91,8 @@ from drengine.model.times import instant_ms
 
 _AT_ONCE: Final = 16
 _BACKUPS_LISTED: Final = 50
-MOST_WHOLE: Final = 10_000
-"""Up to so many key versions are all recorded whole."""
+MAX_FULL_KEY_ENTRIES: Final = 10_000
+"""With up to this many key versions, all are recorded in full. Beyond it, see `short_entry`."""
 
 _GROUP_ID: Final = re.compile(
     r"/subscriptions/[^/]+/resourceGroups/[^/]+/providers/Microsoft\.Sql/locations/[^/]+"
@@ -102,13 +102,13 @@ _GROUP_ID: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class _Reading:
-    """What the reads of one inventory share.
+class _InventoryReads:
+    """The state that the reads of one inventory share.
 
     Attributes:
         previous: the last inventory; empty if there is none.
         unread: the paths that could not be read, for `keep_known`.
-        gaps: what could not be read of the instances that use the keys -> its `gap_subject`.
+        gaps: the text of each failed read about a managed instance -> its `gap_subject`.
     """
 
     cloud: Cloud
@@ -132,15 +132,15 @@ async def take_inventory(
     applications: Mapping[str, str] | None = None,
     previous: Inventory | None = None,
 ) -> Inventory:
-    """Read everything that a recovery must bring back.
+    """Read everything that a recovery must restore.
 
     Parameters:
-        security_domain: what the security-domain file says of itself
-            (`sha256`, `required`, `custodians`), None where the file is not at hand.
+        security_domain: the summary of the security-domain file (`sha256`, `required`,
+            `custodians`); None if the file is not available.
         taken_at: UTC text.
         container_url: where the HSM's backups are; they are listed so that a changed or
             incomplete one is recognised later.
-        entropy: gives so many random bytes, for canaries.
+        entropy: returns the given number of random bytes, for canaries.
         notes: gets one line for each thing that could not be read, except for the
             inventory's `gaps`. The line is the same every day for the same cause.
         skipped: names of instances that are not read, because their region is lost.
@@ -150,9 +150,9 @@ async def take_inventory(
 
     Raises:
         InputError: the HSM was not found, or is not active.
-        AzureError: a right is missing.
+        AzureError: a permission is missing.
     """
-    reading = _Reading(cloud, previous or {}, notes)
+    reading = _InventoryReads(cloud, previous or {}, notes)
     try:
         await cloud.hsms.locate((), standbys_of=hsm_name)
     except AzureError as error:  # an outage of a standby's subscription must not stop an inventory
@@ -160,45 +160,43 @@ async def take_inventory(
     hsms = await cloud.hsms.all()
     hsm = _active_hsm(hsms, hsm_name)
     data = cloud.hsm(hsm.uri)
-    keys, found, backups = await gather(
+    keys, search, backups = await gather(
         data.keys(),
         find_users(cloud, where, hsm_name, inventory=previous, skipped=skipped),
-        _backups(cloud, hsm_name, container_url, notes),
+        _list_backups(cloud, hsm_name, container_url, notes),
     )
     if not previous:
-        _require_own_instances(found, where)
-    roles, has_key_roles = await _roles(data, keys, notes)
-    found = found.with_named(applications or {})
-    found = found.with_roles(roles, where.principal, await without_key_use(data, roles))
-    reading.unread.update(_unread_users(reading, found))
-    reading.unread.update(await _find_stranded(reading, where, hsm, found, skipped))
-    users = await _users(reading, found, skipped)
-    keys = sorted(keys, key=lambda k: (k.name, k.version))
-    unread = [
+        _require_own_instances(search, where)
+    roles, has_key_roles = await _read_role_assignments(data, keys, notes)
+    search = search.with_named(applications or {})
+    search = search.with_roles(roles, where.principal, await without_key_use(data, roles))
+    reading.unread.update(_unread_users(reading, search))
+    reading.unread.update(await _find_stranded(reading, where, hsm, search, skipped))
+    users = await _read_consumers(reading, search, skipped)
+    keys = sorted(keys, key=lambda key: (key.name, key.version))
+    unread_instances = [
         doc
         for doc in (reading.previous.get("instances") or ())
         if reading.unread & {path_of(doc["id"]), path_of(doc["id"], "keys")}
     ]
-    used = used_versions(map(_head, keys), [*users["instances"], *unread])
-    proved = [key for key in keys if (key.name, key.version) in used]
-    is_large = len(keys) > MOST_WHOLE
+    used = used_versions(map(_minimal_entry, keys), [*users["instances"], *unread_instances])
+    keys_to_prove = [key for key in keys if (key.name, key.version) in used]
     inventory: Inventory = {
         "schema": INVENTORY_SCHEMA,
         "taken_at": taken_at,
         "hsm": hsm_entry(hsm),
         **await read_extensions(cloud, hsm.id, notes),
-        "endpoints": await _endpoints(reading, where, hsm),
-        "standbys": await _standbys(reading, hsm, hsms),
+        "endpoints": await _read_endpoint_entries(reading, where, hsm),
+        "standbys": await _read_standbys(reading, hsm, hsms),
         "security_domain": {**security_domain} if security_domain else None,
-        "keys": [
-            short_entry(key) if is_large and (key.name, key.version) not in used else key_entry(key)
-            for key in keys
-        ],
-        "roles": sorted(map(role_entry, roles), key=lambda r: str(r["name"])),
+        "keys": _key_entries(keys, used),
+        "roles": sorted(map(role_entry, roles), key=lambda role: str(role["name"])),
         "hsm_settings": await read_settings(data, notes),
         "key_roles_known": has_key_roles,
         "external_keys_known": all(key.external is not None for key in keys),
-        "canaries": await _canaries(reading, data, proved, entropy, instant_ms(taken_at) or 0),
+        "canaries": await _make_canaries(
+            reading, data, keys_to_prove, entropy, instant_ms(taken_at) or 0
+        ),
         "backups": backups or [],
         **await read_backup_account(cloud, container_url, notes),
         **_container_member(container_url, is_listed=backups is not None),
@@ -206,29 +204,38 @@ async def take_inventory(
     }
     if LINEAGE in reading.previous:  # only a recovery knows more than the last predecessor
         inventory[LINEAGE] = reading.previous[LINEAGE]
-    seen = {path_of(consumer.id): consumer for consumer in found.consumers}
+    current = {path_of(consumer.id): consumer for consumer in search.consumers}
     consumers = [
-        _with_changed_key(entry, seen.get(path_of(entry["id"])))
-        for entry in (reading.previous.get("consumers") or ())
+        _with_changed_key(record, current.get(path_of(record["id"])))
+        for record in (reading.previous.get("consumers") or ())
     ]
     return keep_known(inventory, {**reading.previous, "consumers": consumers}, reading.unread)
 
 
-def _with_changed_key(entry: ConsumerEntry, seen: Consumer | None) -> ConsumerEntry:
-    """Return what to keep of a consumer that was read in part: the record, with its present key."""
-    before = str(entry.get("key_uri") or "")
-    if seen is None or "/keys/" not in seen.key_uri or seen.key_uri.lower() == before.lower():
-        return entry
+def _with_changed_key(record: ConsumerEntry, current: Consumer | None) -> ConsumerEntry:
+    """Return the record to keep if a consumer was only partly read, with the key it uses now."""
+    recorded_uri = str(record.get("key_uri") or "")
+    if current is None or "/keys/" not in current.key_uri:
+        return record
+    if current.key_uri.lower() == recorded_uri.lower():
+        return record
     # For a consumer that follows the newest version, Resource Graph has both forms of its key.
-    if not key_and_version(before)[1] and before in seen.linked:
-        return entry
-    if key_and_version(seen.key_uri) == key_and_version(before):
-        return {**entry, "key_uri": seen.key_uri}
+    if not key_and_version(recorded_uri)[1] and recorded_uri in current.linked:
+        return record
+    if key_and_version(current.key_uri) == key_and_version(recorded_uri):
+        return {**record, "key_uri": current.key_uri}
     # The recorded version in use belongs to the former key.
-    return {**entry, "key_uri": seen.key_uri, "used_uri": seen.used_uri}
+    return {**record, "key_uri": current.key_uri, "used_uri": current.used_uri}
 
 
-def _head(key: KeyVersion) -> KeyEntry:
+def _key_entries(keys: Sequence[KeyVersion], used: set[tuple[str, str]]) -> list[KeyEntry]:
+    """Return an entry for each key version. If there are very many, only `used` ones are full."""
+    if len(keys) <= MAX_FULL_KEY_ENTRIES:
+        return [key_entry(key) for key in keys]
+    return [key_entry(key) if (key.name, key.version) in used else short_entry(key) for key in keys]
+
+
+def _minimal_entry(key: KeyVersion) -> KeyEntry:
     return {
         "name": key.name,
         "version": key.version,
@@ -241,8 +248,10 @@ def _head(key: KeyVersion) -> KeyEntry:
 def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
     hsm = find_named(hsms, hsm_name)
     if hsm is None or hsm.activation_status != "Active":
-        state = "was not found; Azure lists only the HSMs that you can read"
-        state = state if hsm is None else f"is {hsm.activation_status}, expected Active"
+        if hsm is None:
+            state = "was not found; Azure lists only the HSMs that you can read"
+        else:
+            state = f"is {hsm.activation_status}, expected Active"
         raise InputError(
             f"taking the inventory of {hsm_name}: it {state}",
             hint="An inventory can only be taken of an existing HSM. Check the name, and that"
@@ -252,20 +261,20 @@ def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
 
 
 def short_entry(key: KeyVersion) -> KeyEntry:
-    """Return what is recorded of an old version where there are very many.
+    """Return the short record of an old key version, for an HSM that has very many.
 
-    Whole public keys and tags would make the file larger than a plan takes.
+    Full public keys and tags would make the file larger than a plan accepts.
     """
-    known = _head(key)
+    entry = _minimal_entry(key)
     if key.nbf:
-        known["nbf"] = key.nbf
+        entry["nbf"] = key.nbf
     if key.exp:
-        known["exp"] = key.exp
+        entry["exp"] = key.exp
     if key.external:
-        known["external"] = key.external
+        entry["external"] = key.external
     if public := public_digest(key):
-        known["public_sha256"] = public
-    return known
+        entry["public_sha256"] = public
+    return entry
 
 
 def inventory_bytes(inventory: Inventory) -> bytes:
@@ -280,22 +289,23 @@ def inventory_bytes(inventory: Inventory) -> bytes:
     return b"{\n" + b",\n".join(members) + b"\n}\n"
 
 
-async def _endpoints(
-    reading: _Reading, where: CloudIdentity, hsm: HsmResource
+async def _read_endpoint_entries(
+    reading: _InventoryReads, where: CloudIdentity, hsm: HsmResource
 ) -> list[EndpointEntry]:
+    """Read the HSM's private endpoints, and note each that can't be read or recreated."""
     if not hsm.private_endpoints:
         return []
-    before = {
+    previous = {
         path_of(doc["id"]): Endpoint.from_json(doc)
         for doc in (reading.previous.get("endpoints") or ())
     }
-    records = await read_records(reading.cloud, hsm.name, where.hsm_suffix, [*before.values()])
+    records = await read_records(reading.cloud, hsm.name, where.hsm_suffix, [*previous.values()])
     reading.unread.update(map(path_of, records.errors))
     endpoints = await endpoints_with_records(
         reading.cloud, hsm.name, hsm.private_endpoints, records
     )
     for endpoint in endpoints:
-        earlier = before.get(path_of(endpoint.id))
+        earlier = previous.get(path_of(endpoint.id))
         unread_zones = [
             zone for zone in (earlier.records if earlier else ()) if zone in records.errors
         ]
@@ -325,8 +335,8 @@ def _note_unknown_record(
         notes[f"{unknown}: {why}"] = path
 
 
-async def _standbys(
-    reading: _Reading, hsm: HsmResource, listed: Sequence[HsmResource]
+async def _read_standbys(
+    reading: _InventoryReads, hsm: HsmResource, listed: Sequence[HsmResource]
 ) -> list[StandbyEntry]:
     """Return the HSM's standbys. A recorded one that no list has is read by its id."""
     hsms = list(listed)
@@ -345,26 +355,26 @@ async def _standbys(
     return standby_entries(hsm.name, hsms)
 
 
-async def _roles(
+async def _read_role_assignments(
     data: HsmData, keys: Iterable[KeyVersion], notes: Notes
 ) -> tuple[Sequence[RoleAssignment], bool]:
     """Return the role assignments, and whether those of single keys are among them."""
     try:
         return await data.role_assignments(*sorted({key.name for key in keys})), True
     except AzureError as error:
-        found = await data.role_assignments()
+        hsm_roles = await data.role_assignments()
         note_failure(notes, "no role assignments of single keys", "key_roles", error)
-        return found, False
+        return hsm_roles, False
 
 
 def _container_member(url: str, *, is_listed: bool) -> Inventory:
     return {BACKUP_CONTAINER: {"url": url.rstrip("/"), "listed": is_listed}} if url else {}
 
 
-async def _backups(
+async def _list_backups(
     cloud: Cloud, hsm_name: str, container_url: str, notes: Notes
 ) -> list[BackupEntry] | None:
-    """Return the newest backups; None if the storage account is closed to this machine."""
+    """Return the newest backups; None if the storage account's firewall blocks this machine."""
     if not container_url:
         return []
     target = StorageTarget(container_url.rstrip("/"))
@@ -379,27 +389,32 @@ async def _backups(
         )
         notes[text] = f"{target.container_url} firewall"
         return None
-    newest = sorted((f for f in listed if is_folder_of(hsm_name, f)), key=str.lower)[
-        -_BACKUPS_LISTED:
-    ]
+    folders = sorted((folder for folder in listed if is_folder_of(hsm_name, folder)), key=str.lower)
+    newest = folders[-_BACKUPS_LISTED:]
     listings = await gather(*(cloud.storage.list_blobs(target, f"{folder}/") for folder in newest))
-    place = {"container": target.container_url}
     entries = [
-        {"folder": folder, **place, "contents": contents_digest(blobs), **listing_facts(blobs)}
-        | archive_facts(blobs)
+        {
+            "folder": folder,
+            "container": target.container_url,
+            "contents": contents_digest(blobs),
+            **listing_facts(blobs),
+            **archive_facts(blobs),
+        }
         for folder, blobs in zip(newest, listings, strict=True)
     ]
     return cast("list[BackupEntry]", entries)
 
 
-async def _canaries(
-    reading: _Reading,
+async def _make_canaries(
+    reading: _InventoryReads,
     data: HsmData,
     keys: Iterable[KeyVersion],
     entropy: Callable[[int], bytes],
     now_ms: int,
 ) -> list[CanaryEntry]:
-    async def one(key: KeyVersion) -> CanaryEntry | None:
+    """Create a canary for each key. A key that refuses gets a note instead."""
+
+    async def try_make(key: KeyVersion) -> CanaryEntry | None:
         try:
             return await make_canary(data, key, entropy, now_ms)
         except AzureError as error:
@@ -410,8 +425,9 @@ async def _canaries(
             reading.unread.add(path)
             return None
 
-    found = [canary for canary in await each(one, keys, at_once=_AT_ONCE) if canary is not None]
-    return sorted(found, key=lambda c: (str(c["name"]), str(c["version"])))
+    attempts = await each(try_make, keys, at_once=_AT_ONCE)
+    canaries = [canary for canary in attempts if canary is not None]
+    return sorted(canaries, key=lambda canary: (str(canary["name"]), str(canary["version"])))
 
 
 def _require_own_instances(search: KeyUsers, where: CloudIdentity) -> None:
@@ -435,11 +451,13 @@ def _require_own_instances(search: KeyUsers, where: CloudIdentity) -> None:
             raise error
 
 
-async def _users(reading: _Reading, search: KeyUsers, skipped: Sequence[str]) -> Inventory:
+async def _read_consumers(
+    reading: _InventoryReads, search: KeyUsers, skipped: Sequence[str]
+) -> Inventory:
     """Return the members of an inventory that say who uses the keys."""
     instances, groups = await gather(
-        each(lambda seen: _instance(reading, seen), search.instances, at_once=_AT_ONCE),
-        _failover_groups(reading, [seen.instance for seen in search.instances]),
+        each(lambda user: _read_instance(reading, user), search.instances, at_once=_AT_ONCE),
+        _read_failover_groups(reading, [user.instance for user in search.instances]),
     )
     instances += [_stopped_instance(reading, stopped) for stopped in search.stopped]
     written_off = {f"the instance {name} is written off": f"{name} written_off" for name in skipped}
@@ -462,18 +480,19 @@ async def _users(reading: _Reading, search: KeyUsers, skipped: Sequence[str]) ->
 
 def _distinct_gaps(search: KeyUsers) -> set[str]:
     """Return the gaps, except for resources that fail just like the lists of their subscription."""
-    of_lists, of_resources = set(), {}
+    list_causes = set()
+    cause_by_gap = {}
     for path, error in search.errors.items():
         cause = (part_of_id(path, "subscriptions"), error.status, error.service_code)
         if part_of_id(path, "resourceGroups"):
-            of_resources[gap_text(error)] = cause
+            cause_by_gap[gap_text(error)] = cause
         elif path.startswith("/subscriptions/"):
-            of_lists.add(cause)
-    return {gap for gap in search.gaps if of_resources.get(gap) not in of_lists}
+            list_causes.add(cause)
+    return {gap for gap in search.gaps if cause_by_gap.get(gap) not in list_causes}
 
 
-def _unread_users(reading: _Reading, search: KeyUsers) -> Iterator[str]:
-    """Yield the recorded instances and consumers that the search neither read nor ruled out."""
+def _unread_users(reading: _InventoryReads, search: KeyUsers) -> Iterator[str]:
+    """Yield the paths of recorded consumers that the search neither read nor ruled out."""
     failed = search.errors.keys() - {"/subscriptions"}
     searched = {subscription.lower() for subscription in search.subscriptions}
     current = {path_of(consumer.id): consumer for consumer in search.consumers}
@@ -485,7 +504,7 @@ def _unread_users(reading: _Reading, search: KeyUsers) -> Iterator[str]:
         if consumer["type"] in SWITCHED:  # it takes several reads, so it can be read in part
             is_unread = path in failed
         elif path in current and current[path] != as_consumer(consumer):
-            is_unread = False  # one read shows all of it, and the search didn't return the record
+            is_unread = False  # one read shows all of it, and this is not the old record
         else:  # only a search shows it; an encryption scope is read through its account
             is_searched = part_of_id(path, "subscriptions") in searched
             is_unread = not is_searched or any(f"{path}/".startswith(f"{key}/") for key in failed)
@@ -494,18 +513,18 @@ def _unread_users(reading: _Reading, search: KeyUsers) -> Iterator[str]:
 
 
 async def _find_stranded(
-    reading: _Reading,
+    reading: _InventoryReads,
     where: CloudIdentity,
     hsm: HsmResource,
     search: KeyUsers,
     skipped: Sequence[str],
 ) -> set[str]:
-    """Return the recorded users that the search lacks, because they are still on a predecessor."""
+    """Return the paths of recorded consumers that are missing because they use a predecessor."""
     users = (*(reading.previous.get("instances") or ()), *(reading.previous.get("consumers") or ()))
-    seen = {path_of(consumer.id) for consumer in search.consumers}
-    seen |= {path_of(running.instance.id) for running in search.instances}
-    seen |= {path_of(stopped.instance.id) for stopped in search.stopped}
-    missing = {path_of(user["id"]) for user in users} - seen - reading.unread
+    current = {path_of(consumer.id) for consumer in search.consumers}
+    current |= {path_of(running.instance.id) for running in search.instances}
+    current |= {path_of(stopped.instance.id) for stopped in search.stopped}
+    missing = {path_of(user["id"]) for user in users} - current - reading.unread
     stranded: set[str] = set()
     for name in _list_predecessors(hsm, reading.previous):
         if missing <= stranded:
@@ -520,7 +539,10 @@ async def _find_stranded(
 
 
 def _list_predecessors(hsm: HsmResource, previous: Inventory) -> list[str]:
-    """Return the HSMs that this one has replaced. After a recovery, `previous` is of the last."""
+    """Return the HSMs that this one has replaced.
+
+    After a recovery, `previous` is the inventory of the last predecessor.
+    """
     standby = standby_of(hsm)
     if standby and standby.state != StandbyState.TAKEN_OVER:
         return []  # it has its primary as predecessor, and has replaced nothing
@@ -530,24 +552,24 @@ def _list_predecessors(hsm: HsmResource, previous: Inventory) -> list[str]:
     return [name for name in names if name != hsm.name.lower()]
 
 
-async def _instance(reading: _Reading, seen: InstanceWithKeys) -> InstanceEntry:
+async def _read_instance(reading: _InventoryReads, user: InstanceWithKeys) -> InstanceEntry:
     try:
-        databases = await _databases(reading, seen.instance)
+        databases = await _read_databases(reading, user.instance)
     except AzureError as error:
-        path = path_of(seen.instance.id, "databases")
+        path = path_of(user.instance.id, "databases")
         reading.gaps[gap_text(error)] = gap_subject(path, error)
         reading.unread.add(path)
         databases = []
     return {
-        **cast("InstanceEntry", seen.instance.to_json()),
-        "keys": [cast("InstanceKeyEntry", key.to_json()) for key in seen.rows],
-        "protector": cast("ProtectorEntry", seen.protector.to_json()),
+        **cast("InstanceEntry", user.instance.to_json()),
+        "keys": [cast("InstanceKeyEntry", key.to_json()) for key in user.rows],
+        "protector": cast("ProtectorEntry", user.protector.to_json()),
         "databases": databases,
     }
 
 
-def _stopped_instance(reading: _Reading, stopped: StoppedInstance) -> InstanceEntry:
-    """Return what a stopped instance shows of itself; `keep_known` adds what was last read."""
+def _stopped_instance(reading: _InventoryReads, stopped: StoppedInstance) -> InstanceEntry:
+    """Return a stopped instance's entry. `keep_known` adds its last known keys and databases."""
     instance = stopped.instance
     reading.unread.update((path_of(instance.id, "keys"), path_of(instance.id, "databases")))
     protector = Protector("", "AzureKeyVault", stopped.protector_uri, "", auto_rotation=False)
@@ -559,7 +581,7 @@ def _stopped_instance(reading: _Reading, stopped: StoppedInstance) -> InstanceEn
     }
 
 
-async def _databases(reading: _Reading, instance: Instance) -> list[DatabaseEntry]:
+async def _read_databases(reading: _InventoryReads, instance: Instance) -> list[DatabaseEntry]:
     cloud = reading.cloud
     rows: list[DatabaseEntry] = []
     databases = await cloud.sql.databases(instance.id)
@@ -578,18 +600,18 @@ async def _databases(reading: _Reading, instance: Instance) -> list[DatabaseEntr
     return rows
 
 
-def _place_of(resource_id: str, location: str) -> tuple[str, str]:
+def _group_and_region(resource_id: str, location: str) -> tuple[str, str]:
     """Return the resource group and region by which Azure lists failover groups."""
     return group_of(resource_id).lower(), region_key(location)
 
 
-async def _failover_groups(
-    reading: _Reading, instances: Sequence[Instance]
+async def _read_failover_groups(
+    reading: _InventoryReads, instances: Sequence[Instance]
 ) -> list[FailoverGroupEntry]:
     """Return the failover groups beside these instances, and note the recorded ones as unread."""
-    places = {_place_of(instance.id, instance.location): instance for instance in instances}
+    places = {_group_and_region(instance.id, instance.location): instance for instance in instances}
     unread_places = {
-        _place_of(instance["id"], instance["location"])
+        _group_and_region(instance["id"], instance["location"])
         for instance in (reading.previous.get("instances") or ())
         if path_of(instance["id"]) in reading.unread
     } - places.keys()
@@ -608,7 +630,8 @@ async def _failover_groups(
 
     await each(list_groups, list(places))
     for group in reading.previous.get("failover_groups") or ():
-        path, place = path_of(group["id"]), _place_of(group["id"], group["location"])
+        path = path_of(group["id"])
+        place = _group_and_region(group["id"], group["location"])
         if path in groups:
             continue
         if place in unread_places or (place in places and await _may_exist(reading, group["id"])):
@@ -616,8 +639,8 @@ async def _failover_groups(
     return sorted(groups.values(), key=lambda group: str(group["id"]))
 
 
-async def _may_exist(reading: _Reading, group_id: str) -> bool:
-    """Whether a failover group that its list lacks may exist: the list may be filtered."""
+async def _may_exist(reading: _InventoryReads, group_id: str) -> bool:
+    """Whether a failover group that is missing from its list may exist: lists can be filtered."""
     if not _GROUP_ID.fullmatch(group_id):
         return False
     try:

@@ -21,9 +21,9 @@ from drengine.shell import command
 PRIMARY, SECONDARY = "Primary", "Secondary"
 _ROLES: Final = (PRIMARY.lower(), SECONDARY.lower())
 _NOT_FOUND: Final = 404
-_NOT_TOLD: Final = frozenset({"", "InvalidResourceType"})
-"""Codes of a 404 that say nothing of the instance: a page of something in between has none, and an
-API version may not know the type."""
+_INCONCLUSIVE_CODES: Final = frozenset({"", "InvalidResourceType"})
+"""Error codes of a 404 that don't show that the instance is gone. A proxy's error page has no code,
+and an API version may not know the resource type."""
 
 
 def short_name(instance: object) -> str:
@@ -32,13 +32,13 @@ def short_name(instance: object) -> str:
 
 
 def is_among(instance: object, names: Iterable[object] | None) -> bool:
-    """Tell whether people named an instance, by its name or its resource id, in any letter case."""
+    """Return whether `names` has an instance's name or resource id, in any letter case."""
     named = {str(name).strip().lower() for name in names or ()}
     return not named.isdisjoint({str(instance).lower(), short_name(instance).lower()})
 
 
 def as_instance(member: Mapping[str, Any]) -> Instance:
-    """Return a group's member as the value that the port takes."""
+    """Return a member of a planned group as the `Instance` that the SQL port takes."""
     return Instance(
         id=str(member["id"]),
         name=str(member["name"]),
@@ -52,23 +52,23 @@ def as_instance(member: Mapping[str, Any]) -> Instance:
 
 
 async def roles_now(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return role -> instance id as the service says right now.
+    """Return role -> instance id, as Azure reports it now.
 
-    Each region tells the roles of both. Where the first cannot be asked or knows nothing, the
-    other one is: it may be the only one left. Right after a forced failover they may not agree;
-    the first then counts, because nothing is lost by it: the keys are linked on both members
-    before either protector is switched (G02).
+    Each region reports the roles of both members. If the first region can't be reached or doesn't
+    list the group, the other is asked: it may be the only one left. Right after a forced failover
+    the regions may disagree. The first then counts, which does no harm: the keys are linked on both
+    members before either protector is switched (G02).
 
     Raises:
         GuardError: the failover group is gone.
-        AzureError: transient; no region can be asked.
+        AzureError: a region refused the read, or the group wasn't found and a region was down.
     """
     members = group["members"]
     if not group.get("failover_group"):
         return {PRIMARY: str(members[0]["id"])}
     name = str(group["failover_group"]["name"]).lower()
     failure: AzureError | None = None
-    for member in sorted(members, key=lambda m: str(m["location"])):
+    for member in sorted(members, key=lambda member: str(member["location"])):
         try:
             groups = await ctx.cloud.sql.failover_groups([as_instance(member)])
         except AzureError as error:
@@ -76,9 +76,9 @@ async def roles_now(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str
                 raise
             failure = error
             continue
-        for fog in groups:
-            if fog.name.lower() == name:
-                primary, secondary = _told(fog, member, members)
+        for failover_group in groups:
+            if failover_group.name.lower() == name:
+                primary, secondary = _primary_and_secondary(failover_group, member, members)
                 return {PRIMARY: primary, SECONDARY: secondary}
     if failure is not None:
         raise failure
@@ -89,15 +89,15 @@ async def roles_now(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str
 
 
 async def instance_of(ctx: StepContext) -> str | None:
-    """Return the instance that has the step's role now; None where the group has no such role."""
+    """Return the instance that has the step's role now; None if the group has no such role."""
     return (await roles_for_writes(ctx, ctx.values["group"])).get(str(ctx.values["role"]))
 
 
 async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
-    """Return role -> instance id, as this run began with them where the group is gone meanwhile.
+    """Return role -> instance id. If the group is gone, use the roles that the run began with.
 
-    A late heal costs the group, in the midst of the switch, too. Its members are then alone, and
-    each is still to be switched.
+    A late heal removes the group, even in the middle of a switch. Its members then stand alone, and
+    each must still be switched.
 
     Raises:
         GuardError: the group is gone, and this run never read its roles.
@@ -105,28 +105,30 @@ async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[s
     try:
         return await roles_now(ctx, group)
     except GuardError:
-        begun = ctx.first_outputs(READ_ROLES)
-        known = {role: str(begun.get(role.lower()) or "") for role in (PRIMARY, SECONDARY)}
-        if not set(known.values()) <= {str(member["id"]) for member in group["members"]}:
+        first_read = ctx.first_outputs(READ_ROLES)
+        roles = {role: str(first_read.get(role.lower()) or "") for role in (PRIMARY, SECONDARY)}
+        if not set(roles.values()) <= {str(member["id"]) for member in group["members"]}:
             raise
-        return known
+        return roles
 
 
-def _told(
-    fog: FailoverGroup, member: Mapping[str, Any], members: Sequence[Mapping[str, Any]]
+def _primary_and_secondary(
+    group: FailoverGroup, member: Mapping[str, Any], members: Sequence[Mapping[str, Any]]
 ) -> tuple[str, str]:
-    """Return (primary, secondary) as the region of a member tells them.
+    """Return the ids of (primary, secondary), as the region of `member` reports the group.
 
-    The role is that of the region that was asked. Whether its view names the pair the same way
-    round as the other region's does is not in any recorded response, so the role decides.
+    `group.role` is the role of the region that was asked. No recorded response shows whether both
+    regions name the pair in the same order, so that role decides if the group is the planned pair.
     """
-    others = [str(m["id"]) for m in members if m is not member]
-    pair = {fog.primary.lower(), fog.secondary.lower()}
-    role = fog.role.lower()
-    if pair != {str(m["id"]).lower() for m in members} or role not in _ROLES or len(others) != 1:
-        return fog.primary, fog.secondary
-    here = str(member["id"])
-    return (here, others[0]) if role == PRIMARY.lower() else (others[0], here)
+    partner_ids = [str(other["id"]) for other in members if other is not member]
+    reported_ids = {group.primary.lower(), group.secondary.lower()}
+    planned_ids = {str(other["id"]).lower() for other in members}
+    role = group.role.lower()
+    if reported_ids != planned_ids or role not in _ROLES or len(partner_ids) != 1:
+        return group.primary, group.secondary
+    if role == PRIMARY.lower():
+        return str(member["id"]), partner_ids[0]
+    return partner_ids[0], str(member["id"])
 
 
 async def is_stopped_now(cloud: Cloud, instance_id: str) -> bool:
@@ -139,16 +141,16 @@ async def is_stopped_now(cloud: Cloud, instance_id: str) -> bool:
 
 
 async def keys_if_there(cloud: Cloud, instance: str) -> Sequence[InstanceKey] | None:
-    """Return the key rows of a listed instance, None where the service says that it is not there.
+    """Return the key rows of a listed instance; None if Azure says that it doesn't exist.
 
-    One that is being created or deleted is listed and cannot be read: it uses no key.
+    An instance that is being created or deleted is listed, but can't be read. It uses no key.
 
     Raises:
-        AzureError: it cannot be read for another reason, which may hide that it uses a key.
+        AzureError: the read failed for another reason, so the instance may use a key.
     """
     try:
         return await cloud.sql.keys(instance)
     except AzureError as error:
-        if error.status == _NOT_FOUND and error.service_code not in _NOT_TOLD:
+        if error.status == _NOT_FOUND and error.service_code not in _INCONCLUSIVE_CODES:
             return None
         raise

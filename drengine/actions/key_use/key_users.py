@@ -1,7 +1,7 @@
-"""Answer "who uses the keys of this HSM?" for every kind of resource in every subscription.
+"""Find the consumers of an HSM's keys, for every kind of resource in every subscription.
 
-Inventory, plan, guards, readiness and the verdict all ask here. What can't be read is never an
-error: it is returned as a gap, and the caller decides what a gap means.
+The inventory, the plan, guards, readiness and the verdict all use this search. A failed read is
+never an error: it is returned as a gap (an unchecked scope), and the caller decides what it means.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from drengine.model.stopped import STARTING, likely_protector
 
 _THROTTLED: Final = 429
 MANY_INSTANCES: Final = 250
-"""Resource Manager allows so many reads at once; beyond them, every 25 instances cost a second."""
+"""How many reads Resource Manager allows at once. Beyond that, every 25 instances cost a second."""
 
 
 class _KnownInstance(ResourceEntry, total=False):
-    """What a search reads of an instance that an inventory, a plan or Resource Graph knows.
+    """The fields that a search uses of an instance in an inventory, a plan or Resource Graph.
 
     Attributes:
         keys: an inventory has whole entries, a plan only their names.
@@ -61,7 +61,7 @@ async def find_users(
     only_likely: bool = False,
     skipped: Collection[str] = (),
 ) -> KeyUsers:
-    """Return the users of an HSM's keys, and what could not be read.
+    """Return the consumers of an HSM's keys, and what could not be read.
 
     Subscriptions are listed directly, because Resource Graph lags and doesn't have the keys of
     instances and servers. What only the inventory or Resource Graph knows is read by its id.
@@ -69,54 +69,71 @@ async def find_users(
     Parameters:
         quick: with an inventory, list only the session's subscription and those that the inventory
             names, so that a recovery doesn't wait for a search of the whole tenant.
-        only_likely: if the HSM is gone and there are many instances, don't ask those whose
-            protector is somewhere else. `quick` implies it. Not for a guard or a verdict.
+        only_likely: if the HSM is gone and there are many instances, skip those whose protector is
+            somewhere else. `quick` implies it. A guard or a verdict must not use it.
         skipped: names or ids of instances that are not asked, because their region is lost.
     """
-    hsm, inventory = NamedHsm(hsm_name, where.hsm_suffix), inventory or {}
-    search = _Search(cloud, hsm)
+    hsm = NamedHsm(hsm_name, where.hsm_suffix)
+    inventory = inventory or {}
+    search = _ConsumerSearch(cloud, hsm)
+
+    # List the resources of each subscription.
     subscriptions = {where.subscription.lower(), *_subscriptions_in(inventory)}
-    if is_complete := not (quick and inventory):
+    is_complete = not (quick and inventory)
+    if is_complete:
         subscriptions |= await search.readable_subscriptions()
-    others, instances = await gather(
+    others, instance_lists = await gather(
         cloud.consumers.using(hsm.host, tuple(sorted(subscriptions)), is_complete),
         read_subscriptions(sorted(subscriptions), cloud.sql.instances),
     )
     search.errors |= others.errors
-    for subscription, error in instances.gaps.items():
+    for subscription, error in instance_lists.gaps.items():
         search.errors[instances_path(subscription)] = error
-    listed = list({one.id.lower(): one for one in instances.entries if one.id}.values())
-    indexed = [one for one in others.consumers if one.type == MANAGED_INSTANCE]
-    known = cast(
-        "list[_KnownInstance]",
-        [*(inventory.get("instances") or ()), *(one.to_json() for one in indexed)],
+    by_id = {instance.id.lower(): instance for instance in instance_lists.entries if instance.id}
+    listed = list(by_id.values())
+
+    # Add the instances that only the inventory or Resource Graph knows.
+    indexed = [
+        consumer.to_json() for consumer in others.consumers if consumer.type == MANAGED_INSTANCE
+    ]
+    known = cast("list[_KnownInstance]", [*(inventory.get("instances") or ()), *indexed])
+    listed += await search.read_unlisted(known, listed, skipped)
+
+    # Read which keys the instances and the other consumers use.
+    candidates: Sequence[Instance] = [
+        instance for instance in listed if not is_among(instance.id, skipped)
+    ]
+    if quick or only_likely:
+        candidates = await search.select_likely(candidates, known)
+    running = [instance for instance in candidates if not instance.is_stopped]
+    not_running = [instance for instance in candidates if instance.is_stopped]
+    recorded_consumers = map(as_consumer, inventory.get("consumers") or ())
+    with_keys, stopped, consumers = await gather(
+        each(search.keys_of, running),
+        search.stopped_consumers(not_running, known),
+        search.complete_consumers(others, recorded_consumers, has_scopes=is_complete),
     )
-    listed += await search.unlisted(known, listed, skipped)
-    candidates = [one for one in listed if not is_among(one.id, skipped)]
-    asked = await search.most_likely(candidates, known) if quick or only_likely else candidates
-    seen, stopped, consumers = await gather(
-        each(search.keys_of, [instance for instance in asked if not instance.is_stopped]),
-        search.stopped_consumers([instance for instance in asked if instance.is_stopped], known),
-        search.consumers(
-            others, map(as_consumer, inventory.get("consumers") or ()), has_scopes=is_complete
-        ),
+
+    failed_scopes = {path.rpartition("/providers/")[0] for path in search.errors}
+    searched = tuple(
+        subscription
+        for subscription in others.subscriptions
+        if f"/subscriptions/{subscription.lower()}" not in failed_scopes
     )
-    failed = {key.rpartition("/providers/")[0] for key in search.errors}
-    identities = [*(one.principals for one in listed), *(one.principals for one in consumers)]
+    principals = [principal for instance in listed for principal in instance.principals]
+    principals += [principal for consumer in consumers for principal in consumer.principals]
     return KeyUsers(
         consumers=consumers,
-        subscriptions=tuple(
-            one for one in others.subscriptions if f"/subscriptions/{one.lower()}" not in failed
-        ),
+        subscriptions=searched,
         unread=others.with_errors(search.errors).unread,
-        instances=tuple(one for one in seen if one is not None),
+        instances=tuple(instance for instance in with_keys if instance is not None),
         stopped=stopped,
         host=hsm.host,
         listed=tuple(listed),
-        expected=frozenset(str(one["id"]).lower() for one in known),
+        expected=frozenset(str(record["id"]).lower() for record in known),
         errors=search.errors,
-        unlisted=frozenset(instances.gaps),
-        principals=others.principals | {one.lower() for some in identities for one in some},
+        unlisted=frozenset(instance_lists.gaps),
+        principals=others.principals | set(map(str.lower, principals)),
         resources=(*others.resources, *map(_listed_resource, listed)),
     )
 
@@ -128,52 +145,54 @@ def _listed_resource(instance: Instance) -> ListedResource:
 async def users_of(
     ctx: StepContext, hsm: NamedHsm, *, keys: Collection[str] | None = None, roles: bool = True
 ) -> KeyUsers:
-    """Return the result of the complete search, for a guard or a gate.
+    """Run the complete search for the consumers of an HSM, as a guard or a gate needs it.
 
     Parameters:
-        keys: those whose own role assignments are read, a request each; by default all keys.
-        roles: false where principals of no known resource don't matter.
+        keys: the keys whose own role assignments are read, with one request each; by default all.
+        roles: false if principals that belong to no known resource don't matter.
 
     Raises:
         AzureError: transient; the network or throttling kept something from being read.
     """
-    found = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
+    users = await find_users(ctx.cloud, ctx.where, hsm.name, inventory=inventory_if_any(ctx))
     if roles:
-        found = await with_roles_of(ctx, hsm, found.with_named(ctx.signed.consumers), keys)
-    raise_if_passing(found)
-    return found.with_stopped_as_gaps()
+        users = await with_roles_of(ctx, hsm, users.with_named(ctx.signed.consumers), keys)
+    raise_if_passing(users)
+    return users.with_stopped_as_gaps()
 
 
 async def with_roles_of(
-    ctx: StepContext, hsm: NamedHsm, found: KeyUsers, keys: Collection[str] | None = None
+    ctx: StepContext, hsm: NamedHsm, users: KeyUsers, keys: Collection[str] | None = None
 ) -> KeyUsers:
-    """Return a result with the role assignments that an HSM has now; unreadable ones are a gap."""
+    """Return `users` with the HSM's current role assignments, or a gap if they can't be read."""
     data = ctx.cloud.hsm(hsm.uri)
     try:
         names = await data.key_names() if keys is None else keys
         roles = await data.role_assignments(*sorted(names))
-        return found.with_roles(roles, ctx.where.principal, await without_key_use(data, roles))
+        return users.with_roles(roles, ctx.where.principal, await without_key_use(data, roles))
     except AzureError as error:
-        return found.with_errors({hsm.uri: error})
+        return users.with_errors({hsm.uri: error})
 
 
 async def without_key_use(data: HsmData, roles: Iterable[RoleAssignment]) -> list[str]:
     """Return the assigned custom roles whose definitions are readable and allow no use of a key."""
-    custom = {one.role for one in roles} - BUILT_IN.keys()
+    custom_roles = {assignment.role for assignment in roles} - BUILT_IN.keys()
     try:
-        actions = await data.role_actions() if custom else {}
+        actions = await data.role_actions() if custom_roles else {}
     except AzureError:
         return []
-    return sorted(one for one in custom if actions.get(one) and not allows_key_use(actions[one]))
+    return sorted(
+        role for role in custom_roles if actions.get(role) and not allows_key_use(actions[role])
+    )
 
 
-def raise_if_passing(found: KeyUsers) -> None:
-    """Raise the cause of a gap that another attempt will close.
+def raise_if_passing(users: KeyUsers) -> None:
+    """Raise the first error of a search that a retry is likely to avoid.
 
     Raises:
-        AzureError: the network or throttling was the cause, not the resource that was asked.
+        AzureError: the network or throttling was the cause, not the resource that was read.
     """
-    for error in found.errors.values():
+    for error in users.errors.values():
         if affects_everything(error):
             raise error
 
@@ -195,8 +214,8 @@ def instances_path(subscription: str) -> str:
 
 def _subscriptions_in(inventory: Inventory) -> set[str]:
     users = [*(inventory.get("instances") or ()), *(inventory.get("consumers") or ())]
-    ids = (str(one.get("id") or "") for one in (inventory.get("hsm") or {}, *users))
-    return {part_of_id(one, "subscriptions").lower() for one in ids} - {""}
+    ids = (str(resource.get("id") or "") for resource in (inventory.get("hsm") or {}, *users))
+    return {part_of_id(resource_id, "subscriptions").lower() for resource_id in ids} - {""}
 
 
 def _recorded_protector(record: _KnownInstance) -> str:
@@ -210,8 +229,8 @@ def _recorded_links(record: _KnownInstance) -> list[str]:
     return [str(row.get("uri") or "") for row in rows if isinstance(row, Mapping)]
 
 
-class _Search:
-    """The reads of one search. Each notes its error, so that it hides nothing else."""
+class _ConsumerSearch:
+    """The reads of one search. A failed read is noted in `errors`, and the others continue."""
 
     def __init__(self, cloud: Cloud, hsm: NamedHsm) -> None:
         self._cloud = cloud
@@ -220,38 +239,43 @@ class _Search:
 
     async def readable_subscriptions(self) -> set[str]:
         try:
-            return {one.lower() for one in await self._cloud.consumers.subscriptions()}
+            subscriptions = await self._cloud.consumers.subscriptions()
+            return {subscription.lower() for subscription in subscriptions}
         except AzureError as error:
             self.errors["/subscriptions"] = error
             return set()
 
-    async def unlisted(
+    async def read_unlisted(
         self,
         known: Iterable[_KnownInstance],
         listed: Sequence[Instance],
         skipped: Collection[str],
     ) -> list[Instance]:
-        """Return the known instances that no list had; one that can't be read, as it was known."""
+        """Read the known instances that no list has. If a read fails, the record is used."""
 
-        async def read(doc: _KnownInstance) -> Instance | None:
+        async def read(record: _KnownInstance) -> Instance | None:
             try:
-                return await self._cloud.sql.get(str(doc["id"]))
+                return await self._cloud.sql.get(str(record["id"]))
             except AzureError as error:
-                self.errors[str(doc["id"]).lower()] = error
-                return as_instance(doc)
+                self.errors[str(record["id"]).lower()] = error
+                return as_instance(record)
 
-        ids = {one.id.lower() for one in listed}
-        missing = {str(doc["id"]).lower(): doc for doc in known}
-        asked = [missing[key] for key in sorted(missing.keys() - ids) if not is_among(key, skipped)]
-        return [one for one in await each(read, asked) if one is not None]
+        listed_ids = {instance.id.lower() for instance in listed}
+        records = {str(record["id"]).lower(): record for record in known}
+        unlisted = [
+            records[instance_id]
+            for instance_id in sorted(records.keys() - listed_ids)
+            if not is_among(instance_id, skipped)
+        ]
+        return [instance for instance in await each(read, unlisted) if instance is not None]
 
-    async def most_likely(
+    async def select_likely(
         self, instances: Sequence[Instance], known: Iterable[_KnownInstance]
     ) -> Sequence[Instance]:
-        """Return the instances that the plan and the early search of a recovery ask for their keys.
+        """Return the instances whose keys the plan and the early search of a recovery read.
 
-        Where many HSMs share a subscription, each plan would otherwise ask the instances of all of
-        them. An HSM that still exists may be about to lose keys, so then all are asked.
+        If many HSMs share a subscription, each plan would otherwise read the instances of all of
+        them. An HSM that still exists may be about to lose keys, so then all instances are read.
         """
         if len(instances) <= MANY_INSTANCES:
             return instances
@@ -260,11 +284,13 @@ class _Search:
                 return instances
         except AzureError:
             return instances
-        ids = {str(doc["id"]).lower() for doc in known}
+        known_ids = {str(record["id"]).lower() for record in known}
         return [
-            one
-            for one in instances
-            if not one.key_id or self._hsm.holds(one.key_id) or one.id.lower() in ids
+            instance
+            for instance in instances
+            if not instance.key_id
+            or self._hsm.holds(instance.key_id)
+            or instance.id.lower() in known_ids
         ]
 
     async def keys_of(self, instance: Instance) -> InstanceWithKeys | None:
@@ -300,32 +326,47 @@ class _Search:
                 return None  # its refusal is transient, so the request would be retried in vain
             # Azure's specification says that this fails. If it doesn't, it finds linked keys.
             try:
-                seen = await self._read_keys(instance)
+                with_keys = await self._read_keys(instance)
             except AzureError:
                 return None
-            return StoppedInstance(instance, seen.protector.uri) if seen else None
+            return StoppedInstance(instance, with_keys.protector.uri) if with_keys else None
 
         return tuple(filter(None, await each(as_consumer_if_known, instances)))
 
-    async def consumers(
-        self, found: KeyUsers, recorded: Iterable[Consumer], *, has_scopes: bool
+    async def complete_consumers(
+        self, users: KeyUsers, recorded: Iterable[Consumer], *, has_scopes: bool
     ) -> tuple[Consumer, ...]:
-        """Return the consumers that were found, and those of the inventory that were missed."""
-        searched = {one.lower() for one in found.subscriptions}
+        """Return the consumers in `users`, and the recorded ones that the search may have missed.
 
-        async def as_it_is(one: Consumer) -> Consumer | None:
-            if one.type not in SWITCHED:  # only a search shows these
-                is_unread = any(one.id.lower().startswith(f"{key}/") for key in found.errors)
-                may_hide = one.type == SCOPE and (is_unread or not has_scopes)
-                return None if one.subscription.lower() in searched and not may_hide else one
+        Managed instances are left out.
+
+        Parameters:
+            has_scopes: the search included the encryption scopes of storage accounts.
+        """
+        searched = {subscription.lower() for subscription in users.subscriptions}
+
+        def is_ruled_out(consumer: Consumer) -> bool:
+            """Whether the search would have found a consumer if it still used the HSM."""
+            if consumer.subscription.lower() not in searched:
+                return False
+            if consumer.type != SCOPE:
+                return True
+            # An encryption scope is read through its storage account.
+            is_unread = any(consumer.id.lower().startswith(f"{path}/") for path in users.errors)
+            return has_scopes and not is_unread
+
+        async def keep_if_in_use(consumer: Consumer) -> Consumer | None:
+            if consumer.type not in SWITCHED:  # only a search shows these
+                return None if is_ruled_out(consumer) else consumer
             try:
-                now = await self._cloud.consumers.read(one)
+                current = await self._cloud.consumers.read(consumer)
             except AzureError as error:
-                self.errors[one.id.lower()] = error
-                return one
-            return now if now and self._hsm.holds(now.key_uri) else None
+                self.errors[consumer.id.lower()] = error
+                return consumer
+            return current if current and self._hsm.holds(current.key_uri) else None
 
-        ids = {one.id.lower() for one in found.consumers}
-        missed = await each(as_it_is, [one for one in recorded if one.id.lower() not in ids])
-        every = (*found.consumers, *filter(None, missed))
-        return tuple(one for one in every if one.type != MANAGED_INSTANCE)
+        ids = {consumer.id.lower() for consumer in users.consumers}
+        not_found = [consumer for consumer in recorded if consumer.id.lower() not in ids]
+        missed = await each(keep_if_in_use, not_found)
+        consumers = (*users.consumers, *filter(None, missed))
+        return tuple(consumer for consumer in consumers if consumer.type != MANAGED_INSTANCE)

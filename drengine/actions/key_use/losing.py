@@ -26,7 +26,12 @@ from drengine.model.lineage import Lineage
 
 @dataclass(frozen=True, slots=True)
 class Retiring:
-    """The versions that go, as the plan has them."""
+    """The versions of one key that an HSM is about to lose.
+
+    Attributes:
+        whole: the key itself is removed, with all of its versions.
+        newest: the key's newest version, whether or not it is among `versions`.
+    """
 
     hsm: NamedHsm
     key: str
@@ -36,8 +41,8 @@ class Retiring:
 
     @classmethod
     def of(cls, ctx: StepContext, plan: Mapping[str, Any]) -> Retiring:
-        """Return those that the discovery `key.retiring` found."""
-        versions = [str(one["version"]) for one in plan["versions"]]
+        """Return the versions that the discovery `key.retiring` has put into the plan."""
+        versions = [str(key["version"]) for key in plan["versions"]]
         name = ctx.target.name if "target_hsm" in ctx.inputs else plan["hsm"]
         hsm = NamedHsm(name, ctx.where.hsm_suffix)
         return cls(hsm, plan["key"], plan["whole"], frozenset(versions), plan["newest"])
@@ -45,7 +50,7 @@ class Retiring:
     @staticmethod
     def newest_of(versions: Sequence[KeyVersion]) -> str:
         """Return the newest of a key's versions; empty if there is none."""
-        newest = max(reversed(versions), key=lambda one: one.created or 0, default=None)
+        newest = max(reversed(versions), key=lambda key: key.created or 0, default=None)
         return newest.version if newest else ""
 
     def _names_key(self, uri: str) -> bool:
@@ -53,7 +58,7 @@ class Retiring:
         return self.hsm.holds(uri) and "/keys/" in uri
 
     def has(self, uri: str) -> bool:
-        """Whether a key that is linked goes. One without a version is the whole key."""
+        """Whether a linked key is among the lost versions. A URI without a version is the key."""
         if not self._names_key(uri):
             return False
         name, version = key_parts(uri)
@@ -62,27 +67,34 @@ class Retiring:
         return self.whole or version.lower() in self.versions
 
     def protects(self, uri: str) -> bool:
-        """Whether a protector uses what goes. One without a version uses the newest."""
+        """Whether a protector uses a lost version. A URI without a version uses the newest."""
         if self.has(uri):
             return True
-        if not self._names_key(uri) or key_parts(uri)[1]:
+        if not self._names_key(uri):
             return False
-        return key_parts(uri)[0].lower() == self.key.lower() and self.newest in self.versions
+        name, version = key_parts(uri)
+        if version:
+            return False
+        return name.lower() == self.key.lower() and self.newest in self.versions
 
 
-def consumers_of(going: Retiring, users: KeyUsers) -> list[str]:
-    """Return the users of the versions, except managed instances, each with its kind."""
-    using = users.of_key(going.key, None if going.whole else going.versions).consumers
-    # One that follows the newest version may still report an older one.
-    following = [one for one in users.of_key(going.key).consumers if going.protects(one.key_uri)]
-    consumers = tuple({one.id: one for one in (*using, *following)}.values())
+def consumers_of(retiring: Retiring, users: KeyUsers) -> list[str]:
+    """Return kind and name of each consumer of the versions, except for managed instances."""
+    using = users.of_key(retiring.key, None if retiring.whole else retiring.versions).consumers
+    # A consumer that follows the newest version may still report an older one.
+    following = [
+        consumer
+        for consumer in users.of_key(retiring.key).consumers
+        if retiring.protects(consumer.key_uri)
+    ]
+    consumers = tuple({consumer.id: consumer for consumer in (*using, *following)}.values())
     # Nothing shows which versions an application needs, so it counts for all of them.
-    applications = users.of_key(going.key).applications
+    applications = users.of_key(retiring.key).applications
     others = replace(users, instances=(), stopped=(), consumers=consumers)
     return sorted(others.names) + applications
 
 
-async def instances_needing(ctx: StepContext, going: Retiring, users: KeyUsers) -> list[str]:
+async def instances_needing(ctx: StepContext, retiring: Retiring, users: KeyUsers) -> list[str]:
     """Return the managed instances that need the versions, as their protector or a partner's.
 
     A stopped consumer may need any version: only a fresh read of its keys could show otherwise.
@@ -91,29 +103,34 @@ async def instances_needing(ctx: StepContext, going: Retiring, users: KeyUsers) 
         f"{stopped.instance.name} (stopped: start it, so that its keys can be read)"
         for stopped in users.stopped
     ]
-    if not (instances := users.instances):
+    instances = users.instances
+    if not instances:
         return sorted(stopped)
-    groups = await ctx.cloud.sql.failover_groups([seen.instance for seen in instances])
+    groups = await ctx.cloud.sql.failover_groups([user.instance for user in instances])
     # A partner can have the same material from another HSM, and no key of this one.
-    ids = {seen.instance.id.lower() for seen in instances}
-    pairs = [{group.primary.lower(), group.secondary.lower()} for group in groups]
-    others = {one for pair in pairs if pair & ids for one in pair - ids} - users.errors.keys()
-    partners = [one for one in users.listed if one.id.lower() in others]
-    others_seen = await each(partial(with_keys, ctx), partners)
-    return sorted([*stopped, *_needing(going, [*instances, *others_seen], groups)])
+    ids = {user.instance.id.lower() for user in instances}
+    partner_ids: set[str] = set()
+    for group in groups:
+        pair = {group.primary.lower(), group.secondary.lower()}
+        if pair & ids:
+            partner_ids |= pair - ids
+    readable_ids = partner_ids - users.errors.keys()
+    partners = [instance for instance in users.listed if instance.id.lower() in readable_ids]
+    partners_with_keys = await each(partial(with_keys, ctx), partners)
+    return sorted([*stopped, *_describe_needs(retiring, [*instances, *partners_with_keys], groups)])
 
 
 async def find_hidden_partners(ctx: StepContext, users: KeyUsers, key: str) -> list[str]:
     """Return a gap for each instance that links a key, and whose failover partner wasn't listed.
 
-    Such a partner's protector can be the same key on another HSM, so no role here gives it away.
+    Such a partner's protector can be the same key on another HSM, so no role on this HSM shows it.
     """
-    linking = {seen.instance.id.lower(): seen.instance for seen in users.of_key(key).instances}
+    linking = {user.instance.id.lower(): user.instance for user in users.of_key(key).instances}
     if not linking:
         return []
     listed = {instance.id.lower() for instance in users.listed}
     gaps = set()
-    for group in await ctx.cloud.sql.failover_groups([seen.instance for seen in users.instances]):
+    for group in await ctx.cloud.sql.failover_groups([user.instance for user in users.instances]):
         for member, partner in ((group.primary, group.secondary), (group.secondary, group.primary)):
             if member.lower() in linking and partner and partner.lower() not in listed:
                 gaps.add(
@@ -126,72 +143,78 @@ async def find_hidden_partners(ctx: StepContext, users: KeyUsers, key: str) -> l
 async def with_keys(ctx: StepContext, instance: Instance) -> InstanceWithKeys:
     """Return an instance with its keys, whichever HSM they are on."""
     rows = await keys_if_there(ctx.cloud, instance.id) or ()
-    return InstanceWithKeys(
-        instance, rows, (await ctx.cloud.sql.protector(instance.id)).with_row(rows)
-    )
+    protector = await ctx.cloud.sql.protector(instance.id)
+    return InstanceWithKeys(instance, rows, protector.with_row(rows))
 
 
-def _needing(
-    going: Retiring, instances: Sequence[InstanceWithKeys], groups: Sequence[FailoverGroup]
+def _describe_needs(
+    retiring: Retiring, instances: Sequence[InstanceWithKeys], groups: Sequence[FailoverGroup]
 ) -> Iterator[str]:
-    """Yield which instances need what goes, and for what."""
-    by_id = {seen.instance.id.lower(): seen for seen in instances}
-    partners = {
-        one.lower(): other.lower()
-        for group in groups
-        for one, other in ((group.primary, group.secondary), (group.secondary, group.primary))
-    }
-    for key, seen in by_id.items():
-        if going.protects(seen.protector.uri):
-            yield seen.instance.name
+    """Yield the name of each instance that needs a lost version, for itself or for its partner."""
+    by_id = {user.instance.id.lower(): user for user in instances}
+    partner_ids = {}
+    for group in groups:
+        partner_ids[group.primary.lower()] = group.secondary.lower()
+        partner_ids[group.secondary.lower()] = group.primary.lower()
+    for instance_id, user in by_id.items():
+        if retiring.protects(user.protector.uri):
+            yield user.instance.name
             continue
-        partner = by_id.get(partners.get(key, ""))
-        needed = partner.protector.thumbprint.upper() if partner else ""
-        same = [row for row in seen.rows if needed and row.thumbprint.upper() == needed]
-        if partner and same and all(going.has(row.uri) for row in same):
-            yield f"{seen.instance.name} (for its partner {partner.instance.name})"
+        partner = by_id.get(partner_ids.get(instance_id, ""))
+        if partner is None or not partner.protector.thumbprint:
+            continue
+        # The instance must keep at least one link to the material of its partner's protector.
+        thumbprint = partner.protector.thumbprint.upper()
+        links = [row for row in user.rows if row.thumbprint.upper() == thumbprint]
+        if links and all(retiring.has(row.uri) for row in links):
+            yield f"{user.instance.name} (for its partner {partner.instance.name})"
 
 
 async def users_of_lost(
     ctx: StepContext,
     hsm: NamedHsm,
-    there: Mapping[tuple[str, str], KeyVersion],
+    all_versions: Mapping[tuple[str, str], KeyVersion],
     lost: Collection[tuple[str, str]],
 ) -> dict[str, Any]:
-    """Return the `users` of some key versions, and the `gaps` in that answer.
+    """Return the `users` of the key versions in `lost`, and the `gaps` of that search.
 
-    Users that are still on a lost predecessor are `stranded`, if there are any. If nothing is lost,
-    nothing is searched.
+    Consumers that are still on a lost predecessor are listed as `stranded`, if there are any. If
+    `lost` is empty, nothing is searched.
 
     Parameters:
-        there: all versions of the HSM, by name and version.
+        all_versions: all key versions of the HSM, by name and version.
+        lost: name and version of those that the HSM is about to lose.
     """
     names = sorted({name for name, _ in lost})
     if not names:
         return {"users": [], "gaps": []}
-    found = await users_of(ctx, hsm, keys=names)
-    present = {(name.lower(), version.lower()) for name, version in there}
-    working = tuple(one for one in found.consumers if not _waits_for_restore(one, present))
-    found = replace(found, consumers=working)
+    search = await users_of(ctx, hsm, keys=names)
+    present = {(name.lower(), version.lower()) for name, version in all_versions}
+    working = tuple(
+        consumer for consumer in search.consumers if not _waits_for_restore(consumer, present)
+    )
+    search = replace(search, consumers=working)
     lost_versions = {version.lower() for _, version in lost}
     on_predecessors = await find_on_lost_predecessors(
-        ctx, hsm, found, names, versions=lost_versions, planned=Lineage()
+        ctx, hsm, search, names, versions=lost_versions, planned=Lineage()
     )
     stranded: dict[str, Consumer] = {}
     users: list[str] = []
     gaps: set[str] = set()
     for name in names:
-        versions = [key for (other, _), key in there.items() if other == name]
-        gone = frozenset(version.lower() for other, version in lost if other == name)
-        # Never the whole key: a restore can bring back other versions, whose users wait for it.
-        # The empty version stands for a link without one.
-        named = gone | {""} if len(gone) == len(versions) else gone
-        going = Retiring(hsm, name, False, named, Retiring.newest_of(versions))
-        instances = await instances_needing(ctx, going, found)
-        using = [*(f"SQL managed instance {one}" for one in instances), *consumers_of(going, found)]
-        users += [f"{one} ({name})" for one in using]
-        gaps |= {*found.of_key(name).gaps, *await find_hidden_partners(ctx, found, name)}
-        for consumer in on_predecessors.of_key(name, gone).consumers:
+        versions = [key for (other, _), key in all_versions.items() if other == name]
+        lost_of_key = frozenset(version.lower() for other, version in lost if other == name)
+        # Never the whole key: a restore can add other versions, whose consumers wait for it.
+        # If no version remains, a link without a version is lost, too. "" stands for such a link.
+        lost_links = lost_of_key | {""} if len(lost_of_key) == len(versions) else lost_of_key
+        retiring = Retiring(
+            hsm, name, whole=False, versions=lost_links, newest=Retiring.newest_of(versions)
+        )
+        instances = await instances_needing(ctx, retiring, search)
+        users += [f"SQL managed instance {instance} ({name})" for instance in instances]
+        users += [f"{consumer} ({name})" for consumer in consumers_of(retiring, search)]
+        gaps |= {*search.of_key(name).gaps, *await find_hidden_partners(ctx, search, name)}
+        for consumer in on_predecessors.of_key(name, lost_of_key).consumers:
             if not _waits_for_restore(consumer, present):
                 stranded[consumer.id] = consumer
     facts: dict[str, Any] = {"users": sorted(users), "gaps": sorted(gaps)}
@@ -207,5 +230,8 @@ def _waits_for_restore(consumer: Consumer, present: Collection[tuple[str, str]])
     """
     uris = (consumer.key_uri, consumer.used_uri, *consumer.linked)
     named = {key_parts(uri.lower()) for uri in uris if "/keys/" in uri}
-    missing = {key for key, version in named if version}
-    return bool(named) and named.isdisjoint(present) and all(key in missing for key, _ in named)
+    if not named or not named.isdisjoint(present):
+        return False
+    # A key that is only named without a version doesn't show that a version is missing.
+    keys_with_version = {key for key, version in named if version}
+    return all(key in keys_with_version for key, _ in named)

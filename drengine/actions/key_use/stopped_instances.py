@@ -1,4 +1,4 @@
-"""Say how a managed instance that a run didn't change, because it was stopped, gets its key."""
+"""Describe how to give a managed instance its key, if a run skipped it because it was stopped."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
         subscription: the one that az uses by default.
     """
     start = start_command(instance_id)
-    then = remedy_after_start(instance_id, key_uri, hsm, subscription)
+    after_start = remedy_after_start(instance_id, key_uri, hsm, subscription)
     if not hsm.holds(key_uri):
-        advice = f"when it is needed, start it, and {then.advice}"
-        return Remedy(advice, f"{start} && {then.command}")
+        advice = f"when it is needed, start it, and {after_start.advice}"
+        return Remedy(advice, f"{start} && {after_start.command}")
     instance = instance_as_consumer(instance_id, key_uri)
     list_databases = command(
         "az sql midb list -g {} --mi {} --subscription {} -o table",
@@ -35,7 +35,7 @@ def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
     )
     advice = (
         "when it is needed, start it, and check that its databases are online; if one is"
-        f" inaccessible, {then.advice} ({then.command})"
+        f" inaccessible, {after_start.advice} ({after_start.command})"
     )
     return Remedy(advice, f"{start} && {list_databases}")
 
@@ -49,8 +49,8 @@ def remedy_after_start(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
     except InputError:
         kid = f"https://{hsm.host}/keys/KEY"
     switch = change_command(instance_as_consumer(instance_id, key_uri), kid, subscription)
-    also = "then link the older key versions that its backups need in the same way"
-    return Remedy(f"switch it to {hsm.name} at once ({also})", switch)
+    next_step = "then link the older key versions that its backups need in the same way"
+    return Remedy(f"switch it to {hsm.name} at once ({next_step})", switch)
 
 
 def stopped_task(ctx: StepContext, instance_id: str, key_uri: str) -> str:
@@ -71,13 +71,11 @@ def revalidate_instance_command(instance_id: str) -> str:
 
 
 def instance_as_consumer(instance_id: str, key_uri: str) -> Consumer:
-    """Return a managed instance as the value that `find_remedy` takes."""
-    place = (
-        part_of_id(instance_id, "resourceGroups"),
-        "",
-        part_of_id(instance_id, "subscriptions"),
-    )
-    return Consumer(instance_id, MANAGED_INSTANCE, short_name(instance_id), *place, key_uri)
+    """Return a managed instance as the `Consumer` that `find_remedy` takes."""
+    group = part_of_id(instance_id, "resourceGroups")
+    subscription = part_of_id(instance_id, "subscriptions")
+    name = short_name(instance_id)
+    return Consumer(instance_id, MANAGED_INSTANCE, name, group, "", subscription, key_uri)
 
 
 async def find_started(ctx: StepContext) -> list[str]:
@@ -90,6 +88,6 @@ async def find_started(ctx: StepContext) -> list[str]:
             return False  # the plan has its last known state
         return instance is not None and not instance.is_stopped
 
-    ids = [str(entry["instance"]) for entry in ctx.plan.get("stopped") or ()]
+    ids = [str(stopped["instance"]) for stopped in ctx.plan.get("stopped") or ()]
     running = await each(is_running, ids)
     return [instance_id for instance_id, runs in zip(ids, running, strict=True) if runs]

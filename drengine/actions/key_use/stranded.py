@@ -26,33 +26,37 @@ from drengine.model.stopped import is_stopped, start_command
 
 
 async def list_stranded(cloud: Cloud, search: KeyUsers) -> list[Consumer]:
-    """Return the consumers, with managed instances, that still take their key from a searched HSM.
+    """Return the consumers and managed instances that still take their key from the searched HSM.
 
     An instance or a SQL server that was switched keeps its old key rows, and is not among them.
     """
 
     async def is_protected_there(consumer: Consumer) -> bool:
-        if consumer.type != SQL_SERVER or not is_on_host(consumer.key_uri, search.host):
-            return is_on_host(consumer.key_uri, search.host)
+        if not is_on_host(consumer.key_uri, search.host):
+            return False
+        if consumer.type != SQL_SERVER:
+            return True
         try:
             server = await cloud.consumers.read(consumer)
         except AzureError:
             return True
         return server is not None and is_on_host(server.key_uri, search.host)
 
-    left = search.protected_by_hsm()
+    protected = search.protected_by_hsm()
     instances = {
         instance.id: _as_consumer(instance, instance.key_id)
         for instance in search.listed
         if instance.id.lower() in search.errors and is_on_host(instance.key_id, search.host)
     }
-    for stopped in left.stopped:
+    for stopped in protected.stopped:
         instances[stopped.instance.id] = _as_consumer(stopped.instance, stopped.protector_uri)
-    for seen in left.instances:
-        linked = tuple(row.uri for row in seen.rows if is_on_host(row.uri, search.host))
-        instances[seen.instance.id] = _as_consumer(seen.instance, seen.protector.uri, linked)
-    answers = zip(search.consumers, await each(is_protected_there, search.consumers), strict=True)
-    return [*instances.values(), *(consumer for consumer, is_there in answers if is_there)]
+    for running in protected.instances:
+        linked = tuple(row.uri for row in running.rows if is_on_host(row.uri, search.host))
+        instances[running.instance.id] = _as_consumer(
+            running.instance, running.protector.uri, linked
+        )
+    checks = zip(search.consumers, await each(is_protected_there, search.consumers), strict=True)
+    return [*instances.values(), *(consumer for consumer, is_there in checks if is_there)]
 
 
 def _as_consumer(instance: Instance, protector: str, linked: tuple[str, ...] = ()) -> Consumer:
@@ -70,12 +74,12 @@ async def find_on_lost_predecessors(
     versions: Collection[str],
     planned: Lineage,
 ) -> KeyUsers:
-    """Return as `consumers` who is still on a lost predecessor, for a guard.
+    """Return the consumers that are still on a lost predecessor of `hsm`, for a guard.
 
     Parameters:
-        users: the result of the search for the HSM itself. It has the same gaps.
+        users: the result of the search for `hsm` itself, which has the same gaps.
         keys, versions: the names and version ids of the keys that the guard is about.
-        planned: what the plan has recorded of the predecessors.
+        planned: the predecessors that the plan has recorded.
 
     Raises:
         AzureError: transient; the network or throttling kept something from being read.
@@ -88,7 +92,8 @@ async def find_on_lost_predecessors(
     stranded = KeyUsers(tuple(consumers), ())
     if all("/keys/" in consumer.key_uri for consumer in consumers):
         return stranded
-    # Only its roles, which came with the keys, show which keys such a consumer can't be using.
+    # A consumer that names no key may use any. Only its roles, which were restored with the keys,
+    # show which keys it can't be using.
     return await with_roles_of(ctx, hsm, stranded, keys)
 
 
@@ -112,7 +117,10 @@ async def _list_lost_predecessors(
     lost = []
     for name in sorted((recorded | with_same_version) - {"", hsm.name.lower()}):
         trace = await find_hsm(ctx, name)
-        if trace.live is None and (name in recorded or not trace.why_unknown):
+        if trace.live is not None:
+            continue
+        # An HSM that no record has counts only if Azure shows that it is deleted or gone.
+        if name in recorded or not trace.why_unknown:
             lost.append(name)
     return lost
 
@@ -127,7 +135,8 @@ def describe_stranded(
         switch = change_command(consumer, f"{hsm.uri}keys/{key or 'KEY'}", ctx.where.subscription)
         user = f"{kind_of(consumer.type).singular} {consumer.name}"
         if consumer.type == MANAGED_INSTANCE and is_stopped(consumer.state):
-            user, switch = f"{user} (stopped)", f"{start_command(consumer.id)} && {switch}"
+            user = f"{user} (stopped)"
+            switch = f"{start_command(consumer.id)} && {switch}"
         lost_hsm = hsm_of_key(consumer.key_uri, hsm.suffix)
         entries.append({"user": user, "lost_hsm": lost_hsm, "switch": switch})
     return entries

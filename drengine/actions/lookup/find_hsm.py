@@ -19,13 +19,15 @@ T = TypeVar("T")
 
 
 async def find_listed_hsm(ctx: StepContext, name: str) -> HsmTrace:
-    """Return what the lists show of an HSM. During a deletion or an undelete, both may have it.
+    """Look up an HSM in the lists of existing and of soft-deleted HSMs.
+
+    During a deletion or an undelete, both lists may have it.
 
     Raises:
         AzureError: a list failed for another reason than a missing permission.
     """
     all_live, all_deleted = await gather(
-        _unless_refused(ctx.cloud.hsms.all()), _unless_refused(ctx.cloud.hsms.deleted())
+        _list_or_empty(ctx.cloud.hsms.all()), _list_or_empty(ctx.cloud.hsms.deleted())
     )
     live, deleted = find_named(all_live, name), find_named(all_deleted, name)
     if live is None and deleted is None:
@@ -38,7 +40,7 @@ async def find_hsm(
 ) -> HsmTrace:
     """Return whether an HSM exists, is soft-deleted or is gone, or why that is not known.
 
-    The lists come first: other facts share them, and they usually settle it.
+    The lists are read first: other facts share them, and they are usually enough.
 
     Parameters:
         resource_id, region: where it was last seen, if that is known.
@@ -57,19 +59,21 @@ async def find_hsm(
 
 
 async def find_recorded_hsm(ctx: StepContext, name: str) -> HsmTrace:
-    """Do as `find_hsm`, with the place that the inventory records if it is of that HSM."""
+    """Call `find_hsm` with the id and region in the inventory, if the inventory is that HSM's."""
     recorded = inventory_if_any(ctx).get("hsm") or {}
     if str(recorded.get("name")).lower() != name.lower():
         return await find_hsm(ctx, name)
-    resource_id, region = str(recorded.get("id") or ""), str(recorded.get("location") or "")
-    signed = ctx.signed.signed_id(name)
-    if signed and not is_same_id(signed, resource_id):  # a 404 elsewhere would prove nothing
-        return await find_hsm(ctx, name, signed)
+    resource_id = str(recorded.get("id") or "")
+    region = str(recorded.get("location") or "")
+    signed_id = ctx.signed.signed_id(name)
+    if signed_id and not is_same_id(signed_id, resource_id):
+        # A 404 for another id than the signed one would prove nothing.
+        return await find_hsm(ctx, name, signed_id)
     return await find_hsm(ctx, name, resource_id, region)
 
 
-async def _unless_refused(listing: Awaitable[Sequence[T]]) -> Sequence[T]:
-    """Return a list. One that is refused shows as little as one that is filtered."""
+async def _list_or_empty(listing: Awaitable[Sequence[T]]) -> Sequence[T]:
+    """Await a list; return an empty one after a 403, which shows as little as a filtered list."""
     try:
         return await listing
     except NotAuthorized as error:

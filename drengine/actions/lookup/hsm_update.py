@@ -24,46 +24,51 @@ PUBLIC_ACCESS: Final = "public network access"
 PURGE_PROTECTION: Final = "purge protection"
 REGIONS: Final = "regions"
 
-_TAG: Final = "tag "
-_OWN_TAGS: Final = "drengine-"
+_TAG_PREFIX: Final = "tag "
+_OWN_TAG_PREFIX: Final = "drengine-"
 """Other steps and runs write these tags, and each checks its own."""
 
 
 def settings_of(hsm: HsmResource) -> dict[str, Any]:
-    """Return the settings of an HSM by their names for people, in a form that can be compared."""
-    tags = {name: value for name, value in hsm.tags.items() if not name.startswith(_OWN_TAGS)}
+    """Return the settings of an HSM by their display names, in a form that can be compared."""
+    tags = {name: value for name, value in hsm.tags.items() if not name.startswith(_OWN_TAG_PREFIX)}
+    firewall = {name: _sort_if_list(value) for name, value in hsm.network.items() if value}
     return {
-        FIREWALL: {name: _ordered(value) for name, value in hsm.network.items() if value},
+        FIREWALL: firewall,
         PUBLIC_ACCESS: hsm.public_access,
         PURGE_PROTECTION: hsm.purge_protection,
         REGIONS: sorted(hsm.regions),
-        "identities": sorted(one.lower() for one in hsm.identities),
-        "private endpoints": sorted(one.lower() for one in hsm.private_endpoints),
+        "identities": sorted(map(str.lower, hsm.identities)),
+        "private endpoints": sorted(map(str.lower, hsm.private_endpoints)),
         "soft-delete retention": hsm.soft_delete_days,
         "SKU": hsm.sku,
-        **{f"{_TAG}{name}": value for name, value in tags.items()},
+        **{f"{_TAG_PREFIX}{name}": value for name, value in tags.items()},
     }
 
 
-def _ordered(value: Any) -> Any:
-    return sorted(value, key=_shown) if isinstance(value, list) else value
+def _sort_if_list(value: Any) -> Any:
+    return sorted(value, key=_format_setting) if isinstance(value, list) else value
 
 
-def _shown(value: object) -> str:
+def _format_setting(value: object) -> str:
     return json.dumps(value, sort_keys=True, ensure_ascii=False)
 
 
 def side_effects(before: Mapping[str, Any], hsm: HsmResource, meant: Collection[str] = ()) -> str:
-    """Return which settings differ from those before an update; empty if none does.
+    """Describe the settings outside `meant` that differ from `before`; empty if none does.
 
     A new tag is no difference, because Azure Policy adds tags to each resource that is written.
     """
-    now = settings_of(hsm)
-    changed = [
-        f"{name} was {_shown(was)} and is {_shown(now[name]) if name in now else 'missing'}"
-        for name, was in sorted(before.items())
-        if name not in meant and _shown(now.get(name)).lower() != _shown(was).lower()
-    ]
+    current = settings_of(hsm)
+    changed = []
+    for name, old in sorted(before.items()):
+        if (
+            name in meant
+            or _format_setting(current.get(name)).lower() == _format_setting(old).lower()
+        ):
+            continue
+        new = _format_setting(current[name]) if name in current else "missing"
+        changed.append(f"{name} was {_format_setting(old)} and is {new}")
     return f"other settings of {hsm.name} changed: {'; '.join(changed)}" if changed else ""
 
 
@@ -91,7 +96,8 @@ class UpdateHsm(Action):
         The run continues: stopping would repair nothing, and databases may be waiting for a key.
         """
         before: Any = ctx.before.get("settings") or {}
-        if not (text := side_effects(before, hsm, self.meant)):
+        text = side_effects(before, hsm, self.meant)
+        if not text:
             return verified
         advice = "Set them back, unless someone changed them on purpose."
         tasks: Any = verified.outputs.get(WORK_LEFT) or ()

@@ -1,4 +1,4 @@
-"""Read an inventory, against which a recovery is proved."""
+"""Read the inventory against which a recovery is verified."""
 
 from __future__ import annotations
 
@@ -30,69 +30,77 @@ _LAST_READ: Final[dict[str, Inventory]] = {}
 
 
 def public_digest(key: KeyVersion) -> str:
-    """Return the SHA-256 of a key's public part as canonical JSON; empty where it has none."""
+    """Return the SHA-256 of a key's public part as canonical JSON; empty if it has none."""
     parts = {"n": key.n, "e": key.e, "crv": key.crv, "x": key.x, "y": key.y}
-    known = {name: value for name, value in parts.items() if value}
-    return sha256_hex(encode(known)) if known else ""
+    present = {name: value for name, value in parts.items() if value}
+    return sha256_hex(encode(present)) if present else ""
 
 
 def given_inventory(ctx: StepContext) -> JsonObject:
-    """Return which inventory counts: the plan's, else the run's own; nothing if there is none."""
-    if given := ctx.inputs.get("inventory"):
-        return dict(given)
-    taken = ctx.by_action.get("readiness.inventory")
-    if taken is None or "sha256" not in taken.outputs:
+    """Return `sha256` and `path` of the run's inventory; empty if it has none.
+
+    The input `inventory` comes first. Otherwise it is the inventory that the run itself has taken.
+    """
+    if reference := ctx.inputs.get("inventory"):
+        return dict(reference)
+    step = ctx.by_action.get("readiness.inventory")
+    if step is None or "sha256" not in step.outputs:
         return {}
-    return {"sha256": taken.outputs["sha256"], "path": "the inventory of this run"}
+    return {"sha256": step.outputs["sha256"], "path": "the inventory of this run"}
 
 
 def inventory_of(ctx: StepContext) -> Inventory:
-    """Return the inventory that the run is proved against.
+    """Return the inventory that the run is verified against.
 
     Raises:
         InputError: the run has none.
         InputFileError: the document is not an inventory.
-        JournalDamaged: its bytes are not beside the journal.
+        JournalDamaged: the document is missing from the run's object store.
     """
-    if not (given := given_inventory(ctx) or ctx.inputs["inventory"]):
+    reference = given_inventory(ctx) or ctx.inputs["inventory"]
+    if not reference:
         raise InputError(
             f"step {ctx.step} compares with an inventory, and the run has none; nothing was sent",
             hint="Skip it, or plan again with an inventory. " + WHERE_IT_IS_LOST,
         )
-    return read_inventory(ctx.objects, given)
+    return read_inventory(ctx.objects, reference)
 
 
 def inventory_if_any(ctx: StepContext) -> Inventory:
-    """Return the inventory as `inventory_of` does, an empty one where the run has none."""
+    """Return the inventory as `inventory_of` does, or an empty one if the run has none."""
     return inventory_of(ctx) if given_inventory(ctx) else {}
 
 
 async def source_region(ctx: StepContext) -> str:
-    """Return where the lost HSM was: by the inventory, else as Azure lists it, else empty."""
+    """Return the lost HSM's region from the inventory, or else from Azure; empty if unknown."""
     if inventory := inventory_if_any(ctx):
         return region_key(str(inventory["hsm"].get("location") or ""))
     listed = find_named(await ctx.cloud.hsms.all(), str(ctx.inputs.get("source_hsm") or ""))
     return region_key(listed.location) if listed else ""
 
 
-def read_inventory(objects: Objects, given: Mapping[str, Any]) -> Inventory:
+def read_inventory(objects: Objects, reference: Mapping[str, Any]) -> Inventory:
     """Return the inventory that an input names.
 
     Raises:
         InputFileError: the document is not an inventory.
-        JournalDamaged: its bytes are not beside the journal.
+        JournalDamaged: the document is missing from the object store.
     """
-    sha256 = str(given["sha256"])
-    if (known := _LAST_READ.get(sha256)) is not None:
-        return known
-    found = parse_inventory(objects.get_object(sha256), str(given["path"]))
+    sha256 = str(reference["sha256"])
+    cached = _LAST_READ.get(sha256)
+    if cached is not None:
+        return cached
+    inventory = parse_inventory(objects.get_object(sha256), str(reference["path"]))
     _LAST_READ.clear()
-    _LAST_READ[sha256] = found
-    return found
+    _LAST_READ[sha256] = inventory
+    return inventory
 
 
 def keys_with_roles(inventory: Inventory) -> set[str]:
-    """Return the keys whose own role assignments an inventory records; older ones read no key's."""
+    """Return the keys whose own role assignments are recorded in an inventory.
+
+    Older inventories didn't read those of every key. There, only keys with an assignment count.
+    """
     if inventory.get("key_roles_known"):
         return {str(key["name"]) for key in inventory["keys"]}
     scopes = (str(role["scope"]) for role in inventory.get("roles") or ())
@@ -100,41 +108,51 @@ def keys_with_roles(inventory: Inventory) -> set[str]:
 
 
 def is_older_than_backup(ctx: StepContext) -> bool:
-    """Tell whether the backup came later: what it lacks was taken away between the two."""
-    taken_ms = instant_ms(inventory_if_any(ctx).get("taken_at"))
+    """Return whether the inventory was taken before the planned backup.
+
+    If so, whatever the backup lacks was removed between the two.
+    """
+    inventory_ms = instant_ms(inventory_if_any(ctx).get("taken_at"))
     backup_ms = instant_ms((ctx.plan.get("backup") or {}).get("taken_at"))
-    return taken_ms is not None and backup_ms is not None and taken_ms < backup_ms
+    return inventory_ms is not None and backup_ms is not None and inventory_ms < backup_ms
 
 
-_MEMBERS: Final = {"keys": ("name", "version", "kty"), "roles": ("scope", "role", "principal")}
-"""What each entry of a list must say for a recovery to be proved against it."""
+_REQUIRED_FIELDS: Final = {
+    "keys": ("name", "version", "kty"),
+    "roles": ("scope", "role", "principal"),
+}
+"""List -> the fields that each of its entries needs for a recovery to be verified against it."""
 
 
 def missing_members(inventory: Inventory) -> list[str]:
-    """Return what an inventory lacks that a later step would stop for."""
-    lists = {name: inventory.get(name) for name in _MEMBERS}
-    return [name for name, entries in lists.items() if not isinstance(entries, list)] + sorted(
-        {
-            f"{member} of an entry in {name}"
-            for name, entries in lists.items()
-            for entry in (entries if isinstance(entries, list) else ())
-            for member in _MEMBERS[name]
-            if not isinstance(entry, dict) or not isinstance(entry.get(member), str)
-        }
-    )
+    """Return the lists and fields that an inventory lacks, and without which a step would stop."""
+    missing_lists = []
+    missing_fields = set()
+    for name, fields in _REQUIRED_FIELDS.items():
+        entries = inventory.get(name)
+        if not isinstance(entries, list):
+            missing_lists.append(name)
+            continue
+        for entry in entries:
+            for field in fields:
+                if not isinstance(entry, dict) or not isinstance(entry.get(field), str):
+                    missing_fields.add(f"{field} of an entry in {name}")
+    return missing_lists + sorted(missing_fields)
 
 
 def parse_inventory(data: bytes, path: str) -> Inventory:
     """Return the inventory in `data`.
 
     Raises:
-        InputFileError: it is not one.
+        InputFileError: the data is damaged, or is not an inventory.
     """
     try:
-        doc = _decoded(data)
+        doc = _decode_json(data)
         if doc["schema"] == INVENTORY_SCHEMA and isinstance(doc["keys"], list):
-            taken = {"taken_at": _utc(doc["taken_at"])} if "taken_at" in doc else {}
-            return cast("Inventory", {**doc, **taken})
+            inventory = {**doc}
+            if "taken_at" in doc:
+                inventory["taken_at"] = _to_utc(doc["taken_at"])
+            return cast("Inventory", inventory)
     except ValueError as error:
         raise InputFileError(
             f"{path}: the inventory is damaged: {error}",
@@ -148,23 +166,26 @@ def parse_inventory(data: bytes, path: str) -> Inventory:
     )
 
 
-def _utc(taken_at: Any) -> Any:
-    """Return a time in UTC: PowerShell saves it again in the zone of the machine."""
+def _to_utc(taken_at: Any) -> Any:
+    """Return a time as UTC text, or unchanged if it can't be parsed.
+
+    PowerShell converts times to the machine's time zone when it saves a JSON file again.
+    """
     try:
         return taken_at if instant_ms(taken_at) is not None else utc_text(typed_ms(str(taken_at)))
     except ValueError:
         return taken_at
 
 
-def _decoded(data: bytes) -> Any:
-    """Return a JSON value; what was saved with a mark or as UTF-16 takes the slower reader."""
+def _decode_json(data: bytes) -> Any:
+    """Parse JSON. Data with a byte order mark or in UTF-16 needs the slower standard parser."""
     try:
         return decode(data)
     except ValueError:
-        return json.loads(data, parse_float=_whole)
+        return json.loads(data, parse_float=_parse_whole_number)
 
 
-def _whole(text: str) -> int:
+def _parse_whole_number(text: str) -> int:
     """Return a whole number that another program saved with a fraction, such as 2.0."""
     if not float(text).is_integer():
         raise ValueError(f"it has the number {text[:20]} where only whole ones are allowed")

@@ -26,10 +26,10 @@ from drengine.model.lineage import (
 from drengine.model.run import StepState
 from drengine.model.times import instant_ms
 
-_RESTORES: Final = ("hsm.restore", "living.restore", "standby.refresh")
-_MARK: Final = "standby.mark"
-_COMPARED: Final = 4
-"""So many of the newest backups of each relative are compared."""
+_RESTORE_ACTIONS: Final = ("hsm.restore", "living.restore", "standby.refresh")
+_MARK_ACTION: Final = "standby.mark"
+_BACKUPS_COMPARED: Final = 4
+"""How many of the newest backups of each relative are compared."""
 
 _REBUILD_MS: Final = 86_400_000
 """A rebuild that repeats its restore point does so within this time."""
@@ -43,23 +43,32 @@ def lineage_of_run(
     Parameters:
         taken: the folders of all backups that the run has taken.
     """
-    target, source = str(inputs.get("target_hsm")), str(inputs.get("source_hsm") or "")
-    restore = next((by_action[name] for name in _RESTORES if name in by_action), None)
+    target = str(inputs.get("target_hsm"))
+    source = str(inputs.get("source_hsm") or "")
+    restore = next((by_action[name] for name in _RESTORE_ACTIONS if name in by_action), None)
     if restore is None:  # a run that marks a standby and restores nothing is a takeover
-        began_ms = by_action[_MARK].began_ms if _MARK in by_action else None
-        return succession(target, source, began_ms) if began_ms and source else Lineage()
+        began_ms = by_action[_MARK_ACTION].began_ms if _MARK_ACTION in by_action else None
+        if began_ms and source:
+            return succession(target, source, began_ms)
+        return Lineage()
     restored_ms = (restore.intent_at_ms or restore.ended_ms) if restore.status.is_done else None
-    points = frozenset(
+    # Until the restore is done, every backup of the target is a restore point.
+    restore_points = frozenset(
         folder
         for folder in taken
         if is_folder_of(target, folder) and (folder_time_ms(folder) or 0) <= (restored_ms or inf)
     )
-    found = Lineage(restore_points=points)
-    return found | succession(target, source, restored_ms) if restored_ms and source else found
+    lineage = Lineage(restore_points=restore_points)
+    if restored_ms and source:
+        return lineage | succession(target, source, restored_ms)
+    return lineage
 
 
 async def tagged_lineage(cloud: Cloud, hsm: str) -> Lineage:
-    """Return what the tags say of an HSM that Azure still lists, as after the loss of a region."""
+    """Return the lineage in an HSM's tags; empty if Azure doesn't list the HSM.
+
+    An HSM is still listed after the loss of its region.
+    """
     with suppress(AzureError):
         if listed := find_named(await cloud.hsms.all(), hsm):
             return lineage_of_tags(hsm, listed.tags)
@@ -67,7 +76,7 @@ async def tagged_lineage(cloud: Cloud, hsm: str) -> Lineage:
 
 
 async def list_backups(cloud: Cloud, place: StorageTarget, hsm: str, lineage: Lineage) -> Backups:
-    """Return the folders of a container that count for an HSM."""
+    """Return the backups in a container of an HSM and its predecessors."""
     listings = await gather(
         *(cloud.storage.list_folders(place, folder_prefix(name)) for name in lineage.names(hsm))
     )
@@ -79,51 +88,60 @@ def hsm_of_key(uri: str, suffix: str) -> str:
     host = (urlsplit(uri).hostname or "").lower()
     if not host.endswith(f".{suffix}"):
         return ""
-    return host.removesuffix(f".{suffix}").rpartition(".")[2]  # REGION.HSM.… is the HSM's, too
+    return host.removesuffix(f".{suffix}").rpartition(".")[2]  # the host may be REGION.HSM.SUFFIX
 
 
 async def find_relatives(cloud: Cloud, users: KeyUsers, hsm: str, suffix: str) -> list[Relative]:
-    """Return the HSMs from which a user has a key of the same name, version and thumbprint.
+    """Return the other HSMs from which a consumer has linked the same key as from `hsm`.
 
-    Managed instances and SQL servers keep their old key rows, so this outlasts both HSMs.
+    The same key has the same name, version and thumbprint. Managed instances and SQL servers keep
+    their old key rows, so this works even after both HSMs are gone.
     """
 
-    async def rows_of(server: Consumer) -> tuple[str, str, Sequence[InstanceKey]]:
+    async def read_rows(server: Consumer) -> tuple[str, str, Sequence[InstanceKey]]:
         with suppress(AzureError):
             return server.name, SQL_SERVER, await cloud.consumers.keys(server.id)
         return server.name, SQL_SERVER, ()
 
-    linked = [(one.instance.name, MANAGED_INSTANCE, one.rows) for one in users.instances]
-    linked += await each(rows_of, [one for one in users.consumers if one.type == SQL_SERVER])
-    pairs: dict[str, list[tuple[str, InstanceKey, InstanceKey]]] = {}
-    for user, kind, rows in linked:
-        own = {_material(row): row for row in rows if hsm_of_key(row.uri, suffix) == hsm.lower()}
+    linked = [(user.instance.name, MANAGED_INSTANCE, user.rows) for user in users.instances]
+    servers = [consumer for consumer in users.consumers if consumer.type == SQL_SERVER]
+    linked += await each(read_rows, servers)
+    matches_by_hsm: dict[str, list[tuple[str, InstanceKey, InstanceKey]]] = {}
+    for consumer_name, kind, rows in linked:
+        own_rows = {
+            _key_material(row): row for row in rows if hsm_of_key(row.uri, suffix) == hsm.lower()
+        }
         for row in rows:
-            other, same = hsm_of_key(row.uri, suffix), own.get(_material(row))
-            if same and row.thumbprint and other not in ("", hsm.lower()):
+            other_hsm = hsm_of_key(row.uri, suffix)
+            own_row = own_rows.get(_key_material(row))
+            if own_row and row.thumbprint and other_hsm not in ("", hsm.lower()):
+                key, _ = _key_material(row)
                 evidence = (
-                    f"{kind_of(kind).singular} {user} has the key {_material(row)[0]} with the"
-                    f" same thumbprint from both {hsm} and {other}"
+                    f"{kind_of(kind).singular} {consumer_name} has the key {key} with the same"
+                    f" thumbprint from both {hsm} and {other_hsm}"
                 )
-                pairs.setdefault(other, []).append((evidence, row, same))
-    return [
-        Relative(
-            other,
-            evidence=min(evidence for evidence, _, _ in found),
-            linked_ms=min(instant_ms(row.created) or 0 for _, row, _ in found),
-            own_linked_ms=min(instant_ms(row.created) or 0 for _, _, row in found),
+                matches_by_hsm.setdefault(other_hsm, []).append((evidence, row, own_row))
+    relatives = []
+    for name, matches in sorted(matches_by_hsm.items()):
+        first_evidence = min(evidence for evidence, _, _ in matches)
+        linked_ms = min(instant_ms(row.created) or 0 for _, row, _ in matches)
+        own_linked_ms = min(instant_ms(own_row.created) or 0 for _, _, own_row in matches)
+        relatives.append(
+            Relative(
+                name, evidence=first_evidence, linked_ms=linked_ms, own_linked_ms=own_linked_ms
+            )
         )
-        for other, found in sorted(pairs.items())
-    ]
+    return relatives
 
 
-def _material(row: InstanceKey) -> tuple[str, str]:
+def _key_material(row: InstanceKey) -> tuple[str, str]:
+    """Return `name/version` and thumbprint of a key row, which a restore to another HSM keeps."""
     return urlsplit(row.uri).path.lower().removeprefix("/keys/").strip("/"), row.thumbprint
 
 
 def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage) -> bool:
     """Whether a folder is among the first of an HSM whose origin is not recorded."""
-    first_ms = min((folder_time_ms(one) or 0 for one in folders), default=0)
+    first_ms = min((folder_time_ms(other) or 0 for other in folders), default=0)
     is_early = (folder_time_ms(folder) or 0) - first_ms < _REBUILD_MS
     return is_early and is_folder_of(hsm, folder) and not lineage.knows_origin(hsm)
 
@@ -131,7 +149,7 @@ def may_be_first(hsm: str, folder: str, folders: Iterable[str], lineage: Lineage
 async def doubt_about(
     cloud: Cloud, place: StorageTarget, folder: str, relatives: Sequence[Relative]
 ) -> dict[str, str]:
-    """Return why a folder may be an empty restore point, for `doubt_text`; nothing if it doesn't.
+    """Return why a folder may be an empty restore point, for `doubt_text`; empty if it is not.
 
     A relative's backup is only suggested. Key rows don't prove which HSM came first: Azure
     documents their date as that of the key, not of the link.
@@ -140,37 +158,47 @@ async def doubt_about(
         return {}
     taken_ms = folder_time_ms(folder) or 0
 
-    async def size(one: str) -> int:
-        return sum(blob.size for blob in await cloud.storage.list_blobs(place, f"{one}/"))
+    async def read_size(backup: str) -> int:
+        return sum(blob.size for blob in await cloud.storage.list_blobs(place, f"{backup}/"))
 
-    async def earlier(relative: Relative) -> list[str]:
-        until = max(taken_ms, relative.own_linked_ms)
+    async def list_earlier_backups(relative: Relative) -> list[str]:
+        until_ms = max(taken_ms, relative.own_linked_ms)
         with suppress(AzureError):
-            listed = (await list_backups(cloud, place, relative.name, Lineage())).usable
-            return [one for one in listed if (folder_time_ms(one) or 0) < until][:_COMPARED]
+            usable = (await list_backups(cloud, place, relative.name, Lineage())).usable
+            earlier = [backup for backup in usable if (folder_time_ms(backup) or 0) < until_ms]
+            return earlier[:_BACKUPS_COMPARED]
         return []
 
-    listings = zip(relatives, await each(earlier, relatives), strict=True)
-    whose = {one: relative for relative, listed in listings for one in listed}
-    sizes = dict.fromkeys([folder, *whose], 0)
+    listings = zip(relatives, await each(list_earlier_backups, relatives), strict=True)
+    owners = {backup: relative for relative, backups in listings for backup in backups}
+    sizes = dict.fromkeys([folder, *owners], 0)
     with suppress(AzureError):
-        sizes = dict(zip(sizes, await each(size, list(sizes)), strict=True))
-    own, largest = sizes[folder], max(sizes.values())
-    before = [one for one in relatives if one.linked_ms <= one.own_linked_ms > taken_ms]
-    if not before and 2 * own >= largest:
+        sizes = dict(zip(sizes, await each(read_size, list(sizes)), strict=True))
+    own_size = sizes[folder]
+    largest = max(sizes.values())
+    # These were linked no later than this HSM, which was linked only after the folder was written.
+    linked_first = [
+        relative
+        for relative in relatives
+        if relative.linked_ms <= relative.own_linked_ms and taken_ms < relative.own_linked_ms
+    ]
+    if not linked_first and 2 * own_size >= largest:
         return {}
 
-    def rank(one: str) -> tuple[bool, int]:  # a relative can have an empty restore point, too
-        return (at_ms := folder_time_ms(one) or 0) >= whose[one].linked_ms, at_ms
+    def rank(backup: str) -> tuple[bool, int]:
+        # A relative can have an empty restore point, too. So backups from after its link win.
+        backup_ms = folder_time_ms(backup) or 0
+        return backup_ms >= owners[backup].linked_ms, backup_ms
 
-    larger = (one for one in whose if sizes[one] > own and 2 * sizes[one] >= largest)
-    instead = max(larger, key=rank, default="")
-    relative = whose[instead] if instead else before[0]
-    why = (
-        "It is older than the key rows of the HSM's users"
-        if before
-        else f"It is less than half as large as a backup of {relative.name}"
+    larger = (
+        backup for backup in owners if sizes[backup] > own_size and 2 * sizes[backup] >= largest
     )
+    instead = max(larger, key=rank, default="")
+    relative = owners[instead] if instead else linked_first[0]
+    if linked_first:
+        why = "It is older than the key rows of the HSM's users"
+    else:
+        why = f"It is less than half as large as a backup of {relative.name}"
     return {
         "why": why,
         "relative": relative.name,

@@ -15,28 +15,28 @@ from drengine.model.lineage import Lineage, lineage_of
 
 
 def known_lineage(ctx: StepContext) -> Lineage:
-    """Return what a recovery's inventory, its backup and the journals say of the predecessors."""
+    """Return the lineage that a recovery's inventory, its backup and the journals record."""
     of_backup = lineage_of(ctx.plan.get("backup") or {})
     of_journals = lineage_of(ctx.plan.get("lineage") or {})
     return lineage_of(inventory_if_any(ctx)) | of_backup | of_journals
 
 
 def earlier_losses(ctx: StepContext) -> list[Mapping[str, Any]]:
-    """Return `hsm` and `inventory` of each earlier recovery that counts, the newest first."""
-    found: Any = given_object(ctx.plan, "recovery").get("earlier")
-    return list(found or ())
+    """Return `hsm` and `inventory` of each earlier recovery in the plan, the newest first."""
+    losses: Any = given_object(ctx.plan, "recovery").get("earlier")
+    return list(losses or ())
 
 
 def lost_hsms(ctx: StepContext) -> list[NamedHsm]:
-    """Return the run's source, and those of the earlier recoveries."""
-    names = {one.lower(): one for one in (str(loss["hsm"]) for loss in earlier_losses(ctx))}
+    """Return the run's source, followed by the HSMs that the earlier recoveries replaced."""
+    names = {str(loss["hsm"]).lower(): str(loss["hsm"]) for loss in earlier_losses(ctx)}
     names.pop(ctx.source.name.lower(), None)
-    return [ctx.source, *(NamedHsm(one, ctx.where.hsm_suffix) for one in names.values())]
+    return [ctx.source, *(NamedHsm(name, ctx.where.hsm_suffix) for name in names.values())]
 
 
-def earlier_inventory(ctx: StepContext, given: Mapping[str, Any] | None) -> Inventory:
+def earlier_inventory(ctx: StepContext, reference: Mapping[str, Any] | None) -> Inventory:
     """Return the inventory from before an earlier loss; an empty one if it can't be read."""
     try:
-        return read_inventory(ctx.objects, given) if given else {}
+        return read_inventory(ctx.objects, reference) if reference else {}
     except (InputFileError, JournalDamaged):
         return {}

@@ -1,6 +1,6 @@
 """Find the instance and the key of a step, and name them in its az commands.
 
-What a plan does not know is a word in capitals, for a person to fill in.
+If the plan doesn't know a value, the command has a placeholder in capitals for a person to fill in.
 """
 
 from __future__ import annotations
@@ -16,28 +16,32 @@ from drengine.shell import command
 
 
 def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:
-    """Yield the instances of a step, those of its role first."""
+    """Yield the instances of a step's groups, starting with the one that has the step's role."""
     groups = [ctx.values["group"]] if "group" in ctx.values else ctx.values.get("groups") or ()
     members = [member for group in groups for member in group.get("members") or ()]
     role = str(ctx.values.get("role", ""))
-    read = ctx.first_outputs(READ_ROLES).get(role.lower())  # after a failover the plan is old
-    yield from sorted(members, key=lambda one: (one.get("id") != read, one.get("role") != role))
+    # The roles that the run has read come before the plan's, which a failover makes out of date.
+    id_with_role = ctx.first_outputs(READ_ROLES).get(role.lower())
+    yield from sorted(
+        members, key=lambda member: (member.get("id") != id_with_role, member.get("role") != role)
+    )
 
 
 def member_of(ctx: StepContext) -> Mapping[str, Any]:
-    """Return the instance of a step; an empty one where the plan has none."""
+    """Return the instance of a step; empty if the plan has none."""
     return next(members_of(ctx), {})
 
 
 def az_instance(ctx: StepContext) -> str:
     """Return the options of az that name the step's instance."""
     member = member_of(ctx)
-    group, name = member.get("resource_group") or "RG", member.get("name") or "INSTANCE"
+    group = member.get("resource_group") or "RG"
+    name = member.get("name") or "INSTANCE"
     return command("-g {} --mi {}", group, name)
 
 
 def key_on_target(ctx: StepContext) -> str:
-    """Return the URI that the protector's key has on the target."""
+    """Return the URI that the protector's key has on the target, or a placeholder for it."""
     protector = member_of(ctx).get("protector") or {}
     try:
         if protector.get("moves", True):  # else its key was never on the lost HSM

@@ -29,15 +29,16 @@ BACKUP_RIGHTS = "crdw"
 """What the HSM needs to write a backup, by Azure's guide to disaster recovery."""
 
 LIST_RIGHT = "l"
-"""What we need beside it, to see what was written."""
+"""What drengine needs in addition, to list what was written."""
 
 RESTORE_RIGHTS = "rl"
 """What the HSM needs to restore one, by the same guide."""
 
 RIGHTS = BACKUP_RIGHTS + LIST_RIGHT
-"""What covers every use: asked of a SAS that is given, and made where less is not documented."""
+"""The rights for every use. A given SAS must have them, and a generated SAS gets them if a smaller
+set is not documented."""
 
-_RESOURCES: Final = {
+_SAS_RESOURCES: Final = {
     "b": "one blob",
     "bv": "one version of a blob",
     "bs": "one snapshot of a blob",
@@ -45,30 +46,30 @@ _RESOURCES: Final = {
     "f": "one file of a file share",
     "s": "a file share",
 }
-"""By `sr`, beside `c`: what a SAS is for that does not cover a container."""
+"""The values of `sr` other than `c`. A SAS for one of these doesn't cover a container."""
 
-_FIREWALL: Final = "AuthorizationFailure"
+_FIREWALL_ERROR: Final = "AuthorizationFailure"
 """What a storage firewall responds with; a missing role is AuthorizationPermissionMismatch."""
 
 _LAST_MS = 253_402_300_799_999  # 9999-12-31T23:59:59.999Z
 _LETTERS = frozenset(ascii_letters)
-"""What rights and resources are made of; facts are in records, which not every text may be."""
+"""The characters kept of a SAS's rights and resources: a journal record can't hold every text."""
 
 
 def sas_facts(sas: Secret) -> dict[str, Any]:
     """Return rights, validity (epoch milliseconds), resource and protocol of a SAS.
 
-    Fields that are absent or cannot be read are empty or None: a rule judges them. A SAS of an
-    account names services and kinds of resources, one of a service the one resource that it is for.
+    A field that is absent or can't be parsed is empty or None; a rule judges that. An account SAS
+    names services and resource types. A service SAS names the one resource that it is for.
     """
     fields = dict(parse_qsl(sas.reveal().removeprefix("?")))
     return {
         "rights": "".join(sorted(set(fields.get("sp", "")) & _LETTERS)),
-        "starts_ms": _time_ms(fields.get("st", "")),
-        "expires_ms": _time_ms(fields.get("se", "")),
-        "resource": _letters(fields.get("sr", "") or fields.get("srt", "")),
+        "starts_ms": _parse_time_ms(fields.get("st", "")),
+        "expires_ms": _parse_time_ms(fields.get("se", "")),
+        "resource": _only_letters(fields.get("sr", "") or fields.get("srt", "")),
         "account": not {"ss", "srt"}.isdisjoint(fields) and not fields.get("sr"),
-        "services": _letters(fields.get("ss", "")),
+        "services": _only_letters(fields.get("ss", "")),
         "signed": bool(fields.get("sig")),
     }
 
@@ -78,11 +79,12 @@ def is_signed_by_account_key(sas: Secret) -> bool:
     return "skoid" not in dict(parse_qsl(sas.reveal().removeprefix("?")))
 
 
-def _letters(text: str) -> str:
+def _only_letters(text: str) -> str:
     return "".join(letter for letter in text if letter in _LETTERS)
 
 
-def _time_ms(text: str) -> int | None:
+def _parse_time_ms(text: str) -> int | None:
+    """Return an ISO time as epoch milliseconds; None if it is absent, invalid or out of range."""
     if not text:
         return None
     try:
@@ -91,22 +93,23 @@ def _time_ms(text: str) -> int | None:
         return None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
-    found = int(moment.timestamp() * 1000)
+    epoch_ms = int(moment.timestamp() * 1000)
     # With a zone, a text may name an hour before year 1 or after 9999, which has no UTC text.
-    return found if 0 <= found <= _LAST_MS else None
+    return epoch_ms if 0 <= epoch_ms <= _LAST_MS else None
 
 
 def sas_problems(facts: dict[str, Any], rights: str, now_ms: int, lasts_ms: int) -> list[str]:
-    """Return what is wrong with a SAS for a use of so many milliseconds from now.
+    """Return what is wrong with a SAS that must be valid from `now_ms` for `lasts_ms`.
 
     Parameters:
-        rights: letters that are needed, in any order.
+        facts: the result of `sas_facts`.
+        rights: the letters of the required permissions, in any order.
     """
     problems = []
     if not facts["signed"]:
         problems.append("it has no signature: is it a SAS token?")
-    if wrong := _resource_problem(facts):
-        problems.append(wrong)
+    if problem := _resource_problem(facts):
+        problems.append(problem)
     if missing := [letter for letter in rights if letter not in facts["rights"]]:
         problems.append(f"it grants {facts['rights'] or 'nothing'}, and lacks {''.join(missing)}")
     starts, expires = facts["starts_ms"], facts["expires_ms"]
@@ -122,39 +125,41 @@ def sas_problems(facts: dict[str, Any], rights: str, now_ms: int, lasts_ms: int)
 
 
 def _resource_problem(facts: dict[str, Any]) -> str:
-    """Return why a SAS does not cover a container and what is in it, empty where it does.
+    """Return why a SAS does not cover a container and its blobs; empty if it does.
 
-    Source: REST "Create a service SAS" (sr) and "Create an account SAS" (ss, srt): listing is of
-    the container, reading and writing of its blobs.
+    Source: REST "Create a service SAS" (sr) and "Create an account SAS" (ss, srt). Listing needs
+    the container; reading and writing need its blobs.
     """
     resource = facts["resource"]
     if facts["account"]:
         if "b" not in facts["services"]:
-            shown = facts["services"] or "nothing"
-            return f"it is of an account, for the services {shown}, and not for blobs (ss=b)"
+            description = facts["services"] or "nothing"
+            return f"it is of an account, for the services {description}, and not for blobs (ss=b)"
         if missing := [letter for letter in "co" if letter not in resource]:
-            lacks = " and ".join({"c": "containers", "o": "objects"}[one] for one in missing)
+            lacks = " and ".join({"c": "containers", "o": "objects"}[letter] for letter in missing)
             return f"it is of an account, for srt={resource or 'nothing'}, and lacks {lacks}"
         return ""
     if resource == "c":
         return ""
     if not resource:
         return "it does not say what it is for (no sr): a SAS of the container has sr=c"
-    shown = _RESOURCES.get(resource, "something else")
-    return f"it is for {shown} (sr={resource[:8]}), and not for the container (sr=c)"
+    description = _SAS_RESOURCES.get(resource, "something else")
+    return f"it is for {description} (sr={resource[:8]}), and not for the container (sr=c)"
 
 
 def is_minted(ctx: StepContext) -> bool:
-    """Whether the SAS is made with the operator's own sign-in, when it is needed."""
+    """Whether the SAS is generated with the operator's own sign-in, each time it is needed."""
     return ctx.inputs.get("storage_sas") == USER_DELEGATION
 
 
 def writable(ctx: StepContext) -> StepContext:
-    """Return the context whose container is the one for the backups that the run takes.
+    """Return a context whose `container_url` is the container that the run writes backups to.
 
-    A SAS that was given is for `container_url`. One for the other container is created when needed.
+    That is `ctx` itself, unless `target_container_url` names another container. A given SAS is only
+    for `container_url`, so a SAS for the other container is generated when it is needed.
     """
-    if not (url := ctx.inputs.get("target_container_url")):
+    url = ctx.inputs.get("target_container_url")
+    if not url:
         return ctx
     if str(url).rstrip("/") == str(ctx.inputs.get("container_url")).rstrip("/"):
         return ctx
@@ -163,19 +168,20 @@ def writable(ctx: StepContext) -> StepContext:
 
 
 def az_options(ctx: StepContext, rights: str) -> str:
-    """Return the same as options of az, for people who check or continue manually.
+    """Return the az options for the backup container and its credential, for a manual step.
 
     Parameters:
-        rights: of a SAS that is made for it.
+        rights: the permissions of the SAS, if the command has to generate one.
     """
     url = str(ctx.inputs["container_url"]).rstrip("/")
-    place = f"--storage-resource-uri {quote(url)}"
+    container_option = f"--storage-resource-uri {quote(url)}"
     if not ctx.inputs.get("storage_sas"):
-        return f"{place} --use-managed-identity true"
-    return f"{place} -t {_az_sas(ctx, url, rights) if is_minted(ctx) else '$SAS'}"
+        return f"{container_option} --use-managed-identity true"
+    sas = _generate_sas_command(ctx, url, rights) if is_minted(ctx) else "$SAS"
+    return f"{container_option} -t {sas}"
 
 
-def _az_sas(ctx: StepContext, url: str, rights: str) -> str:
+def _generate_sas_command(ctx: StepContext, url: str, rights: str) -> str:
     container = url.removeprefix("https://").partition("/")[2]
     words = [
         "az storage container generate-sas --as-user --auth-mode login --https-only -o tsv",
@@ -186,20 +192,20 @@ def _az_sas(ctx: StepContext, url: str, rights: str) -> str:
 
 
 async def storage_of(ctx: StepContext, rights: str = LIST_RIGHT) -> StorageTarget:
-    """Return where backups are, with the SAS where there is to be one.
+    """Return the backup container, with a SAS if the run uses one.
 
     Parameters:
-        rights: what a SAS that is made for this use allows; our own looks only list. One that
-            was given is used as it is.
+        rights: the permissions of a generated SAS; drengine's own reads only list. A given SAS is
+            used as it is.
 
     Raises:
-        Waiting: the SAS has expired while the run was under way; nothing was sent with it.
-        NotAuthorized: the operator's sign-in may not make one.
+        Waiting: the SAS has expired during the run; nothing was sent with it.
+        NotAuthorized: the operator may not generate a SAS.
     """
     url = str(ctx.inputs["container_url"]).rstrip("/")
     reference = ctx.inputs.get("storage_sas")
     if is_minted(ctx) and ctx.run_class is RunClass.TABLETOP:
-        return StorageTarget(url)  # no SAS is made for a tabletop: the sign-in itself may list
+        return StorageTarget(url)  # a tabletop generates no SAS, and lists with the sign-in itself
     if is_minted(ctx):
         return StorageTarget(url, await ctx.cloud.storage.delegated_sas(url, rights, ctx.now_ms))
     sas = ctx.secret(str(reference)) if reference else None
@@ -214,12 +220,12 @@ async def storage_of(ctx: StepContext, rights: str = LIST_RIGHT) -> StorageTarge
 
 
 async def is_shut_out(cloud: Cloud, url: str, error: AzureError, lost_region: str = "") -> bool:
-    """Whether an error means that a storage account is up, but closed to this machine's network.
+    """Whether an error means that a storage account is up, but blocks this machine's network.
 
     Outside the network, a private account often gives a DNS error or a timeout instead of a 403.
     So does an endpoint in a lost region, which the HSM can't reach either.
     """
-    if error.service_code == _FIREWALL:
+    if error.service_code == _FIREWALL_ERROR:
         return True
     if error.status or not error.transient:
         return False
@@ -229,8 +235,14 @@ async def is_shut_out(cloud: Cloud, url: str, error: AzureError, lost_region: st
         return False
     if account is None or not account.is_private:
         return False
-    is_there = bool(lost_region) and region_key(account.location) == region_key(lost_region)
-    return is_secondary(url) or not (account.primary_is_lost or is_there)
+    if is_secondary(url):  # it is not in the account's primary region
+        return True
+    if account.primary_is_lost:
+        return False
+    is_in_lost_region = bool(lost_region) and region_key(account.location) == region_key(
+        lost_region
+    )
+    return not is_in_lost_region
 
 
 async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str = "") -> bool:
@@ -245,7 +257,7 @@ async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str
 
 
 async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
-    """Return what a backup folder holds, with one digest over its listing, or that it's unknown."""
+    """Return the facts of a backup folder, or `unlisted_facts` if only the HSM can reach it."""
     try:
         return facts_of_folder(folder, await folder_blobs(ctx, folder))
     except AzureError as error:
@@ -260,7 +272,7 @@ async def folder_blobs(ctx: StepContext, folder: str) -> Sequence[BlobItem]:
 
 
 def facts_of_folder(folder: str, blobs: Sequence[BlobItem]) -> dict[str, Any]:
-    """Return what a backup folder holds, and when it was made, by its name."""
+    """Return the count, size and digest of a folder's blobs, and the time in the folder's name."""
     return {"folder": folder, **listing_facts(blobs), **_time_facts(folder)}
 
 
@@ -275,18 +287,21 @@ def _time_facts(folder: str) -> dict[str, Any]:
 
 
 def archive_facts(blobs: Sequence[BlobItem]) -> dict[str, int]:
-    """Return how many blobs are archived, if any. Not for a gate: rehydrating changes it."""
+    """Return how many blobs are archived; empty if none is.
+
+    A gate must not show this, because rehydrating the blobs changes it.
+    """
     count = sum(blob.archived for blob in blobs)
     return {"archived": count} if count else {}
 
 
 def contents_digest(blobs: Sequence[BlobItem]) -> str:
-    """Return one digest of names and sizes: what a copy has in common with its original."""
+    """Return a digest of the blobs' names and sizes, which a copy shares with its original."""
     return digest([[blob.name, blob.size] for blob in blobs])
 
 
 def listing_facts(blobs: Sequence[BlobItem]) -> dict[str, Any]:
-    """Return count, size and one digest of a listing."""
+    """Return the number of blobs, their total size, and a digest of names, sizes and ETags."""
     listing = [[blob.name, blob.size, blob.etag] for blob in blobs]
     return {
         "blobs": len(blobs),

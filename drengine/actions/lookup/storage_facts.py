@@ -31,10 +31,10 @@ _RECOVERY_MS: Final = 3_600_000
 
 
 async def try_read(read: Awaitable[T]) -> tuple[T | None, str]:
-    """Return what is read, or why it is not known.
+    """Await a read. Return its result and "", or None and the message of its `AzureError`.
 
-    A person who may create an HSM need not be allowed to read what surrounds it, and a service that
-    only warns must not hold up a recovery while it does not answer.
+    A person who may create an HSM need not be allowed to read the resources around it. And a read
+    that only leads to a warning must not block a recovery while its service is down.
     """
     try:
         return await read, ""
@@ -43,58 +43,62 @@ async def try_read(read: Awaitable[T]) -> tuple[T | None, str]:
 
 
 async def observe_storage_access(ctx: StepContext) -> dict[str, Any]:
-    """How the HSM reaches the container, and whether that will do.
+    """Return how the HSM authenticates to the container, and any problems with that.
 
-    The SAS itself stays where it is; what it says of its rights and times does not. One that is
-    made when it is needed is made and tried now, to see that it can be; its times are no facts,
-    because the next process makes another. Its rights are the most that any use is given.
+    The facts have the rights and times of a given SAS, but never the SAS itself. If the run
+    generates its SAS, one is generated and tried now. Its times are left out, because the next
+    process generates another, and its rights are the most that any use gets.
     """
     target = await storage_of(ctx)
     if is_minted(ctx):
-        problems = [] if target.sas is None else await _refusals(ctx, target, target.sas)
+        problems = [] if target.sas is None else await _try_sas(ctx, target, target.sas)
         return {"by": "delegation", "rights": "".join(sorted(RIGHTS)), "problems": problems}
     if target.sas is None:
         return await _identity_access(ctx)
     facts = sas_facts(target.sas)
     problems = sas_problems(facts, RIGHTS, ctx.now_ms, _RECOVERY_MS)
     if not problems:
-        problems = await _refusals(ctx, target, target.sas)
+        problems = await _try_sas(ctx, target, target.sas)
     return {"by": "sas", **facts, "problems": problems}
 
 
-async def _refusals(ctx: StepContext, target: StorageTarget, sas: Secret) -> list[str]:
-    """Try a SAS; say why the storage does not take it, and whether its account's policy may be why.
+async def _try_sas(ctx: StepContext, target: StorageTarget, sas: Secret) -> list[str]:
+    """Try a SAS. Return why the storage refuses it, naming the account's policy if that may be why.
 
-    A SAS that was given may be refused because of what is between this machine and the storage.
+    Not every refusal of a given SAS counts: it may come from something between this machine and the
+    storage.
     """
-    account, facts = await backup_account(ctx), sas_facts(sas)
+    account = await backup_account(ctx)
+    facts = sas_facts(sas)
     if account and not account.shared_keys and is_signed_by_account_key(sas):
         text = "it is signed with an account key, and the storage account doesn't allow shared key"
         return [f"{text} access (allowSharedKeyAccess is false)"]
-    longest = account.sas_lasts_ms if account else None
-    lasts = (facts["expires_ms"] or 0) - (facts["starts_ms"] or ctx.now_ms)
-    is_long = longest is not None and lasts > longest
-    refusal = await ctx.cloud.storage.refusal_of_sas(target, any_counts=is_minted(ctx) or is_long)
+    limit_ms = account.sas_lasts_ms if account else None
+    lasts_ms = (facts["expires_ms"] or 0) - (facts["starts_ms"] or ctx.now_ms)
+    is_too_long = limit_ms is not None and lasts_ms > limit_ms
+    any_counts = is_minted(ctx) or is_too_long
+    refusal = await ctx.cloud.storage.refusal_of_sas(target, any_counts=any_counts)
     if not refusal:
         return []
-    if longest is not None and is_long:
-        hours = f"{longest / HOUR_MS:g} hours, and this one is for {lasts / HOUR_MS:g}"
+    if limit_ms is not None and is_too_long:
+        hours = f"{limit_ms / HOUR_MS:g} hours, and this one is for {lasts_ms / HOUR_MS:g}"
         return [f"the storage account takes no SAS for more than {hours}: {refusal}"]
-    what = "a SAS that your sign-in makes" if is_minted(ctx) else "its signature"
-    return [f"the storage does not take {what}: {refusal}"]
+    subject = "a SAS that your sign-in makes" if is_minted(ctx) else "its signature"
+    return [f"the storage does not take {subject}: {refusal}"]
 
 
 async def backup_account(ctx: StepContext) -> StorageAccount | None:
-    """Return the account of the container; None where it is of no subscription that is read."""
+    """Return the container's storage account; None if it isn't found or can't be read."""
     name = account_of(str(ctx.inputs["container_url"]))
     account, _ = await try_read(ctx.cloud.subscription.storage_account(name))
     return account
 
 
 async def observe_container(ctx: StepContext) -> dict[str, Any]:
-    """Can anything be backed up to the container?"""
+    """Return what would keep a backup from being written to the container."""
     ctx = writable(ctx)
-    url, account = str(ctx.inputs["container_url"]).rstrip("/"), await backup_account(ctx)
+    url = str(ctx.inputs["container_url"]).rstrip("/")
+    account = await backup_account(ctx)
     try:
         holds = await ctx.cloud.storage.holds(url)
     except AzureError as error:
@@ -103,41 +107,52 @@ async def observe_container(ctx: StepContext) -> dict[str, Any]:
         holds = ()
     if is_secondary(url):
         return {"read_only": url}
-    by_account = account is not None and account.immutable
-    return {
-        "immutable": by_account or "immutability-policy" in holds,
+    is_account_immutable = account is not None and account.immutable
+    facts = {
+        "immutable": is_account_immutable or "immutability-policy" in holds,
         "legal_hold": "legal-hold" in holds,
-        **({"immutable_versions": True} if "immutable-versions" in holds else {}),
     }
+    if "immutable-versions" in holds:
+        facts["immutable_versions"] = True
+    return facts
 
 
 async def observe_storage_role(ctx: StepContext) -> dict[str, Any]:
-    """May the identity of the new HSM write to the container, and does the firewall let it in?"""
+    """Return whether the new HSM's identity may write to the container, and passes its firewall.
+
+    `writes` is None if that is not known, or if no identity is used.
+    """
     identity = str(ctx.inputs.get("storage_identity") or "")
-    source, ctx = ctx, writable(ctx)
-    account = await backup_account(ctx)
-    if source is not ctx and (read := await backup_account(source)) and read.shuts_out:
-        account = read
-    # an approval is bound to these facts: a part is only added where it tells something
-    inside = {"in_perimeter": True} if account and account.in_perimeter else {}
-    shown = {"id": account.id, "shuts_out": account.shuts_out, **inside} if account else None
-    if ctx.inputs.get("storage_sas") or identity_facts(identity)["problems"]:
-        is_closed = account is not None and (account.shuts_out or account.in_perimeter)
-        return {"writes": None, **({"account": shown} if is_closed else {})}
-    url = str(ctx.inputs["container_url"]).rstrip("/")
-    writes, _ = await try_read(_may_write(ctx, identity, url))
-    return {"writes": writes, "account": shown}
+    write_ctx = writable(ctx)
+    account = await backup_account(write_ctx)
+    if write_ctx is not ctx:  # the HSM must also reach the account that it restores from
+        source_account = await backup_account(ctx)
+        if source_account and source_account.shuts_out:
+            account = source_account
+    # An approval is bound to these facts, so optional members are only added if they matter.
+    account_facts: dict[str, Any] | None = None
+    if account:
+        account_facts = {"id": account.id, "shuts_out": account.shuts_out}
+        if account.in_perimeter:
+            account_facts["in_perimeter"] = True
+    if write_ctx.inputs.get("storage_sas") or identity_facts(identity)["problems"]:
+        if account is not None and (account.shuts_out or account.in_perimeter):
+            return {"writes": None, "account": account_facts}
+        return {"writes": None}
+    url = str(write_ctx.inputs["container_url"]).rstrip("/")
+    writes, _ = await try_read(_may_write(write_ctx, identity, url))
+    return {"writes": writes, "account": account_facts}
 
 
 async def _may_write(ctx: StepContext, identity: str, container_url: str) -> bool:
     principal = await ctx.cloud.subscription.principal_of(identity)
-    return bool(principal) and await ctx.cloud.subscription.may_write_blobs(
-        str(principal), container_url
-    )
+    if not principal:
+        return False
+    return await ctx.cloud.subscription.may_write_blobs(str(principal), container_url)
 
 
 async def _identity_access(ctx: StepContext) -> dict[str, Any]:
-    """Return the facts of an identity, and whether it exists."""
+    """Return the facts of the input `storage_identity`. If unreadable, it counts as existing."""
     facts = identity_facts(str(ctx.inputs.get("storage_identity") or ""))
     if facts["problems"]:
         return facts
@@ -147,7 +162,7 @@ async def _identity_access(ctx: StepContext) -> dict[str, Any]:
 
 
 def identity_facts(identity: str) -> dict[str, Any]:
-    """Say whether an id is one of a user-assigned identity, in any subscription."""
+    """Return an identity's facts, with a problem unless the id is of a user-assigned identity."""
     facts: dict[str, Any] = {"by": "identity", "identity": identity, "problems": []}
     if not identity:
         facts["problems"] = ["neither storage_identity nor storage_sas was given"]

@@ -25,34 +25,40 @@ RUN_TAG = "drengine-run"
 """The tag by which a run recognises the HSM that it created."""
 
 HOLDER_TAG = "drengine-holder"
-"""Which host's turn it is: `<number of moves>.<the record that began it or took it over>`."""
+"""The tag that names the host that may change the HSM.
+
+Its value is `<number of moves between hosts>.<the record with which that host began>`.
+"""
 
 
 def living_tag(run: RunId) -> str:
-    """Return the same tag on an HSM that lived before the run, where other runs may have theirs."""
+    """Return the name of the holder tag on an HSM that the run didn't create.
+
+    The name includes the run, because other runs may have their own tags on that HSM.
+    """
     return f"{HOLDER_TAG}-{run}"
 
 
 CREATE_ACTION: Final = "hsm.create"
 
 SAME_MS: Final = 30_000
-"""So far two readings of one time may differ. Another HSM of the same name is minutes younger: the
-first had to be deleted and purged before it."""
+"""How far two readings of the same time may differ. Another HSM of the same name is minutes
+younger, because the first had to be deleted and purged before it."""
 
-_CLOCKS_MS: Final = 15 * 60_000
-"""So far the clocks of Azure and of this host may differ, and a create be late."""
+_CLOCK_SKEW_MS: Final = 15 * 60_000
+"""How far the clocks of Azure and this host may differ, including the delay of a create request."""
 
 _NO_HOLDER: Final = "0"
-"""The tag of a target that no host has marked: it is absent, or the first drengine set it."""
+"""The holder of a target that no host has marked: the tag is absent, or an old release set it."""
 
 
 def was_lost(ctx: StepContext, uri: str) -> bool:
-    """Whether a key is the lost HSM's; that is the target where it comes back under its name."""
+    """Whether a key is on the lost HSM: the source, or the target in a run without a source."""
     return (ctx.source if ctx.inputs.get("source_hsm") else ctx.target).holds(uri)
 
 
 def is_elsewhere(ctx: StepContext, uri: str) -> bool:
-    """Whether a protector's key is on neither: such a protector works, and is left as it is."""
+    """Whether a key is on neither the target nor the lost HSM. Such a protector is left alone."""
     return not ctx.target.holds(uri) and not was_lost(ctx, uri)
 
 
@@ -65,17 +71,17 @@ _USER_IDENTITY: Final = re.compile(
 
 def subscription_of_identity(resource_id: str) -> str | None:
     """Return the subscription in the id of a user-assigned identity, None for another id."""
-    found = _USER_IDENTITY.fullmatch(resource_id)
-    return found[1].lower() if found else None
+    match = _USER_IDENTITY.fullmatch(resource_id)
+    return match[1].lower() if match else None
 
 
 def host_of(uri: str) -> str:
-    """Return the host of a URI in lower case, empty where it has none."""
+    """Return the host of a URI in lower case; empty if it has none."""
     return (urlsplit(uri).hostname or "").lower()
 
 
 def key_parts(kid: str) -> tuple[str, str]:
-    """Return name and version of a key identifier; the version is empty where it has none.
+    """Return name and version of a key identifier. The version is empty if it has none.
 
     Raises:
         InputError: `kid` is no key identifier.
@@ -90,9 +96,9 @@ def key_parts(kid: str) -> tuple[str, str]:
 
 
 def used_keys(hsm: NamedHsm, uris: Iterable[str]) -> set[tuple[str, str]]:
-    """Return name and version of the keys of an HSM; an address may name the HSM alone."""
-    here = (uri for uri in uris if hsm.holds(uri))
-    return {key_parts(uri) for uri in here if urlsplit(uri).path.strip("/")}
+    """Return name and version of the keys in `uris` that are on `hsm`; skip a bare HSM URI."""
+    on_hsm = (uri for uri in uris if hsm.holds(uri))
+    return {key_parts(uri) for uri in on_hsm if urlsplit(uri).path.strip("/")}
 
 
 def kid_on(kid: str, target_host: str) -> str:
@@ -111,86 +117,92 @@ def instance_key_name(kid: str) -> str:
 def keys_of(members: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the names of the keys that instances of a plan have linked.
 
-    The names of their rows tell them: no part of `HSM_KEY_VERSION` has a `_` in it.
+    They are taken from the names of the key rows, `HSM_KEY_VERSION`, whose parts contain no `_`.
     """
     rows = (str(row) for member in members for row in member.get("keys") or ())
     return sorted({row.split("_")[1] for row in rows if "_" in row})
 
 
 async def target_hsm(ctx: StepContext) -> HsmResource | None:
-    """Return the target HSM's resource, None where it does not exist."""
-    group, name = str(ctx.inputs["resource_group"]), ctx.target.name
-    return await ctx.cloud.hsms.get(group, name)
+    """Return the target HSM's resource; None if it does not exist."""
+    return await ctx.cloud.hsms.get(str(ctx.inputs["resource_group"]), ctx.target.name)
 
 
 def holder_of(hsm: HsmResource, tag: str = HOLDER_TAG) -> str:
-    """Return what the holder tag says; one that no host has marked need not have it."""
+    """Return the value of an HSM's holder tag, or `_NO_HOLDER` if it has none."""
     return hsm.tags.get(tag, _NO_HOLDER)
 
 
 def has_moved(holder: str) -> bool:
     """Whether a run has come from another host."""
-    return _moves(holder) > 0
+    return _count_moves(holder) > 0
 
 
 def refuse_if_superseded(hsm: HsmResource, holder: str, tag: str = HOLDER_TAG) -> None:
-    """Check that no other host has taken this run over and marked the target.
+    """Check that no other host has continued this run and marked the target.
 
     Raises:
-        HandedOver: the tag says a later holder, another one of the same turn, or nonsense.
+        HandedOver: the tag names a later holder or another holder with the same number of moves, or
+            it can't be parsed.
     """
-    found = holder_of(hsm, tag)
-    if found == holder or _moves(found) < _moves(holder):
+    tagged_holder = holder_of(hsm, tag)
+    if tagged_holder == holder or _count_moves(tagged_holder) < _count_moves(holder):
         return
     raise HandedOver(
-        f"target HSM {hsm.name} has the holder tag {found!r}, this host's is {holder!r}: another"
-        " host drives this run (it took it over, or began the same plan); nothing was sent from"
-        " here",
+        f"target HSM {hsm.name} has the holder tag {tagged_holder!r}, this host's is {holder!r}:"
+        " another host drives this run (it took it over, or began the same plan); nothing was sent"
+        " from here",
         hint="Continue on the other host. Do not resume the run here.",
     )
 
 
-def _moves(holder: str) -> float:
+def _count_moves(holder: str) -> float:
+    """Return the number of moves in a holder tag; -1 for no holder."""
     if holder == _NO_HOLDER:
         return -1
     count = holder.partition(".")[0]
-    # What cannot be read was not written by this version: it counts as later than anything.
-    return int(count) if count.isascii() and count.isdigit() else float("inf")
+    if count.isascii() and count.isdigit():
+        return int(count)
+    return float("inf")  # not written by this version, so it counts as later than any other
 
 
 def has_old_name(ctx: StepContext) -> bool:
-    """Whether the run's HSM is to have the name of the lost one."""
-    names = [str(ctx.inputs.get(name) or "").lower() for name in ("source_hsm", "target_hsm")]
-    return names[0] == names[1] != ""
+    """Whether the target has the same name as the lost HSM."""
+    source = str(ctx.inputs.get("source_hsm") or "").lower()
+    target = str(ctx.inputs.get("target_hsm") or "").lower()
+    return source != "" and source == target
 
 
 def was_sent(step: StepState | None) -> TypeGuard[StepState]:
-    """Whether a request of the step may have taken effect, by the journal."""
+    """Whether the journal shows a request of the step that may have taken effect."""
     return step is not None and step.sends > step.refused
 
 
-def is_same_time(one: object, other: object) -> bool:
-    """Whether two times are known and, as far as two readings of one differ, the same."""
-    one_ms, other_ms = instant_ms(one), instant_ms(other)
-    return one_ms is not None and other_ms is not None and abs(one_ms - other_ms) <= SAME_MS
+def is_same_time(first: object, second: object) -> bool:
+    """Whether two times are both known, and differ by no more than `SAME_MS`."""
+    first_ms, second_ms = instant_ms(first), instant_ms(second)
+    if first_ms is None or second_ms is None:
+        return False
+    return abs(first_ms - second_ms) <= SAME_MS
 
 
 def against_own(ctx: StepContext, hsm: HsmResource) -> Iterator[str]:
-    """Yield why it isn't proved that this run has created an HSM.
+    """Yield each reason to doubt that this run has created an HSM; none if that is proved.
 
     A tag proves nothing by itself: anyone can copy it.
     """
-    made = ctx.by_action.get(CREATE_ACTION)
-    if made is None or not was_sent(made):
+    create_step = ctx.by_action.get(CREATE_ACTION)
+    if create_step is None or not was_sent(create_step):
         yield "the journal has no create of this run that may have taken effect"
         return
-    answered = made.operation.resource if made.operation else ""
-    recorded = [str(one) for one in (answered, made.outputs.get("id")) if one]
-    if not recorded:
+    id_in_response = create_step.operation.resource if create_step.operation else ""
+    ids = (id_in_response, create_step.outputs.get("id"))
+    recorded_ids = [str(resource_id) for resource_id in ids if resource_id]
+    if not recorded_ids:
         yield "the journal has neither an answer to the create nor the id of what it made"
-    if any(one.lower() != hsm.id.lower() for one in recorded):
-        yield f"its id is {hsm.id}, this run created {recorded[0]}"
-    yield from _against_time(made, hsm)
+    if any(resource_id.lower() != hsm.id.lower() for resource_id in recorded_ids):
+        yield f"its id is {hsm.id}, this run created {recorded_ids[0]}"
+    yield from _creation_time_doubts(create_step, hsm)
     if hsm.tags.get(RUN_TAG) != ctx.root:
         yield f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}, not {ctx.root!r}"
 
@@ -200,26 +212,28 @@ def is_successor(ctx: StepContext, hsm: HsmResource) -> bool:
     return has_old_name(ctx) and not any(against_own(ctx, hsm))
 
 
-def _against_time(made: StepState, hsm: HsmResource) -> Iterator[str]:
-    """Compare when an HSM was created with what the journal has of it.
+def _creation_time_doubts(create_step: StepState, hsm: HsmResource) -> Iterator[str]:
+    """Yield each reason why an HSM's creation time doesn't match the journal.
 
-    Someone may have purged the copy since, and made another HSM of the same name and tags. Where
-    the answer to the create was lost, what was recorded is of an HSM that was found by its tag.
+    Someone may have purged this run's HSM since, and created another with the same name and tags.
     """
-    recorded, created_ms = made.outputs.get("created_at"), instant_ms(hsm.created_at)
+    recorded = create_step.outputs.get("created_at")
+    created_ms = instant_ms(hsm.created_at)
     if recorded and not is_same_time(recorded, hsm.created_at):
         yield f"it was created at {hsm.created_at}, this run's at {recorded}"
-    if recorded and made.operation:
+    if recorded and create_step.operation:
         return
-    first_ms, last_ms = made.began_ms, made.intent_at_ms
+    # If the response to the create request was lost, the recorded time is that of an HSM that was
+    # only found by its tag. So the time must also fit that of the requests.
+    first_ms, last_ms = create_step.began_ms, create_step.intent_at_ms
     if created_ms is None or first_ms is None or last_ms is None:
         yield "it is not known when it was created"
-    elif not first_ms - _CLOCKS_MS <= created_ms <= last_ms + _CLOCKS_MS:
+    elif not first_ms - _CLOCK_SKEW_MS <= created_ms <= last_ms + _CLOCK_SKEW_MS:
         yield f"it was created at {hsm.created_at}, not when this run sent its request"
 
 
 async def our_target(ctx: StepContext) -> HsmResource:
-    """Return the target HSM after making sure that it is this run's, and this host's turn.
+    """Return the target HSM, after checking that it is this run's and this host may change it.
 
     Raises:
         GuardError: it does not exist or carries another run's tag or none.
@@ -233,13 +247,13 @@ async def our_target(ctx: StepContext) -> HsmResource:
 
 
 async def named_target(ctx: StepContext) -> HsmResource:
-    """Return the target HSM: this run's own where it made one, else the one that was named.
+    """Return the target HSM. It is checked to be this run's only if `own_target` is set.
 
-    A runbook that works on any HSM has the input `own_target`: it says that the parent run
-    made the target.
+    A runbook that works on any HSM has the input `own_target`, which says that the parent run
+    created the target.
 
     Raises:
-        GuardError: it does not exist, or is to be this run's and is not.
+        GuardError: the target does not exist, or should be this run's and is not.
         HandedOver: another host took the run over.
     """
     if ctx.inputs.get("own_target"):
@@ -257,10 +271,11 @@ async def _existing_target(ctx: StepContext, hint: str) -> HsmResource:
 
 
 def refuse_unless_ours(ctx: StepContext, hsm: HsmResource) -> None:
-    """Check that a target is this run's, and that it is this host's turn.
+    """Check that a target is this run's, and that this host may change it.
 
     Raises:
-        GuardError: it carries another run's tag or none.
+        GuardError: it carries another run's tag or none. Or it has the source's name, and the
+            journal doesn't prove that this run created it.
         HandedOver: another host took the run over.
     """
     if hsm.tags.get(RUN_TAG) != ctx.root:
@@ -269,12 +284,13 @@ def refuse_unless_ours(ctx: StepContext, hsm: HsmResource) -> None:
             f" {ctx.root!r}: it is not this run's",
             hint="Nothing was sent. Choose another target name, or find out who created it.",
         )
-    # With own_target, the run above has the proof in its journal, and has checked it.
-    is_checked = ctx.inputs.get("own_target") or not has_old_name(ctx)
-    if not is_checked and (why := [*against_own(ctx, hsm)]):
+    # With own_target, the parent run has the proof in its journal, and has checked it.
+    needs_proof = not ctx.inputs.get("own_target") and has_old_name(ctx)
+    doubts = list(against_own(ctx, hsm)) if needs_proof else []
+    if doubts:
         raise GuardError(
             f"target HSM {hsm.name} has the name of the source, and it is not proved that this run"
-            f" has created it: {'; '.join(why)}",
+            f" has created it: {'; '.join(doubts)}",
             hint="Nothing was sent. Find out who created it, and plan with another target name.",
         )
     refuse_if_superseded(hsm, ctx.holder)

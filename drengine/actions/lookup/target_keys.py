@@ -24,13 +24,20 @@ NOT_THERE: Final = "is not on the target"
 
 
 def why_unusable(key: KeyVersion, now_ms: int) -> str:
-    """Return why SQL refuses a key version, empty where it does not."""
+    """Return why SQL refuses a key version; empty if it accepts it."""
     now = now_ms // 1000
     if not key.enabled:
         return DISABLED
     if key.exp is not None and key.exp <= now:
         return EXPIRED
-    return NOT_VALID_YET if key.nbf is not None and key.nbf > now else ""
+    if key.nbf is not None and key.nbf > now:
+        return NOT_VALID_YET
+    return ""
+
+
+def _newest_version(versions: Sequence[KeyVersion]) -> KeyVersion | None:
+    """Return the version that was created last. If times are equal, the last in the list wins."""
+    return max(reversed(versions), key=lambda key: key.created or 0, default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +45,8 @@ class TargetKeys:
     """The versions of some keys on the target HSM.
 
     Attributes:
-        versions: by the key's name in lower case; None where this principal may not list them,
-            and every version is then taken to be usable.
+        versions: key name in lower case -> its versions. None if this principal may not list them;
+            every version then counts as usable.
     """
 
     host: str
@@ -47,7 +54,7 @@ class TargetKeys:
     versions: Mapping[str, Sequence[KeyVersion]] | None
 
     def problem(self, kid: str) -> str:
-        """Return why a key version cannot be linked, empty where it can."""
+        """Return why a key version can't be linked; empty if it can."""
         name, version = key_parts(kid)
         if self.versions is None or not version:
             return ""
@@ -57,39 +64,45 @@ class TargetKeys:
         return NOT_THERE
 
     def newest(self, kid: str) -> str:
-        """Return the newest usable version of the same key on the target."""
+        """Return the URI of the newest usable version of the same key on the target.
+
+        If `kid` has no version, or no usable version is known, return `kid` on the target's host.
+        """
         name, version = key_parts(kid)
-        found = self.versions.get(name.lower(), ()) if self.versions and version else ()
-        usable = [key for key in found if not why_unusable(key, self.now_ms)]
-        if not usable:
+        versions = self.versions.get(name.lower(), ()) if self.versions and version else ()
+        newest = _newest_version([key for key in versions if not why_unusable(key, self.now_ms)])
+        if newest is None:
             return kid_on(kid, self.host)
-        newest = max(reversed(usable), key=lambda key: key.created or 0)
         return f"https://{self.host}/keys/{name}/{newest.version}"
 
+    def _find_newest(self, kid: str) -> KeyVersion | None:
+        """Return the newest version of the same key, usable or not; None if none is known."""
+        if not self.versions:
+            return None
+        return _newest_version(self.versions.get(key_parts(kid)[0].lower(), ()))
+
     def newer_unusable(self, kid: str) -> str:
-        """Return the newest version of the same key where it is one that cannot be used."""
-        found = self.versions.get(key_parts(kid)[0].lower(), ()) if self.versions else ()
-        newest = max(reversed(found), key=lambda key: key.created or 0, default=None)
-        if newest is None or not (why := why_unusable(newest, self.now_ms)):
+        """Describe the newest version of the same key if it is unusable; otherwise empty."""
+        newest = self._find_newest(kid)
+        if newest is None:
             return ""
-        return f"{newest.version}, which {why}"
+        why = why_unusable(newest, self.now_ms)
+        return f"{newest.version}, which {why}" if why else ""
 
     def unfit_bits(self, kid: str) -> int:
-        """Return the length of the newest version of the same key where SQL takes no such key."""
-        found = self.versions.get(key_parts(kid)[0].lower(), ()) if self.versions else ()
-        newest = max(reversed(found), key=lambda key: key.created or 0, default=None)
+        """Return the size of the same key's newest version if SQL refuses that size; else 0."""
+        newest = self._find_newest(kid)
         return newest.bits if newest and newest.bits not in (0, *SQL_KEY_BITS) else 0
 
     def new_version_command(self, kid: str) -> str:
         """Return the command for a new version that is valid for as long as the newest one."""
         name = key_parts(kid)[0]
-        versions = self.versions.get(name.lower(), ()) if self.versions else ()
-        newest = max(reversed(versions), key=lambda key: key.created or 0, default=None)
+        newest = self._find_newest(kid)
         expires = expiry_text(newest.validity_seconds, self.now_ms) if newest else ""
         return new_version_command(self.host.partition(".")[0], name, expires)
 
     def remedy(self, kid: str) -> str:
-        """Return what makes a key version usable that is not."""
+        """Return advice on what to do about a key version that is unusable or missing."""
         name, version = key_parts(kid)
         hsm = self.host.partition(".")[0]
         change = f"az keyvault key set-attributes --hsm-name {hsm} -n {name} --version {version}"
@@ -112,9 +125,10 @@ class TargetKeys:
         """Check that the key version under which databases are encrypted can be used.
 
         Raises:
-            GuardError: it cannot, and no other version opens these databases.
+            GuardError: the version is unusable or missing. No other version opens these databases.
         """
-        if not (problem := self.problem(kid)):
+        problem = self.problem(kid)
+        if not problem:
             return
         raise GuardError(
             f"linking the key of {instance}: its databases are encrypted under"
@@ -125,13 +139,13 @@ class TargetKeys:
 
 
 async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
-    """Return the versions with the length of each key's newest one, which no list shows."""
+    """Return `keys` with the size of each key's newest version, which Azure's lists omit."""
     names = sorted(keys.versions or ())
     newest = await each(ctx.cloud.hsm(f"https://{keys.host}/").newest, names)
-    whole = {one.version: one for one in newest if one}
+    with_size = {key.version: key for key in newest if key}
     versions = {
-        name: [whole.get(one.version, one) for one in found]
-        for name, found in (keys.versions or {}).items()
+        name: [with_size.get(key.version, key) for key in key_versions]
+        for name, key_versions in (keys.versions or {}).items()
     }
     return replace(keys, versions=versions) if names else keys
 
@@ -139,7 +153,7 @@ async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
 async def read_target_keys(
     ctx: StepContext, kids: Iterable[str], hsm: NamedHsm | None = None
 ) -> TargetKeys:
-    """Read the versions of the keys that some identifiers name, by default those of the target."""
+    """Read all versions of the keys in `kids` from `hsm`, or by default from the target."""
     hsm = hsm or ctx.target
     names = sorted({key_parts(kid)[0].lower() for kid in kids})
     data = ctx.cloud.hsm(hsm.uri)

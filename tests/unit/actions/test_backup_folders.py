@@ -13,7 +13,7 @@ from support.fake_reads import CONTAINER, context, ours
 from drengine.actions.action import Absent, Present
 from drengine.actions.cached_reads import CachedReads
 from drengine.actions.discovery import discover_backup
-from drengine.actions.inventory.take_inventory import _backups
+from drengine.actions.inventory.take_inventory import _list_backups
 from drengine.actions.registry import REGISTRY
 from drengine.errors import GuardError, InputError
 from drengine.model.backup_folders import folder_time_ms
@@ -96,7 +96,7 @@ ELSEWHERE = "https://other.blob.core.windows.net/copied"
 
 def resolved(world: World, url: str, *, old: bool = False) -> Any:
     """Resolve the folder in a container, by the inventory of one with BLOBS in CONTAINER."""
-    (known,) = asyncio.run(_backups(listed(*BLOBS).cloud(), "prod", CONTAINER, {}))
+    (known,) = asyncio.run(_list_backups(listed(*BLOBS).cloud(), "prod", CONTAINER, {}))
     if old:
         known = {k: v for k, v in known.items() if k not in ("container", "contents")}
     values = {"source_hsm": "prod", "folder": OWN, "container_url": url}
@@ -169,7 +169,7 @@ def test_anothers_backup_is_not_the_answer_that_was_lost(folder, expected):
 
 
 def test_an_inventory_lists_the_hsms_own_backups_only():
-    listed = asyncio.run(_backups(World(OWN, OTHERS).cloud(), "prod", CONTAINER, {}))
+    listed = asyncio.run(_list_backups(World(OWN, OTHERS).cloud(), "prod", CONTAINER, {}))
     assert [backup["folder"] for backup in listed] == [OWN]
 
 
@@ -182,7 +182,7 @@ def test_a_backup_that_is_still_being_written_is_not_the_latest(monkeypatch):
             grown = next(looks) if newest in prefix else 1
             return [BlobItem(f"{prefix}{number}", 1, "e") for number in range(grown + 1)]
 
-    monkeypatch.setattr("drengine.actions.discovery._BETWEEN_LOOKS_SECONDS", 0)
+    monkeypatch.setattr("drengine.actions.discovery._RELIST_SECONDS", 0)
     values = {"source_hsm": "prod", "folder": "latest", "container_url": CONTAINER}
     for minutes, chosen in ((5, older), (600, newest)):
         now_ms = (folder_time_ms(newest) or 0) + minutes * 60_000

@@ -14,7 +14,7 @@ from drengine.actions.action import Absent
 from drengine.actions.backups.living import discover_backup_before_restore
 from drengine.actions.backups.survival import survival_findings
 from drengine.actions.discovery import discover_backup
-from drengine.actions.inventory.take_inventory import _backups
+from drengine.actions.inventory.take_inventory import _list_backups
 from drengine.actions.lookup.storage import folder_facts, is_shut_out, writable
 from drengine.actions.lookup.storage_facts import observe_storage_access
 from drengine.actions.registry import REGISTRY
@@ -71,7 +71,7 @@ class World:
 
 
 def checked(world: World, **more: Any) -> list[Any]:
-    backups = asyncio.run(_backups(world.cloud, "source", CONTAINER, {}))
+    backups = asyncio.run(_list_backups(world.cloud, "source", CONTAINER, {}))
     inventory = {"hsm": {"name": "source", "location": "West Europe"}, "backups": backups, **more}
     return asyncio.run(survival_findings(context(world.cloud, inventory=inventory)))
 
@@ -205,7 +205,7 @@ def test_a_restore_point_behind_a_firewall_counts_by_its_job_and_is_taken_again_
 def test_an_inventory_behind_a_firewall_warns_and_lists_no_backup():
     notes: dict[str, str] = {}
     cloud = World(refusal=FIREWALL).cloud
-    assert asyncio.run(_backups(cloud, "source", CONTAINER, notes)) is None
+    assert asyncio.run(_list_backups(cloud, "source", CONTAINER, notes)) is None
     assert [f"the backups in {CONTAINER} were not listed" in one for one in notes] == [True]
 
 

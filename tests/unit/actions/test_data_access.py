@@ -89,7 +89,7 @@ def test_the_roles_that_the_daily_check_documents_are_enough_and_each_is_needed(
     ],
 )
 def test_nothing_is_said_where_the_roles_are_not_known(roles, groups, monkeypatch):
-    monkeypatch.setattr(data_access, "_PATIENCE_SECONDS", 0.01 if roles == "never" else 60)
+    monkeypatch.setattr(data_access, "_TIMEOUT_SECONDS", 0.01 if roles == "never" else 60)
     assert said(TAKEOVER, roles, groups=groups) == []
 
 
@@ -126,7 +126,7 @@ def test_a_container_that_may_not_be_listed_is_named_and_a_firewall_is_not():
 
 
 def test_the_table_of_roles_has_every_declared_action_as_the_recorded_definitions_do():
-    declared = data_access._actions(REGISTRY.specs.values())
+    declared = data_access._data_actions(REGISTRY.specs.values())
     for role, (name, allows) in BUILT_IN.items():
         recorded_name, recorded = lab_roles.BUILT_IN[role]
         assert (name, allows & declared) == (recorded_name, {a[1:] for a in recorded} & declared)

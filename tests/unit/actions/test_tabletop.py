@@ -8,7 +8,7 @@ import pytest
 from support.fake_reads import context
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.actions.tabletop import TalkedThrough
+from drengine.actions.tabletop import TabletopAction
 from drengine.app.library import find_shipped, shipped
 from drengine.runbook.expressions import evaluate, references, texts
 from drengine.runbook.loader import load_runbook
@@ -20,7 +20,7 @@ def test_a_tabletop_has_an_output_of_the_right_kind_for_each_expression(name):
     steps: dict[str, Any] = {}
     for step in runbook.steps:
         if action := REGISTRY.actions.get(step.action):
-            made = TalkedThrough.of(action)._placeholders(context(None, values=step.with_))
+            made = TabletopAction.of(action)._placeholders(context(None, values=step.with_))
             steps[step.id] = {"outputs": made, "status": "succeeded"}
     for step in runbook.steps:
         for text in (step.when or "", *texts(step.with_)):

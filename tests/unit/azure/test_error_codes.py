@@ -18,7 +18,11 @@ DECIDING = {
     *_DENIED,
     *(*hsms._ABSENT, *arm_sql._ABSENT, *WITHOUT_RESOURCES, *subscription._ABSENT),
     *(*hsm_data._NEVER_UPLOADED, hsm_data._BUSY, *operations._NOT_GONE, *storage._BAD_SIGNATURE),
-    *(*backup._UNRELATED_CODES, *instances._NOT_TOLD, protectors._NOT_ALLOWED_WHILE_INACCESSIBLE),
+    *(
+        *backup._UNRELATED_CODES,
+        *instances._INCONCLUSIVE_CODES,
+        protectors._NOT_ALLOWED_WHILE_INACCESSIBLE,
+    ),
     "RoleAssignmentExists",
 }
 
