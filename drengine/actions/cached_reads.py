@@ -247,7 +247,7 @@ class CachedReads:
             port = self._cloud.consumers
             # A cache below this one already keeps the listing.
             listed = port if isinstance(self._cloud, CachedReads) else _SharedListing(port)
-            self._consumers = cast("Consumers", _CachedPort(listed, shared=_SEARCH_READS))
+            self._consumers = cast("Consumers", _CachedPort(listed, cached_methods=_SEARCH_READS))
         return self._consumers
 
     def hsm(self, uri: str) -> HsmData:

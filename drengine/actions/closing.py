@@ -18,8 +18,7 @@ from drengine.actions.backups.backup import BACKUP, BackUpHsm, folders_since
 from drengine.actions.drills.readiness import TAKE_INVENTORY, TakeInventory, ended, problem_of
 from drengine.actions.inventory.compare_endpoints import planned_network
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.lineage import lineage_of_run
-from drengine.actions.lookup.predecessors import known_lineage
+from drengine.actions.lookup.lineage import known_lineage, lineage_of_run
 from drengine.actions.lookup.storage import BACKUP_RIGHTS, folder_facts, storage_of, writable
 from drengine.actions.lookup.target import our_target
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome

@@ -18,9 +18,10 @@ from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import roles_for_writes, roles_now
 from drengine.actions.lookup.find_hsm import find_listed_hsm, find_recorded_hsm
 from drengine.actions.lookup.inventory import given_inventory, inventory_if_any, source_region
-from drengine.actions.lookup.storage import folder_facts, writable
-from drengine.actions.lookup.storage_facts import (
+from drengine.actions.lookup.storage import (
+    folder_facts,
     try_read,
+    writable,
 )
 from drengine.actions.lookup.target import (
     RUN_TAG,

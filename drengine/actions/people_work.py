@@ -12,7 +12,7 @@ from typing import Any, Final
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.estate.put_back import explain_failure, survey
 from drengine.actions.inventory.compare_endpoints import endpoints_before, lets_instances_in
-from drengine.actions.inventory.compare_extensions import diagnostic_changes, lock_changes
+from drengine.actions.inventory.compare_settings import diagnostic_changes, lock_changes
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm
 from drengine.errors import AzureError, Waiting

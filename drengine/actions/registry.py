@@ -1,11 +1,15 @@
-"""List the modules that define actions, facts and discoveries, and build the catalogue of them.
+"""Build the catalogue of all actions, facts, discoveries and rules.
 
-A module exports any of `ACTIONS`, `FACTS` and `DISCOVERIES`. Add a new module to `MODULES`.
+A module of drengine exports any of `ACTIONS`, `FACTS` and `DISCOVERIES`. Add a new module to
+`MODULES`. Other installed packages add theirs through entry points. An entry point that can't be
+used is left out, with the reason: it must not block a recovery.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
 from drengine.actions import closing, discovery, facts, people_work, permissions, run_command
@@ -36,8 +40,7 @@ from drengine.actions.hsm import (
     undelete,
 )
 from drengine.actions.keys import backups, replace_key, retire_key, retiring
-from drengine.actions.lookup import storage_facts
-from drengine.actions.other_packages import load_others
+from drengine.actions.lookup import storage
 from drengine.actions.regions import add_region, region_lost
 from drengine.actions.sql import (
     databases,
@@ -57,7 +60,9 @@ from drengine.actions.standby import attach, catch_up, mark, refresh
 from drengine.actions.standby import compare as compare_standbys
 from drengine.actions.vaults import vault_keys, vault_links, vault_pair
 from drengine.model.catalogue import Catalogue, Needs
+from drengine.model.first_record import ToolFacts
 from drengine.rules.catalogue import RULES
+from drengine.rules.contract import Rule
 
 MODULES: Final = (
     backup,
@@ -68,7 +73,7 @@ MODULES: Final = (
     people_work,
     permissions,
     run_command,
-    storage_facts,
+    storage,
     find,
     prove_users,
     repoint_consumer,
@@ -125,6 +130,92 @@ MODULES: Final = (
 ROLES: Final = frozenset(
     {"incident-commander", "security-officer", "hsm-administrator", "database-owner"}
 )
+
+ACTIONS_GROUP: Final = "drengine.actions"
+FACTS_GROUP: Final = "drengine.facts"
+RULES_GROUP: Final = "drengine.rules"
+_WRONG_KIND: Final = {
+    ACTIONS_GROUP: "not an Action",
+    FACTS_GROUP: "no function",
+    RULES_GROUP: "not a Rule",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class OtherPackages:
+    """The actions, facts and rules that other packages provide.
+
+    Attributes:
+        unusable: name -> why it was left out.
+        packages: name -> version of each package from which something was loaded.
+    """
+
+    actions: dict[str, Action] = field(default_factory=dict)
+    facts: dict[str, FactSpec] = field(default_factory=dict)
+    rules: dict[str, Rule] = field(default_factory=dict)
+    unusable: dict[str, str] = field(default_factory=dict)
+    packages: dict[str, str] = field(default_factory=dict)
+
+    def tool_facts(self) -> ToolFacts:
+        """Return the names and versions of the packages for record 0; empty if there are none."""
+        packages = (f"{name} {version}" for name, version in sorted(self.packages.items()))
+        return {"other_packages": ", ".join(packages)} if self.packages else {}
+
+
+def load_others(taken: Collection[str]) -> OtherPackages:
+    """Load the entry points of other packages; `taken` has the names that drengine itself uses."""
+    others = OtherPackages()
+    loaded_by_group: tuple[tuple[str, dict[str, Any]], ...] = (
+        (ACTIONS_GROUP, others.actions),
+        (FACTS_GROUP, others.facts),
+        (RULES_GROUP, others.rules),
+    )
+    installed = entry_points()  # once: it reads a file of every installed package
+    for group, loaded in loaded_by_group:
+        for entry_point in installed.select(group=group):
+            package = entry_point.dist.name if entry_point.dist else entry_point.module
+            if entry_point.name in taken:
+                why = "this name is taken"
+            elif entry_point.name in loaded:
+                why = ""  # the first package that provides a name wins
+            else:
+                why = _load_entry_point(entry_point, loaded)
+            if why:
+                others.unusable[entry_point.name] = f"{package}: {why}"
+            elif entry_point.dist:
+                others.packages[package] = entry_point.dist.version
+    return others
+
+
+def _load_entry_point(entry_point: EntryPoint, loaded: dict[str, Any]) -> str:
+    """Add an entry point's object to `loaded`. Return why it can't be used; empty if it can."""
+    try:
+        extension = entry_point.load()
+    except Exception as error:  # noqa: BLE001 - code of others, which may fail in any way
+        return f"loading {entry_point.value} failed: {type(error).__name__}: {error}"
+    if entry_point.group == FACTS_GROUP and callable(extension):
+        extension = FactSpec(entry_point.name, extension)  # a plain function declares no inputs
+    if why := _why_unusable(entry_point, extension):
+        return why
+    loaded[entry_point.name] = extension
+    return ""
+
+
+def _why_unusable(entry_point: EntryPoint, extension: object) -> str:
+    """Return why the object of an entry point can't be used; empty if it can."""
+    if entry_point.group == FACTS_GROUP and isinstance(extension, FactSpec):
+        own_name = extension.name
+    elif entry_point.group == ACTIONS_GROUP and isinstance(extension, Action):
+        own_name = extension.spec.name
+    elif entry_point.group == RULES_GROUP and isinstance(extension, Rule):
+        own_name = extension.id
+    else:
+        return f"{entry_point.value} is {_WRONG_KIND[entry_point.group]}"
+    if own_name != entry_point.name:
+        return f"{entry_point.value} calls itself {own_name!r}"
+    if isinstance(extension, Action) and extension.spec.changes and extension.spec.quiet_ms <= 0:
+        return f"{entry_point.value} changes something, and needs a `quiet_ms` above 0"
+    return ""
 
 
 def _collect_exports(name: str) -> Iterator[Any]:

@@ -13,16 +13,19 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.actions.action import (
+    GRACE_SECONDS,
     Absent,
     Action,
     Busy,
+    Call,
+    CommandFailed,
+    Ended,
     Present,
     ProbeResult,
     StepContext,
     Undecidable,
     Verified,
 )
-from drengine.actions.commands import GRACE_SECONDS, Call, CommandFailed, Ended
 from drengine.errors import GuardError, StepFailed
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import (

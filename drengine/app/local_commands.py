@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
-from drengine.actions.commands import Call, Ended
+from drengine.actions.action import Call, Ended
 from drengine.app.command_needs import CommandSecrets
 from drengine.app.home import LabVariables
 from drengine.azure.proxy import without_proxy_password

@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 
-from drengine.actions.action import Registry
-from drengine.actions.commands import Commands, NoCommands
+from drengine.actions.action import Commands, NoCommands, Registry
 from drengine.azure.ports import Cloud
 from drengine.clock import Clock
 from drengine.engine.turn import Turn

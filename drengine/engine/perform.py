@@ -9,8 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from drengine.actions.action import Kept
-from drengine.actions.commands import CommandFailed
+from drengine.actions.action import CommandFailed, Kept
 from drengine.engine.context import (
     RunContext,
     copy_intent,

@@ -8,8 +8,7 @@ from typing import Any, Final
 
 from drengine.actions.action import Registry, StepContext
 from drengine.actions.cached_reads import CachedReads
-from drengine.actions.data_access import access_findings
-from drengine.actions.permissions import read_findings
+from drengine.actions.permissions import access_findings, read_findings
 from drengine.errors import DrError, ExpressionError
 from drengine.model.canonical import Json, plain
 from drengine.model.catalogue import ActionSpec, Repeat

@@ -15,6 +15,7 @@ from typing import Any, Final
 from drengine.actions.action import (
     Absent,
     Busy,
+    CommandFailed,
     InProgress,
     Present,
     ProbeResult,
@@ -23,7 +24,6 @@ from drengine.actions.action import (
     Undecidable,
 )
 from drengine.actions.cached_reads import CachedReads, later
-from drengine.actions.commands import CommandFailed
 from drengine.actions.lookup.hsm_update import settings_of, side_effects
 from drengine.actions.lookup.target import (
     HOLDER_TAG,

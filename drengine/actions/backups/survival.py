@@ -9,7 +9,7 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.lineage import hsm_of_key
-from drengine.actions.lookup.storage_facts import backup_account
+from drengine.actions.lookup.storage import backup_account
 from drengine.model.backup_folders import rehydrate_advice
 from drengine.model.cloud import StorageAccount
 from drengine.model.findings import STOPS, Finding, Severity, counted, named, warn

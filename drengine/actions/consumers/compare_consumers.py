@@ -19,8 +19,8 @@ from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDATE
 from drengine.actions.key_use.key_users import find_users, raise_if_passing
-from drengine.actions.lookup.hsm_response import responds
-from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.find_hsm import responds
+from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import instance_key_name
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject

@@ -14,7 +14,7 @@ from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepCon
 from drengine.actions.key_use.key_users import find_users, with_roles_of
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, InputError

@@ -23,8 +23,8 @@ from drengine.actions.key_use.key_users import (
 )
 from drengine.actions.key_use.stopped_instances import revalidate_instance_command, stopped_task
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.predecessors import known_lineage
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.lineage import known_lineage
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.databases import copies_in, lost_before
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm, is_on_host

@@ -30,9 +30,9 @@ from drengine.actions.drills.standby_keys import standby_findings
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
 from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
-from drengine.actions.lookup import storage_facts
+from drengine.actions.lookup import storage
 from drengine.actions.lookup.inventory import inventory_of
-from drengine.actions.lookup.predecessors import earlier_inventory
+from drengine.actions.lookup.lineage import earlier_inventory
 from drengine.actions.lookup.storage import BACKUP_RIGHTS, RIGHTS, sas_facts, writable
 from drengine.actions.lookup.storage import storage_of as place_of
 from drengine.actions.lookup.target import used_keys
@@ -68,7 +68,7 @@ from drengine.shell import command
 _MOST_GAPS: Final = 50
 _FACTS: Final = {
     fact.name: fact
-    for fact in (*general.FACTS, *storage_facts.FACTS, *switching.FACTS, *permissions.FACTS)
+    for fact in (*general.FACTS, *storage.FACTS, *switching.FACTS, *permissions.FACTS)
 }
 _STORAGE_RULES: Final = ("H05", "storage-identity")
 _INSTANCE_RULES: Final = ("K09", "switch", "T02")

@@ -23,7 +23,7 @@ from drengine.actions.estate.reseed import refusals
 from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import kid_on
 from drengine.actions.sql.compare_settings import (
     PROTECTOR_PATH,

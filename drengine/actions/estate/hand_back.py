@@ -34,7 +34,7 @@ from drengine.actions.estate.code_changes import (
     tag_argument,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.predecessors import earlier_inventory, earlier_losses
+from drengine.actions.lookup.lineage import earlier_inventory, earlier_losses
 from drengine.actions.lookup.target import target_hsm
 from drengine.ceremony.documents.terraform import Managed, hcl, managed_resources
 from drengine.errors import AzureError, GuardError, InputFileError

@@ -8,7 +8,7 @@ from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.estate.put_back import survey
 from drengine.actions.hsm.create import CREATE, retention_in
 from drengine.actions.lookup.inventory import read_inventory
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import subscription_of_identity
 from drengine.model.azure_actions import lacking
 from drengine.model.catalogue import Parameter

@@ -25,7 +25,7 @@ from drengine.actions.inventory.compare_endpoints import (
 from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dns, read_endpoints
 from drengine.actions.inventory.refusals import find_target_locks
 from drengine.actions.lookup.inventory import read_inventory
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter

@@ -12,7 +12,7 @@ from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContex
 from drengine.actions.estate.reseed import refusals
 from drengine.actions.key_use.instances import SECONDARY, is_among, short_name
 from drengine.actions.lookup.inventory import read_inventory
-from drengine.actions.lookup.predecessors import earlier_inventory
+from drengine.actions.lookup.lineage import earlier_inventory
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.group_history import INSTANCE_ID, primary_views
 from drengine.actions.sql.lost_copies import (

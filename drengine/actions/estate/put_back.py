@@ -38,13 +38,14 @@ from drengine.actions.inventory.compare_endpoints import (
     left_out_changes,
     planned_network,
 )
-from drengine.actions.inventory.compare_extensions import (
+from drengine.actions.inventory.compare_settings import (
     azure_role_changes,
     diagnostic_changes,
     lock_changes,
+    send_setting,
+    setting_changes,
+    tag_and_identity_changes,
 )
-from drengine.actions.inventory.compare_hsm import tag_and_identity_changes
-from drengine.actions.inventory.hsm_settings import send_setting, setting_changes
 from drengine.actions.inventory.refusals import (
     add_remedy,
     around_locks,

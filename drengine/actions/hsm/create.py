@@ -21,7 +21,7 @@ from drengine.actions.action import (
 from drengine.actions.key_use.key_users import instances_path, users_of
 from drengine.actions.lookup.find_hsm import find_recorded_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import (
     CREATE_ACTION,
     HOLDER_TAG,

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.hsm.create import CREATE, requested_hsm, tags_of
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import CREATE_ACTION
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, ExpressionError, GuardError, InputError

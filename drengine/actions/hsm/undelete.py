@@ -26,7 +26,7 @@ from drengine.actions.action import (
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
 from drengine.actions.lookup.find_hsm import find_hsm, find_listed_hsm, find_recorded_hsm
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat

@@ -15,7 +15,7 @@ from drengine.actions.inventory.read_endpoints import (
     zones_in,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.cloud import HsmResource, find_named
@@ -421,9 +421,9 @@ async def _compare_record(
     """
     endpoints = [endpoint for endpoint in wanted.endpoints if zone in endpoint.records]
     name = endpoints[0].hsm.lower()
-    expected = {addresses[endpoint.id] for endpoint in endpoints if endpoint.id in addresses} or {
-        ""
-    }
+    expected = {addresses[endpoint.id] for endpoint in endpoints if endpoint.id in addresses}
+    if not expected:  # all of the endpoints are left to people
+        expected = {""}
     records = [{"ipv4Address": address} for address in sorted(expected)]
     change = Change(
         f"{zone}/A/{name}",

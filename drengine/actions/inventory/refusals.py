@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.inventory.compare_endpoints import GIVEN_UP, explain_full_subnet
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import named
 from drengine.model.follow_up import item_id, protect_command

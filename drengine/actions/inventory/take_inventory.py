@@ -12,22 +12,25 @@ from dataclasses import dataclass, field
 from typing import Final, cast
 
 from drengine.actions.inventory.canaries import make_canary, used_versions
-from drengine.actions.inventory.hsm_settings import read_settings
 from drengine.actions.inventory.read_endpoints import (
     DnsRecords,
     endpoints_with_records,
     has_unknown_dns,
     read_records,
 )
-from drengine.actions.inventory.read_extensions import read_backup_account, read_extensions
-from drengine.actions.inventory.read_retention import read_retention
+from drengine.actions.inventory.read_settings import (
+    read_backup_account,
+    read_extensions,
+    read_retention,
+    read_settings,
+)
 from drengine.actions.key_use.key_users import (
     affects_everything,
     find_users,
     instances_path,
     without_key_use,
 )
-from drengine.actions.key_use.stranded import list_stranded
+from drengine.actions.key_use.losing import list_stranded
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, WHERE_IT_IS_LOST, public_digest
 from drengine.actions.lookup.storage import (
     archive_facts,

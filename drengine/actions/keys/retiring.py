@@ -14,10 +14,11 @@ from drengine.actions.key_use.key_users import find_users, instances_path, users
 from drengine.actions.key_use.losing import (
     Retiring,
     consumers_of,
+    describe_stranded,
     find_hidden_partners,
+    find_on_lost_predecessors,
     instances_needing,
 )
-from drengine.actions.key_use.stranded import describe_stranded, find_on_lost_predecessors
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, public_digest
 from drengine.errors import AzureError, InputError

@@ -1,14 +1,19 @@
-"""Find an HSM by its name, without taking a filtered list as proof that it is gone."""
+"""Find out whether an HSM exists and responds. A filtered list is no proof that it is gone.
+
+Ask whether an HSM responds at an address.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import find_named
 from drengine.model.gather import gather
@@ -16,6 +21,9 @@ from drengine.model.hsm_presence import HsmTrace
 from drengine.model.ids import is_same_id
 
 T = TypeVar("T")
+
+TIMEOUT_SECONDS: Final = 30.0
+"""How long an HSM or a container may take to respond."""
 
 
 async def find_listed_hsm(ctx: StepContext, name: str) -> HsmTrace:
@@ -80,3 +88,15 @@ async def _list_or_empty(listing: Awaitable[Sequence[T]]) -> Sequence[T]:
         if error.status != HTTPStatus.FORBIDDEN:
             raise  # the sign-in has failed
         return ()
+
+
+async def responds(cloud: Cloud, uri: str) -> bool:
+    """Return whether an HSM responds at all; a refusal counts as a response."""
+    try:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            await cloud.hsm(uri).ask()
+    except AzureError as error:
+        return bool(error.status) and not error.transient
+    except TimeoutError:
+        return False
+    return True

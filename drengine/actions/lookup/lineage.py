@@ -1,4 +1,8 @@
-"""Collect what is known about the predecessors, relatives and restore points of an HSM."""
+"""Collect what is known about the predecessors, relatives and restore points of an HSM.
+
+A predecessor is an HSM that this one has replaced. A relative is an HSM that has the same key
+material, as the key rows of a consumer show.
+"""
 
 from __future__ import annotations
 
@@ -8,18 +12,24 @@ from math import inf
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from drengine.actions.action import StepContext
+from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError
+from drengine.errors import AzureError, InputFileError, JournalDamaged
+from drengine.model.addresses import NamedHsm
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.cloud import Consumer, InstanceKey, StorageTarget, find_named
 from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.model.gather import each, gather
+from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
+from drengine.model.known_inputs import given_object
 from drengine.model.lineage import (
     Backups,
     Lineage,
     Relative,
     backups_for,
+    lineage_of,
     lineage_of_tags,
     succession,
 )
@@ -205,3 +215,31 @@ async def doubt_about(
         "evidence": relative.evidence,
         "instead": instead,
     }
+
+
+def known_lineage(ctx: StepContext) -> Lineage:
+    """Return the lineage that a recovery's inventory, its backup and the journals record."""
+    of_backup = lineage_of(ctx.plan.get("backup") or {})
+    of_journals = lineage_of(ctx.plan.get("lineage") or {})
+    return lineage_of(inventory_if_any(ctx)) | of_backup | of_journals
+
+
+def earlier_losses(ctx: StepContext) -> list[Mapping[str, Any]]:
+    """Return `hsm` and `inventory` of each earlier recovery in the plan, the newest first."""
+    losses: Any = given_object(ctx.plan, "recovery").get("earlier")
+    return list(losses or ())
+
+
+def lost_hsms(ctx: StepContext) -> list[NamedHsm]:
+    """Return the run's source, followed by the HSMs that the earlier recoveries replaced."""
+    names = {str(loss["hsm"]).lower(): str(loss["hsm"]) for loss in earlier_losses(ctx)}
+    names.pop(ctx.source.name.lower(), None)
+    return [ctx.source, *(NamedHsm(name, ctx.where.hsm_suffix) for name in names.values())]
+
+
+def earlier_inventory(ctx: StepContext, reference: Mapping[str, Any] | None) -> Inventory:
+    """Return the inventory from before an earlier loss; an empty one if it can't be read."""
+    try:
+        return read_inventory(ctx.objects, reference) if reference else {}
+    except (InputFileError, JournalDamaged):
+        return {}

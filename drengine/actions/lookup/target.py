@@ -168,8 +168,9 @@ def _count_moves(holder: str) -> float:
 
 def has_old_name(ctx: StepContext) -> bool:
     """Whether the target has the same name as the lost HSM."""
-    source = str(ctx.inputs.get("source_hsm") or "").lower()
-    target = str(ctx.inputs.get("target_hsm") or "").lower()
+    source, target = (
+        str(ctx.inputs.get(name) or "").lower() for name in ("source_hsm", "target_hsm")
+    )
     return source != "" and source == target
 
 

@@ -32,7 +32,7 @@ from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.actions.hsm.prove_restore import KEYS
 from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import host_of
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject

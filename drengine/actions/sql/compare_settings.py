@@ -22,7 +22,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import PRIMARY, is_stopped_now, short_name
 from drengine.actions.key_use.key_users import affects_everything, find_users, raise_if_passing
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.group_history import INSTANCE_ID
 from drengine.actions.sql.lost_copies import link_command

@@ -29,7 +29,7 @@ from drengine.actions.key_use.instances import (
     short_name,
 )
 from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError

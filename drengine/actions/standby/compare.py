@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.predecessors import lost_hsms
+from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.standby.attach import is_attached, observe_old_standby
 from drengine.actions.standby.mark import tag_command
 from drengine.errors import AzureError

@@ -13,8 +13,7 @@ from typing import Final, cast
 from drengine.actions.backups.survival import storage_findings
 from drengine.actions.inventory.canaries import used_versions
 from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
-from drengine.actions.lookup.storage import is_shut_out
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import is_shut_out, try_read
 from drengine.app.connect import SignedIn, signed_in
 from drengine.app.home import Home
 from drengine.app.plans.choose_inventory import choose_inventory, read_back_to

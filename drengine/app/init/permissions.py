@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.lookup.storage import is_shut_out
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import is_shut_out, try_read
 from drengine.actions.permissions import Needed
 from drengine.app.connect import SignedIn
 from drengine.app.init.request import Setup

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from drengine.actions.lookup.storage_facts import try_read
+from drengine.actions.lookup.storage import try_read
 from drengine.app.kit.storage import is_container
 from drengine.azure.ports import Cloud
 from drengine.model.addresses import is_on_host

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
-from drengine.actions.lookup.hsm_response import TIMEOUT_SECONDS, responds
+from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS, responds
 from drengine.actions.lookup.lineage import doubt_about, find_relatives, list_backups, may_be_first
 from drengine.app.recover.backups import Backup, choose_backup
 from drengine.app.recover.consumer_outage import read_key_states

@@ -15,8 +15,12 @@ from drengine.actions.backups.living import discover_backup_before_restore
 from drengine.actions.backups.survival import survival_findings
 from drengine.actions.discovery import discover_backup
 from drengine.actions.inventory.take_inventory import _list_backups
-from drengine.actions.lookup.storage import folder_facts, is_shut_out, writable
-from drengine.actions.lookup.storage_facts import observe_storage_access
+from drengine.actions.lookup.storage import (
+    folder_facts,
+    is_shut_out,
+    observe_storage_access,
+    writable,
+)
 from drengine.actions.registry import REGISTRY
 from drengine.azure.subscription import parse_storage_account
 from drengine.errors import AzureError, InputError, NotAuthorized

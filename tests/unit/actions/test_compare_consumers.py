@@ -12,7 +12,7 @@ from support.fake_reads import context, target
 
 from drengine.actions.consumers.find import discover_consumers
 from drengine.actions.estate.put_back import KINDS
-from drengine.actions.inventory.hsm_settings import read_settings
+from drengine.actions.inventory.read_settings import read_settings
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Consumer, Database, KeyVersion, RoleAssignment
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT

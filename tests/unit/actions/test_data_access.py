@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from support.fake_reads import context
 
-from drengine.actions import data_access
+from drengine.actions import permissions
 from drengine.actions.registry import REGISTRY
 from drengine.errors import NotAuthorized
 from drengine.lab.hsm import roles as lab_roles
@@ -55,7 +55,7 @@ def said(
     inputs = {"source_hsm": "old", "target_hsm": "new", "container_url": URL}
     specs = [REGISTRY.specs[name] for name in actions]
     ctx = context(cloud, inputs=inputs, planned_actions=lambda: specs, **more)
-    return [f"{one.message}. {one.advice}" for one in asyncio.run(data_access.access_findings(ctx))]
+    return [f"{one.message}. {one.advice}" for one in asyncio.run(permissions.access_findings(ctx))]
 
 
 def test_a_missing_role_in_the_standby_is_named_with_the_command_that_grants_it():
@@ -89,7 +89,9 @@ def test_the_roles_that_the_daily_check_documents_are_enough_and_each_is_needed(
     ],
 )
 def test_nothing_is_said_where_the_roles_are_not_known(roles, groups, monkeypatch):
-    monkeypatch.setattr(data_access, "_TIMEOUT_SECONDS", 0.01 if roles == "never" else 60)
+    monkeypatch.setattr(
+        permissions, "_DATA_PLANE_TIMEOUT_SECONDS", 0.01 if roles == "never" else 60
+    )
     assert said(TAKEOVER, roles, groups=groups) == []
 
 
@@ -126,7 +128,7 @@ def test_a_container_that_may_not_be_listed_is_named_and_a_firewall_is_not():
 
 
 def test_the_table_of_roles_has_every_declared_action_as_the_recorded_definitions_do():
-    declared = data_access._data_actions(REGISTRY.specs.values())
+    declared = permissions._data_actions(REGISTRY.specs.values())
     for role, (name, allows) in BUILT_IN.items():
         recorded_name, recorded = lab_roles.BUILT_IN[role]
         assert (name, allows & declared) == (recorded_name, {a[1:] for a in recorded} & declared)

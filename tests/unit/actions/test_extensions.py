@@ -13,7 +13,7 @@ from support.fake_reads import CONTAINER, context, ours
 
 from drengine.actions.estate.put_back import survey
 from drengine.actions.hsm.create import CREATE, new_hsm
-from drengine.actions.inventory.read_extensions import read_backup_account, read_extensions
+from drengine.actions.inventory.read_settings import read_backup_account, read_extensions
 from drengine.actions.people_work import PEOPLE_WORK
 from drengine.actions.registry import REGISTRY
 from drengine.app.plans.make_plan import load_runbook

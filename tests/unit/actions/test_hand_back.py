@@ -14,7 +14,7 @@ from support.fake_reads import context, ours
 
 from drengine.actions.estate import code_changes as code
 from drengine.actions.estate.hand_back import instructions
-from drengine.actions.inventory.compare_extensions import diagnostic_changes, lock_changes
+from drengine.actions.inventory.compare_settings import diagnostic_changes, lock_changes
 from drengine.actions.registry import REGISTRY
 from drengine.ceremony.documents.terraform import Managed, managed_resources
 from drengine.errors import InputFileError, NotAuthorized

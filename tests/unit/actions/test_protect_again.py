@@ -13,7 +13,7 @@ from support.fake_reads import context, ours
 from drengine.actions import closing
 from drengine.actions.action import Absent, Present
 from drengine.actions.estate import put_back
-from drengine.actions.inventory.compare_extensions import lock_changes
+from drengine.actions.inventory.compare_settings import lock_changes
 from drengine.actions.registry import REGISTRY
 from drengine.app.plans.make_plan import load_runbook
 from drengine.engine.rule_checks import check_rules

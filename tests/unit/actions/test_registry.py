@@ -10,7 +10,6 @@ from fnmatch import fnmatchcase
 import pytest
 
 import drengine.actions
-from drengine.actions import other_packages
 from drengine.actions.registry import CATALOGUE, MODULES
 from drengine.model.catalogue import COMMANDS, NO_PERMISSIONS, Irreversible, Repeat
 from drengine.model.known_inputs import KNOWN_DISCOVERIES
@@ -20,7 +19,7 @@ SPECS = {name: spec for name, spec in CATALOGUE.actions.items() if name not in C
 
 def test_every_module_that_exports_something_is_listed():
     found = pkgutil.walk_packages(drengine.actions.__path__, "drengine.actions.")
-    modules = {importlib.import_module(each.name) for each in found} - {other_packages}
+    modules = {importlib.import_module(each.name) for each in found}
     exporting = {one for one in modules if vars(one).keys() & {"ACTIONS", "FACTS", "DISCOVERIES"}}
     assert exporting == set(MODULES)
 

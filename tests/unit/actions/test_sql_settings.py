@@ -11,7 +11,7 @@ import pytest
 from support.fake_reads import context
 
 from drengine.actions.estate.put_back import KINDS
-from drengine.actions.inventory.read_retention import read_retention
+from drengine.actions.inventory.read_settings import read_retention
 from drengine.actions.key_use.instances import as_instance
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Database, FailoverGroup, Instance, InstanceKey, Protector

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.actions.lookup.storage_facts import identity_facts
+from drengine.actions.lookup.storage import identity_facts
 
 HERE = "00000000-0000-4000-8000-00000000000a"
 GROUP = "resourceGroups/rg/providers"

@@ -8,7 +8,7 @@ import sys
 import pytest
 import requests
 
-from drengine.actions.commands import Call
+from drengine.actions.action import Call
 from drengine.app.local_commands import LocalCommands
 from drengine.azure.answers import reason_of
 from drengine.azure.cloud import AzureCloud

@@ -13,7 +13,7 @@ from urllib.parse import quote, quote_plus
 import pytest
 from support.two_step_run import RUN, WHERE, Small, told
 
-from drengine.actions.commands import Call, Ended
+from drengine.actions.action import Call, Ended
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.command_needs import CommandSecrets, command_findings
 from drengine.app.connect import check_secrets

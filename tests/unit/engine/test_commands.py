@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from support.two_step_run import RUN, Small, told
 
-from drengine.actions.commands import Call, Ended
+from drengine.actions.action import Call, Ended
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.local_commands import MAX_OUTPUT, LocalCommands
 from drengine.cli.runs.foreground import lab_variables
@@ -222,7 +222,7 @@ def _await_gone(pid: int) -> None:
 LOST = """
 import asyncio, sys
 from pathlib import Path
-from drengine.actions.commands import Call
+from drengine.actions.action import Call
 from drengine.app.local_commands import LocalCommands
 
 text = "import os, time; os.write(2, b'!'); time.sleep(float(sys.argv[2]))".replace("sys.argv[2]", "1")

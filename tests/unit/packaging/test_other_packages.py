@@ -13,8 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from drengine.actions.other_packages import ACTIONS, FACTS, RULES, load_others
-from drengine.actions.registry import CATALOGUE
+from drengine.actions.registry import (
+    ACTIONS_GROUP,
+    CATALOGUE,
+    FACTS_GROUP,
+    RULES_GROUP,
+    load_others,
+)
 from drengine.api import FactSpec
 from drengine.cli.runbooks.explain import _print_action
 from drengine.errors import InputError
@@ -85,26 +90,29 @@ def test_its_own_tests_play_crashes_against_it(python):
 @pytest.mark.parametrize(
     ("point", "why"),
     [
-        (("x.y", "no_such_module:X", ACTIONS), "loading no_such_module:X failed: ModuleNotFound"),
-        (("x.y", "json:dumps", ACTIONS), "json:dumps is not an Action"),
-        (("x.y", "drengine.actions.hsm.create:CREATE", ACTIONS), "calls itself 'hsm.create'"),
-        (("x-y", "json:__name__", FACTS), "json:__name__ is no function"),
-        (("x-y", "json:dumps", RULES), "json:dumps is not a Rule"),
-        (("hsm.create", "drengine.actions.hsm.create:CREATE", ACTIONS), "name is taken"),
+        (
+            ("x.y", "no_such_module:X", ACTIONS_GROUP),
+            "loading no_such_module:X failed: ModuleNotFound",
+        ),
+        (("x.y", "json:dumps", ACTIONS_GROUP), "json:dumps is not an Action"),
+        (("x.y", "drengine.actions.hsm.create:CREATE", ACTIONS_GROUP), "calls itself 'hsm.create'"),
+        (("x-y", "json:__name__", FACTS_GROUP), "json:__name__ is no function"),
+        (("x-y", "json:dumps", RULES_GROUP), "json:dumps is not a Rule"),
+        (("hsm.create", "drengine.actions.hsm.create:CREATE", ACTIONS_GROUP), "name is taken"),
     ],
 )
 def test_what_cannot_be_used_is_left_out_and_says_why(monkeypatch, point, why):
     name, value, group = point
     found = EntryPoints([EntryPoint(name, value, group)])
-    monkeypatch.setattr("drengine.actions.other_packages.entry_points", lambda: found)
+    monkeypatch.setattr("drengine.actions.registry.entry_points", lambda: found)
     others = load_others({"hsm.create"})
     assert why in others.unusable[name]
     assert (others.actions, others.rules, others.packages) == ({}, {}, {})
 
 
 def test_a_plain_function_is_a_fact_that_needs_nothing(monkeypatch):
-    found = EntryPoints([EntryPoint("x-y", "json:dumps", FACTS)])
-    monkeypatch.setattr("drengine.actions.other_packages.entry_points", lambda: found)
+    found = EntryPoints([EntryPoint("x-y", "json:dumps", FACTS_GROUP)])
+    monkeypatch.setattr("drengine.actions.registry.entry_points", lambda: found)
     assert load_others(()).facts == {"x-y": FactSpec("x-y", json.dumps)}
 
 
@@ -134,8 +142,8 @@ def test_what_another_package_needs_is_looked_for_in_the_runbook(python, tmp_pat
     info.mkdir()
     (info / "METADATA").write_text("Name: demanding\nVersion: 1\n")
     (info / "entry_points.txt").write_text(
-        f"[{ACTIONS}]\na.b = demanding:ACTION\n[{FACTS}]\na-fact = demanding:FACT\n"
-        f"[{RULES}]\na-rule = demanding:RULE\n"
+        f"[{ACTIONS_GROUP}]\na.b = demanding:ACTION\n[{FACTS_GROUP}]\na-fact = demanding:FACT\n"
+        f"[{RULES_GROUP}]\na-rule = demanding:RULE\n"
     )
     # With a condition, the step doesn't keep the runbook from loading.
     text = RUNBOOK.replace("status-page.publish", "a.b\n    when: \"${inputs.page != ''}\"")

@@ -1,4 +1,8 @@
-"""Read an HSM's diagnostic settings, Azure role assignments and locks, and its backup account."""
+"""Read the settings that an inventory records besides keys, consumers and endpoints.
+
+These are the HSM's diagnostic settings, Azure role assignments, locks and own settings, its backup
+account, and the backup retention of managed databases.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +10,25 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from drengine.azure.ports import Cloud
-from drengine.errors import AzureError
+from drengine.azure.ports import Cloud, HsmData
+from drengine.errors import AzureError, NotAuthorized
 from drengine.model.backup_folders import account_of
 from drengine.model.canonical import encode
+from drengine.model.cloud import Database, Instance
 from drengine.model.extensions import AzureRole, DiagnosticSetting, Lock
+from drengine.model.findings import named
 from drengine.model.gather import each
-from drengine.model.inventory import BackupAccountEntry, ExtensionEntry, Inventory
+from drengine.model.inventory import BackupAccountEntry, ExtensionEntry, Inventory, RetentionEntry
+from drengine.model.keep_known import path_of
 from drengine.model.key_users import Notes, note_failure
 
 _Kind = type[DiagnosticSetting] | type[AzureRole] | type[Lock]
 
 _KINDS: Final[tuple[_Kind, ...]] = (DiagnosticSetting, AzureRole, Lock)
 _SCHEDULES: Final = "Microsoft.Authorization/roleAssignmentScheduleInstances"
+
+_RETENTION_READS_AT_ONCE: Final = 4
+"""The limit per instance. The pipeline keeps the total within Resource Manager's rate."""
 
 
 async def own_documents(cloud: Cloud, hsm_id: str, kind: str) -> list[Mapping[str, Any]]:
@@ -90,6 +100,19 @@ async def _temporary_assignments(cloud: Cloud, hsm_id: str) -> set[str]:
     return set()
 
 
+async def read_settings(data: HsmData, notes: Notes) -> dict[str, str] | None:
+    """Return the HSM's own settings for an inventory; None if they can't be read."""
+    try:
+        return dict(await data.settings())
+    except NotAuthorized:
+        # Only an administrator may read them. A daily warning would push owners to give that role
+        # to the scheduled check; mhsm-protect-again reports that they were not recorded.
+        return None
+    except AzureError as error:
+        note_failure(notes, "the HSM's settings are not recorded", "hsm_settings", error)
+        return None
+
+
 async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) -> Inventory:
     """Return an inventory's member for the storage account of the backups.
 
@@ -113,3 +136,32 @@ async def read_backup_account(cloud: Cloud, container_url: str, notes: Notes) ->
         "key": account.key_name,
     }
     return {"backup_account": entry}
+
+
+async def read_retention(
+    cloud: Cloud, instance: Instance, databases: Sequence[Database], notes: Notes
+) -> list[RetentionEntry | None]:
+    """Return each database's backup retention; None if it is inaccessible or can't be read.
+
+    The retention is recorded because a late heal resets it. After throttling, an outage or a
+    refusal, the instance's other databases aren't requested: each would be retried in vain.
+    """
+    errors: list[AzureError] = []
+    unread: list[str] = []
+
+    async def read(database: Database) -> RetentionEntry | None:
+        if database.status == "Inaccessible":
+            return None  # it may have lost its policies already
+        if not any(error.transient or isinstance(error, NotAuthorized) for error in errors):
+            try:
+                return {**await cloud.sql.retention(instance.id, database.name)}
+            except AzureError as error:
+                errors.append(error)
+        unread.append(database.name)
+        return None
+
+    policies = await each(read, databases, at_once=_RETENTION_READS_AT_ONCE)
+    if errors:
+        text = f"the backup retention of {named(sorted(unread))} on {instance.name} is not recorded"
+        note_failure(notes, text, path_of(instance.id, "retention", *sorted(unread)), errors[0])
+    return policies

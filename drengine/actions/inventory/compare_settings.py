@@ -1,27 +1,32 @@
-"""Compare the recorded diagnostic settings, Azure role assignments and locks with the target's.
+"""Compare the settings that an inventory records of an HSM with those of the target.
 
+These are its diagnostic settings, Azure role assignments, locks, tags, identities and own settings.
 Every id is built from the target's own, so an inventory can't name another scope.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import re
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 from drengine.actions.action import StepContext
-from drengine.actions.inventory.read_extensions import own_documents
+from drengine.actions.inventory.read_settings import own_documents
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage_facts import try_read
-from drengine.actions.lookup.target import target_hsm
+from drengine.actions.lookup.storage import try_read
+from drengine.actions.lookup.target import subscription_of_identity, target_hsm
 from drengine.errors import AzureError
-from drengine.model.cloud import find_named
+from drengine.model.canonical import JsonObject
+from drengine.model.cloud import HsmResource, find_named
 from drengine.model.extensions import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock
-from drengine.model.ids import group_id, name_for_hsm, region_key
+from drengine.model.findings import named
+from drengine.model.ids import group_id, group_of, name_for_hsm, region_key
 from drengine.model.resources import Change, Next
+from drengine.model.tags import choose_tags
 from drengine.shell import command
 
 T = TypeVar("T", DiagnosticSetting, AzureRole, Lock)
@@ -42,11 +47,15 @@ _PLACEHOLDERS: Final = {
     "eventHubAuthorizationRuleId": "EVENT_HUB_RULE_ID",
 }
 
+_HSM_ADMINISTRATOR: Final = "HSM administrator"
 _TEAMS: Final = {
     DiagnosticSetting.TYPE: "security officer",
     AzureRole.TYPE: "owner of the subscription",
-    Lock.TYPE: "HSM administrator",
+    Lock.TYPE: _HSM_ADMINISTRATOR,
 }
+
+
+_SETTING_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -360,3 +369,106 @@ async def _compare_lock(
         )
         return replace(new, next=Next.PEOPLE, why=why)
     return new
+
+
+async def tag_and_identity_changes(ctx: StepContext) -> list[Change]:
+    """Return manual tasks for the source's tags and identities that the target lacks.
+
+    Only the names of tags are compared: a tag may have another value by now.
+    """
+    source = inventory_if_any(ctx).get("hsm") or {}
+    removed = (ctx.plan.get("recovery") or {}).get("removed_tags") or ()
+    tags = choose_tags(dict.fromkeys(removed), source.get("tags")).tags
+    recorded = map(str, source.get("identities") or ())
+    identities = [identity for identity in recorded if subscription_of_identity(identity)]
+    if not tags and not identities:
+        return []
+    hsm = await target_hsm(ctx)
+    if hsm is None:
+        return []
+    return [*_compare_tags(hsm, tags), *_compare_identities(hsm, identities)]
+
+
+def _compare_tags(hsm: HsmResource, recorded: dict[str, str]) -> Iterator[Change]:
+    present = {name.lower() for name in hsm.tags}
+    if missing := [name for name in recorded if name.lower() not in present]:
+        pairs = [f"{name}={recorded[name]}" for name in missing]
+        add = command("az tag update --resource-id {} --operation Merge --tags {}", hsm.id, pairs)
+        yield _manual_change(hsm, "tags", missing, add)
+
+
+def _compare_identities(hsm: HsmResource, recorded: list[str]) -> Iterator[Change]:
+    present = {identity.lower() for identity in hsm.identities}
+    # Another identity replaces the source's: with both, the HSM might use either one for backups.
+    if present < {identity.lower() for identity in recorded}:
+        missing = [
+            identity.rpartition("/")[2] for identity in recorded if identity.lower() not in present
+        ]
+        text = "az keyvault update-hsm --hsm-name {} -g {} --mi-user-assigned {}"
+        attach = command(text, hsm.name, group_of(hsm.id), recorded)
+        yield _manual_change(hsm, "identities", missing, attach)
+
+
+def _manual_change(hsm: HsmResource, kind: str, names: list[str], remedy: str) -> Change:
+    title = f"the {kind} of {hsm.name}"
+    why = f"it lacks {named(names)}"
+    return Change(
+        f"{hsm.id}/{kind}", title, _HSM_ADMINISTRATOR, Next.PEOPLE, commands=(remedy,), why=why
+    )
+
+
+async def setting_changes(ctx: StepContext) -> list[Change]:
+    """Compare the recorded HSM settings with those of the production HSM.
+
+    They are restored separately, because no source says that a backup contains them.
+    """
+    settings = inventory_if_any(ctx).get("hsm_settings")
+    if not isinstance(settings, Mapping):
+        return []
+    recorded = {
+        name: value
+        for name, value in settings.items()
+        if _SETTING_NAME.fullmatch(name) and value in ("true", "false")
+    }
+    if not recorded:
+        return []
+    wanted = {name: _new_setting(ctx, name, value) for name, value in sorted(recorded.items())}
+    try:
+        current = await ctx.cloud.hsm(ctx.target.uri).settings()
+    except AzureError as error:
+        if error.transient:
+            raise
+        why = f"it can't be read: {error.message}"
+        return [replace(change, next=Next.PEOPLE, why=why) for change in wanted.values()]
+    return [
+        _compare_setting(change, recorded[name], current.get(name))
+        for name, change in wanted.items()
+    ]
+
+
+def _new_setting(ctx: StepContext, name: str, value: str) -> Change:
+    hsm = ctx.target
+    update = "az keyvault setting update --hsm-name {} -n {} --value {}"
+    return Change(
+        f"https://{hsm.host}/settings/{name}",
+        f"the HSM setting {name}={value}",
+        _HSM_ADMINISTRATOR,
+        Next.PUT,
+        body={"name": name, "value": value},
+        commands=(command(update, hsm.name, name, value),),
+    )
+
+
+def _compare_setting(change: Change, recorded: str, current: str | None) -> Change:
+    if current == recorded:
+        return replace(change, next=Next.NOTHING)
+    if current == "false":  # the default of a new HSM; any other value is somebody's decision
+        return change
+    why = "the HSM has no such setting" if current is None else f"it is {current} now"
+    return replace(change, next=Next.PEOPLE, why=why)
+
+
+async def send_setting(ctx: StepContext, request: JsonObject) -> None:
+    """Change one setting of the production HSM."""
+    body: Any = request["body"]
+    await ctx.cloud.hsm(ctx.target.uri).put_setting(body["name"], body["value"])
