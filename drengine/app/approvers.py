@@ -19,8 +19,7 @@ from drengine.engine.core.fold import fold
 from drengine.engine.core.signals import Checked
 from drengine.engine.environment import Judge, RunSetup
 from drengine.engine.inbox import check_deliverer, check_signature, check_stored_note
-from drengine.engine.kit_versions import add_version, version_numbers
-from drengine.engine.starters import stored_starters
+from drengine.engine.run_documents import add_version, stored_starters, version_numbers
 from drengine.errors import (
     GuardError,
     InputFileError,

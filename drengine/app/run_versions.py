@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from drengine.engine.kit_versions import add_version, stored_version, version_numbers
+from drengine.engine.run_documents import add_version, stored_version, version_numbers
 from drengine.errors import JournalDamaged
 from drengine.journal.store import JournalStore
 from drengine.kit.chain import Chain, why_not_after, why_not_next

@@ -18,7 +18,7 @@ from drengine.clock import Clock
 from drengine.engine.core.fold import apply, fold, preview
 from drengine.engine.core.signals import Ignored
 from drengine.engine.environment import Environment
-from drengine.engine.starters import stored_starters
+from drengine.engine.run_documents import stored_starters
 from drengine.errors import (
     GuardError,
     HandedOver,

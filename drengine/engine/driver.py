@@ -18,18 +18,18 @@ from drengine.engine.chain import ENGINE, Chain
 from drengine.engine.context import ParentStep, RunContext
 from drengine.engine.core.commands import (
     Append,
-    Command,
     Decision,
     Do,
+    DriverSession,
     RunChild,
-    Session,
+    StepCommand,
     StopReason,
 )
 from drengine.engine.core.decide import decide, stop_reason_of
 from drengine.engine.core.retry import is_denied, outage_of
 from drengine.engine.core.scope import items_of, scope_of
 from drengine.engine.create_run import create_run
-from drengine.engine.environment import Environment
+from drengine.engine.environment import BUSY, NEVER, Environment
 from drengine.engine.inbox import record_signals
 from drengine.engine.perform import (
     check,
@@ -43,7 +43,6 @@ from drengine.engine.perform import (
 )
 from drengine.engine.request_gate import request_gate
 from drengine.engine.send import fan_out, probe, send
-from drengine.engine.turn import BUSY, NEVER
 from drengine.errors import NotCopied
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId, child_id
@@ -198,7 +197,7 @@ class _Driver:
 
     def _decide(self) -> Decision:
         active, env = self._active, self._env
-        session = Session(
+        session = DriverSession(
             busy=frozenset(self._tasks),
             parked=self._parked,
             parked_for=self._parked_for,
@@ -235,17 +234,17 @@ class _Driver:
             self._stop.set()
         return self._stop.is_set()
 
-    def _begin(self, command: Command | RunChild) -> None:
+    def _begin(self, command: StepCommand | RunChild) -> None:
         name, work = self._work(command)
         self._tasks[name] = asyncio.create_task(work, name=name)
 
-    def _work(self, command: Command | RunChild) -> tuple[str, Coroutine[Any, Any, None]]:
+    def _work(self, command: StepCommand | RunChild) -> tuple[str, Coroutine[Any, Any, None]]:
         if isinstance(command, RunChild):
             name = f"{command.step}/{command.name}"
             return name, self._run_child(command.step, command.name)
         return command.step, self._perform(command)
 
-    async def _perform(self, command: Command) -> None:
+    async def _perform(self, command: StepCommand) -> None:
         await _PERFORMERS[command.do](self._active, command.step)
         await end_if_needless(self._active, command.step)
 

@@ -27,7 +27,7 @@ from drengine.engine.core.signals import (
     judge,
 )
 from drengine.engine.environment import Environment, Judge
-from drengine.engine.kit_versions import version_notes
+from drengine.engine.run_documents import version_notes
 from drengine.errors import InputError, JournalDamaged, Unwritable
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, digest

@@ -1,19 +1,27 @@
-"""Record the request of a gate: everything that its approvers are shown, and sign."""
+"""Record the request of a gate: everything that its approvers are shown, and sign.
+
+Decide what a gate asks for in a run that an unverified person has driven.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from drengine.engine.context import RunContext, evaluate_rules, fail, observe, with_exchanges
+from drengine.engine.core.fold import fold
 from drengine.engine.core.scope import scope_of, text_of
-from drengine.engine.second_person import unverified_terms
+from drengine.engine.environment import Environment
 from drengine.errors import DrError
 from drengine.model.canonical import digest
 from drengine.model.excerpts import excerpted
 from drengine.model.records import RecordType as R
-from drengine.model.run import RunState
+from drengine.model.run import RunState, StepState, StepStatus
+from drengine.model.runbook import Gate, RunClass
+from drengine.model.unverified import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED
 from drengine.runbook.gate_context import gate_context
 from drengine.runbook.production import question_at
+from drengine.trust.approval import read_standing
 
 
 async def request_gate(active: RunContext, step_id: str) -> None:
@@ -59,3 +67,46 @@ def _rejection(state: RunState) -> dict[str, bool]:
     until = state.steps.get(state.clean_up_until)
     is_past = until is None or until.sends or until.status.is_done
     return {} if is_past else {"reject_ends_run": True}
+
+
+def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate) -> dict[str, Any]:
+    """Return the members to add to a gate's request; none if only operators drove the run."""
+    operator = state.unverified
+    if operator is None:
+        return {}
+    # Approvers sign the key, so nobody else can use their approvals to call the custodians.
+    terms: dict[str, Any] = {UNVERIFIED: operator.to_json()}
+    if gate.approvals < TWO_PEOPLE and _needs_second_person(env, state, step_id, operator.keyid):
+        terms |= {"approvals": TWO_PEOPLE, SECOND_PERSON: True}
+    return terms
+
+
+def confirms_operator(step: StepState, keyid: str) -> bool:
+    """Return whether two people have passed this gate for the unverified person with a key.
+
+    Parameters:
+        keyid: empty for a person without a key.
+    """
+    gate = step.gate
+    if gate is None or step.status is not StepStatus.SUCCEEDED:
+        return False
+    return gate.unverified_keyid == keyid and gate.suffices(TWO_PEOPLE)
+
+
+def _needs_second_person(env: Environment, state: RunState, step_id: str, keyid: str) -> bool:
+    if state.run_class is RunClass.TABLETOP:  # it changes nothing
+        return False
+    if env.standing is not None and state.run_class is not RunClass.INCIDENT:
+        # Its signer has approved this gate for runs that nobody attends, whoever starts them.
+        _, standing = read_standing(env.standing)
+        if standing.step == step_id:
+            return False
+    steps = (step for run in _with_ancestors(env, state) for step in run.steps.values())
+    return not any(confirms_operator(step, keyid) for step in steps)
+
+
+def _with_ancestors(env: Environment, state: RunState) -> Iterator[RunState]:
+    yield state
+    while parent := state.first_record["parent"]:
+        state = fold(env.store.read(parent))
+        yield state

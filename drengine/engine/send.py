@@ -4,16 +4,20 @@ Each request has an `intent` record before it and an `answer` record after it. S
 knows after a crash that a request may have taken effect, and checks that before it sends again.
 Before the `intent`, `probe` finds out whether the effect is already there, and `may_send` whether
 this host may still change the target HSM.
+
+Say what to do when Resource Manager refuses a step's request for a missing permission.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.actions.action import (
     Absent,
+    Action,
     Busy,
     CommandFailed,
     InProgress,
@@ -55,22 +59,27 @@ from drengine.engine.core.retry import (
     quiet_until_ms,
 )
 from drengine.engine.core.scope import first_invalid_gate, why_not_sending
-from drengine.engine.missing_permission import advise_on_permission
-from drengine.engine.taken_over import NOT_DELIVERED_HERE, lacks_delivery, may_have_been_sent
+from drengine.engine.hosts import NOT_DELIVERED_HERE, lacks_delivery, may_have_been_sent
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.cloud import Exchange, HsmResource, Operation, find_named
 from drengine.model.ids import RunId
+from drengine.model.recorded_text import FOR_SOMEONE_WITH
 from drengine.model.records import RecordType as R
 from drengine.model.run import AbsentBy, Effect, StepState, StepStatus
 from drengine.model.runbook import Step
-from drengine.shell import command
+from drengine.rules.placing import role_allowing
+from drengine.shell import command, recorded_command
 
 _CLIENT_ERRORS = range(400, 500)
 _REQUEST_TIMEOUT = 408
 _JUST_NOW_MS: Final = 1_000
 """How long a request that may do harm can reuse the reads of its last checks."""
+
+_REFUSED: Final = re.compile(
+    r"does not have (?:authorization|permission) to perform action(?:\(s\))? '([\w./]+)'"
+)
 
 
 async def send(active: RunContext, step_id: str) -> None:
@@ -524,3 +533,19 @@ async def _try_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> H
             raise
         return Held(error.message, ctx.now_ms + _AGAIN_MS)
     return Held(why, ctx.now_ms + pending.quiet_ms)
+
+
+def advise_on_permission(action: Action, ctx: StepContext, error: DrError) -> str:
+    """Return the hint for a refused request, with the missing permission if that is the cause.
+
+    The command is only that of the refused step, so people can't get ahead of the runbook's order.
+    """
+    refused = _REFUSED.search(error.message) if isinstance(error, AzureError) else None
+    if refused is None or refused[1].endswith("/read"):
+        return error.hint  # no one else can read in the run's place
+    role = role_allowing(refused[1])
+    permission = f"{refused[1]} (role {role})" if role else refused[1]
+    lines = [f"The operator lacks the permission {permission}.", error.hint]
+    if action.spec.may_be_delegated:
+        lines.append(str(recorded_command(action.manual(ctx), f"{FOR_SOMEONE_WITH} {permission}")))
+    return "\n".join(filter(None, lines))

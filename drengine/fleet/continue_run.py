@@ -30,7 +30,7 @@ from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
 from drengine.engine.chain import ENGINE
 from drengine.engine.core.commands import StopReason
-from drengine.engine.turn import Turn
+from drengine.engine.environment import Turn
 from drengine.errors import DrError, InputError, Locked, StoreFailed
 from drengine.fleet.database import FleetDatabase
 from drengine.fleet.open import open_fleet

@@ -17,7 +17,7 @@ from drengine.app.sign_in import SignIn
 from drengine.app.status.view import WORKERS
 from drengine.app.store import find_run
 from drengine.engine.core.fold import fold
-from drengine.engine.starters import add_starters
+from drengine.engine.run_documents import add_starters
 from drengine.errors import InputError, InputFileError
 from drengine.fleet.open import open_fleet, warn_without_workers
 from drengine.journal.store import JournalStore

@@ -15,7 +15,7 @@ import pytest
 from support.journal_chains import verify_lines
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.engine.core.decide import Session, decide
+from drengine.engine.core.decide import DriverSession, decide
 from drengine.engine.core.fold import apply, begin, fold
 from drengine.errors import JournalDamaged
 from drengine.journal import codec
@@ -79,10 +79,10 @@ def test_a_decision_can_be_made_at_every_record_and_none_at_the_end(tmp_path, ve
         runbook = load_planned(part.runbook_text, part.derived, CATALOGUE)
         for record in records[1:]:
             if not state.status.is_over:
-                decision = decide(runbook, part, SPECS, state, Session(), record.at_ms)
+                decision = decide(runbook, part, SPECS, state, DriverSession(), record.at_ms)
                 assert decision.commands or decision.stop_reason or decision.wake_at_ms is not None
             state = apply(state, record)
-        at_the_end = decide(runbook, part, SPECS, state, Session(), records[-1].at_ms)
+        at_the_end = decide(runbook, part, SPECS, state, DriverSession(), records[-1].at_ms)
         assert at_the_end.commands == ()
 
 

@@ -21,7 +21,7 @@ from drengine.engine.chain import Chain
 from drengine.engine.create_run import create_run
 from drengine.engine.environment import Environment
 from drengine.engine.inbox import record_signals
-from drengine.engine.second_person import unverified_terms
+from drengine.engine.request_gate import unverified_terms
 from drengine.model.canonical import digest, sha256_hex
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.records import RecordType as R

@@ -10,7 +10,7 @@ from typing import Any, Final
 from drengine.app.decisions.steps import step_of
 from drengine.app.home import Home
 from drengine.app.status.view import RunView, read_run
-from drengine.engine.core.clean_up import rejection_rolls_back
+from drengine.engine.core.rollback import rejection_rolls_back
 from drengine.engine.inbox import approval_request_of
 from drengine.journal.store import JournalStore
 from drengine.model.excerpts import readable

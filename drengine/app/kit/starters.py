@@ -7,7 +7,7 @@ from typing import Final
 from drengine.app.home import Home
 from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
-from drengine.engine.starters import add_starters
+from drengine.engine.run_documents import add_starters
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
 

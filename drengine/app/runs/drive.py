@@ -45,9 +45,8 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.engine import driver
 from drengine.engine.chain import refuse_if_handed_over, refuse_other_principal
 from drengine.engine.core.commands import StopReason
-from drengine.engine.environment import Copied, Listener
-from drengine.engine.starters import add_starters
-from drengine.engine.turn import Turn
+from drengine.engine.environment import Copied, Listener, Turn
+from drengine.engine.run_documents import add_starters
 from drengine.errors import GuardError, InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of

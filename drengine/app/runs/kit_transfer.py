@@ -35,7 +35,7 @@ from drengine.app.status.unsigned_journal import (
 )
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import ENGINE, append, draft
-from drengine.engine.taken_over import NOT_DELIVERED_HERE, lacks_delivery
+from drengine.engine.hosts import NOT_DELIVERED_HERE, lacks_delivery
 from drengine.errors import DrError, KitRefused, StoreFailed
 from drengine.journal.codec import records_of
 from drengine.journal.store import JournalStore

@@ -9,9 +9,9 @@ from typing import Final
 
 from drengine.app.status.protection import Stage
 from drengine.app.status.view import RunView
-from drengine.engine.core.clean_up import must_end_early
 from drengine.engine.core.optional_commands import is_own_action
 from drengine.engine.core.retry import outage_of
+from drengine.engine.core.rollback import must_end_early
 from drengine.engine.core.signals import TRANSCRIPT
 from drengine.evidence.facts.purpose import (
     CREATES_HSM,

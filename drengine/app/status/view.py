@@ -28,8 +28,7 @@ from drengine.app.status.recoveries import earlier_recoveries, incident_runs, re
 from drengine.app.status.take_over_mark import taken_over_at
 from drengine.clock import Clock
 from drengine.engine.core.fold import fold_one
-from drengine.engine.kit_versions import current_register
-from drengine.engine.starters import stored_starters
+from drengine.engine.run_documents import current_register, stored_starters
 from drengine.errors import JournalDamaged
 from drengine.evidence import corrective_actions_store
 from drengine.evidence.facts.purpose import (

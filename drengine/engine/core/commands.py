@@ -36,7 +36,7 @@ class Do(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class StepCommand:
     """A command to do one thing for one step."""
 
     do: Do
@@ -79,14 +79,14 @@ class Decision:
         reasons: one line for each step that blocks the run.
     """
 
-    commands: tuple[Append | Command | RunChild, ...] = ()
+    commands: tuple[Append | StepCommand | RunChild, ...] = ()
     wake_at_ms: int | None = None
     stop_reason: StopReason | None = None
     reasons: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class DriverSession:
     """What only the current process knows, because it is not in the journal.
 
     Attributes:

@@ -11,21 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from drengine.engine.core.clean_up import (
-    IN_FLIGHT,
-    decide_after_clean_up,
-    end_early,
-    may_clean_up,
-    must_end_early,
-    why_rejected,
-)
 from drengine.engine.core.commands import (
     Append,
-    Command,
     Decision,
     Do,
+    DriverSession,
     RunChild,
-    Session,
+    StepCommand,
     StopReason,
 )
 from drengine.engine.core.optional_commands import abandon
@@ -38,7 +30,15 @@ from drengine.engine.core.retry import (
     outage_of,
     waited_ms,
 )
-from drengine.engine.core.rollback import decide_undo
+from drengine.engine.core.rollback import (
+    IN_FLIGHT,
+    decide_after_clean_up,
+    decide_undo,
+    end_early,
+    may_clean_up,
+    must_end_early,
+    why_rejected,
+)
 from drengine.engine.core.scope import (
     count_of,
     expected_of,
@@ -80,7 +80,7 @@ class _Case:
     part: PlanPart
     specs: Mapping[str, ActionSpec]
     state: RunState
-    session: Session
+    session: DriverSession
     now_ms: int
     scope: dict[str, Json]
     cleans_up: bool = False
@@ -140,7 +140,7 @@ class _Case:
 class _Next:
     """The decision about one step: commands to perform now, or a time to decide again."""
 
-    commands: tuple[Append | Command | RunChild, ...] = ()
+    commands: tuple[Append | StepCommand | RunChild, ...] = ()
     wake_at_ms: int | None = None
 
 
@@ -148,7 +148,7 @@ _NOTHING = _Next()
 
 
 def _do(do: Do, step: Step) -> _Next:
-    return _Next((Command(do, step.id),))
+    return _Next((StepCommand(do, step.id),))
 
 
 def _record(step: Step, record: R, **body: Any) -> _Next:
@@ -165,7 +165,7 @@ def decide(
     part: PlanPart,
     specs: Mapping[str, ActionSpec],
     state: RunState,
-    session: Session,
+    session: DriverSession,
     now_ms: int,
 ) -> Decision:
     """Return what to do now, when to decide again, or why the run stops."""

@@ -95,7 +95,7 @@ def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Outage:
+class StepOutage:
     """A transient failure that a step is waiting out.
 
     Attributes:
@@ -108,7 +108,7 @@ class Outage:
     until_ms: int
 
 
-def outage_of(step: StepState) -> Outage | None:
+def outage_of(step: StepState) -> StepOutage | None:
     """Return the outage that a failed step or undo is waiting out; None if a person is needed."""
     error = step.error or {}
     patience = error.get("patience_ms")
@@ -119,7 +119,7 @@ def outage_of(step: StepState) -> Outage | None:
     left_ms = patience - step.outages.get(step.outage_cause, 0)
     if left_ms <= 0:
         return None
-    return Outage(str(error.get("message", "")), since_ms, step.entered_ms + left_ms)
+    return StepOutage(str(error.get("message", "")), since_ms, step.entered_ms + left_ms)
 
 
 UNREACHABLE_MS: Final = 20 * 60_000

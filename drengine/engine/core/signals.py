@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 from typing import Any, Final
 
-from drengine.engine.core.clean_up import rejection_rolls_back
 from drengine.engine.core.fold import preview
 from drengine.engine.core.optional_commands import is_own_action, task_outputs
+from drengine.engine.core.rollback import rejection_rolls_back
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Findings

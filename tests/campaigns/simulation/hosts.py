@@ -19,8 +19,7 @@ from campaigns.simulation.trace import Trace
 from campaigns.simulation.watch import Watch
 from drengine import clock
 from drengine.actions.registry import REGISTRY
-from drengine.engine.environment import Environment
-from drengine.engine.turn import Turn
+from drengine.engine.environment import Environment, Turn
 from drengine.errors import NotCopied
 from drengine.model.cloud import Exchange
 from drengine.model.plan import Plan

@@ -6,7 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.engine.core.commands import Append, Command, Decision, Do, Session, StopReason
+from drengine.engine.core.commands import (
+    Append,
+    Decision,
+    Do,
+    DriverSession,
+    StepCommand,
+    StopReason,
+)
 from drengine.engine.core.decide import decide
 from drengine.engine.core.fold import preview
 from drengine.engine.core.signals import Accepted, judge
@@ -72,7 +79,7 @@ def state(status: RunStatus = RunStatus.RUNNING, **steps: dict[str, object]) -> 
 
 
 def decided(run: RunState, **session: object) -> Decision:
-    return decide(RUNBOOK, PART, SPECS, run, Session(**session), NOW)  # type: ignore[arg-type]
+    return decide(RUNBOOK, PART, SPECS, run, DriverSession(**session), NOW)  # type: ignore[arg-type]
 
 
 def appended(decision: Decision) -> list[tuple[str, R]]:
@@ -125,7 +132,7 @@ def test_a_clean_up_waits_for_an_earlier_one_behind_other_steps():
         first_record={**rolling.first_record, "clean_up": {"lose": "thing.drop", **CLEAN_UP}},
         steps={**rolling.steps, "lose": StepState("lose")},
     )
-    assert appended(decide(runbook, PART, SPECS, rolling, Session(), NOW)) == [
+    assert appended(decide(runbook, PART, SPECS, rolling, DriverSession(), NOW)) == [
         ("lose", R.STEP_BEGUN)
     ]
 
@@ -136,13 +143,13 @@ def test_a_clean_up_that_failed_names_no_one_who_is_waited_for():
     catalogue = replace(CATALOGUE, delivery_kinds=frozenset({"blob"}))
     runbook = load_runbook(text, "asks.yaml", catalogue)
     failed = state(RunStatus.ROLLING_BACK, use={"status": S.AWAITING_DELIVERY}, drop=FAILED)
-    assert decide(runbook, PART, SPECS, failed, Session(), NOW).reasons == ("drop: no",)
+    assert decide(runbook, PART, SPECS, failed, DriverSession(), NOW).reasons == ("drop: no",)
 
 
 def test_a_clean_up_waits_for_what_is_still_at_work():
     running = {"status": S.IN_DOUBT, "sends": 1, "effect": Effect.IN_FLIGHT}
     rolling = state(RunStatus.ROLLING_BACK, save=running)
-    assert decided(rolling).commands == (Command(Do.PROBE, "save"),)
+    assert decided(rolling).commands == (StepCommand(Do.PROBE, "save"),)
 
 
 def test_a_clean_up_waits_for_no_step_that_will_not_be_done():

@@ -6,7 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.engine.core.commands import Append, Command, Decision, Do, Session, StopReason
+from drengine.engine.core.commands import (
+    Append,
+    Decision,
+    Do,
+    DriverSession,
+    StepCommand,
+    StopReason,
+)
 from drengine.engine.core.decide import decide
 from drengine.engine.core.fold import preview
 from drengine.engine.core.signals import Accepted, judge
@@ -68,7 +75,7 @@ def state(**steps: dict[str, object]) -> RunState:
 
 
 def decided(run: RunState) -> Decision:
-    return decide(RUNBOOK, PART, SPECS, run, Session(), NOW)
+    return decide(RUNBOOK, PART, SPECS, run, DriverSession(), NOW)
 
 
 def appended(decision: Decision) -> list[tuple[str, R]]:
@@ -98,7 +105,7 @@ def test_a_pause_holds_the_clean_up_until_a_no_by_mistake_is_taken_back():
     assert (appended(decision), decision.stop_reason) == ([], StopReason.PAUSED)
     opened = preview(paused, Draft(R.RUN_OPENED, "engine", {}, NOW, 0))
     continued = preview(opened, Draft(R.RUN_CONTINUED, "operator:me", {}, NOW, 0))
-    assert decided(continued).commands == (Command(Do.REQUEST_GATE, "ask"),)
+    assert decided(continued).commands == (StepCommand(Do.REQUEST_GATE, "ask"),)
 
 
 @pytest.mark.parametrize("stuck", [{"cut_off": True}, {"openings": 3}])

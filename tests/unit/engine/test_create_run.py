@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from drengine.actions.registry import REGISTRY
 from drengine.app.library import Library, catalogue, find_document
-from drengine.engine.core.clean_up import may_clean_up
+from drengine.engine.core.rollback import may_clean_up
 from drengine.engine.create_run import targets_of
 from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity, Plan, PlanPart

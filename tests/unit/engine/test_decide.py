@@ -8,7 +8,14 @@ from typing import Any
 import pytest
 
 from drengine.actions.registry import CATALOGUE as KIT_CATALOGUE
-from drengine.engine.core.commands import Append, Command, Do, RunChild, Session, StopReason
+from drengine.engine.core.commands import (
+    Append,
+    Do,
+    DriverSession,
+    RunChild,
+    StepCommand,
+    StopReason,
+)
 from drengine.engine.core.decide import decide
 from drengine.engine.core.retry import is_denied
 from drengine.installation import runbook_folder
@@ -79,12 +86,12 @@ def change(status: S, **more) -> RunState:
     return state(ask=StepState("ask", S.SUCCEEDED), change=StepState("change", status, **more))
 
 
-def ask(now_state: RunState, *, session: Session | None = None, repeat=Repeat.NEVER, now=NOW):
-    return decide(*make(repeat), now_state, session or Session(), now)
+def ask(now_state: RunState, *, session: DriverSession | None = None, repeat=Repeat.NEVER, now=NOW):
+    return decide(*make(repeat), now_state, session or DriverSession(), now)
 
 
 def test_a_root_begins_and_what_needs_it_waits():
-    assert ask(state()).commands == (Command(Do.REQUEST_GATE, "ask"),)
+    assert ask(state()).commands == (StepCommand(Do.REQUEST_GATE, "ask"),)
 
 
 def test_a_gate_is_done_only_when_enough_different_people_approved():
@@ -102,19 +109,19 @@ def test_a_gate_is_done_only_when_enough_different_people_approved():
 def test_a_step_is_begun_probed_checked_and_only_then_sent():
     (begun,) = ask(change(S.PENDING)).commands
     assert begun.type is R.STEP_BEGUN
-    assert ask(change(S.PROBING)).commands == (Command(Do.PROBE, "change"),)
-    assert ask(change(S.CHECKING)).commands == (Command(Do.CHECK, "change"),)
-    assert ask(change(S.CLEARED)).commands == (Command(Do.SEND, "change"),)
-    assert ask(change(S.VERIFYING)).commands == (Command(Do.VERIFY, "change"),)
+    assert ask(change(S.PROBING)).commands == (StepCommand(Do.PROBE, "change"),)
+    assert ask(change(S.CHECKING)).commands == (StepCommand(Do.CHECK, "change"),)
+    assert ask(change(S.CLEARED)).commands == (StepCommand(Do.SEND, "change"),)
+    assert ask(change(S.VERIFYING)).commands == (StepCommand(Do.VERIFY, "change"),)
 
 
 def test_an_action_that_only_reads_is_checked_and_observed_never_sent():
     done = {"ask": StepState("ask", S.SUCCEEDED), "change": StepState("change", S.SUCCEEDED)}
     assert ask(state(**done, look=StepState("look", S.PROBING))).commands == (
-        Command(Do.CHECK, "look"),
+        StepCommand(Do.CHECK, "look"),
     )
     assert ask(state(**done, look=StepState("look", S.CLEARED))).commands == (
-        Command(Do.OBSERVE, "look"),
+        StepCommand(Do.OBSERVE, "look"),
     )
 
 
@@ -124,14 +131,14 @@ def test_a_send_that_nobody_performs_any_more_lost_its_answer():
 
 
 def test_a_send_that_is_under_way_is_left_alone():
-    decision = ask(change(S.SENDING), session=Session(busy=frozenset({"change"})))
+    decision = ask(change(S.SENDING), session=DriverSession(busy=frozenset({"change"})))
     assert decision.commands == ()
     assert decision.stop_reason is None
 
 
 def test_a_doubt_is_looked_at_once_and_then_when_the_last_look_said():
     times = {"intent_at_ms": NOW - 20, "in_doubt_since_ms": NOW - 10}
-    assert ask(change(S.IN_DOUBT, **times)).commands == (Command(Do.PROBE, "change"),)
+    assert ask(change(S.IN_DOUBT, **times)).commands == (StepCommand(Do.PROBE, "change"),)
     decision = ask(change(S.IN_DOUBT, not_before_ms=NOW + 1, **times))
     assert decision.commands == ()
     assert decision.wake_at_ms == NOW + 1
@@ -139,7 +146,7 @@ def test_a_doubt_is_looked_at_once_and_then_when_the_last_look_said():
 
 def test_one_absent_is_not_believed():
     doubt = change(S.IN_DOUBT, intent_at_ms=0, in_doubt_since_ms=NOW - 10, looks=1)
-    assert ask(doubt).commands == (Command(Do.PROBE, "change"),)
+    assert ask(doubt).commands == (StepCommand(Do.PROBE, "change"),)
 
 
 @pytest.mark.parametrize("repeat", [Repeat.BY_NAME, Repeat.HARMLESS, Repeat.FINDABLE])
@@ -214,7 +221,7 @@ def test_a_paused_run_begins_and_sends_nothing_but_follows_what_runs():
         assert ask(paused).commands == ()
         assert ask(paused).stop_reason is StopReason.PAUSED
     running = replace(change(S.RUNNING, entered_ms=NOW), status=RunStatus.PAUSED, paused=True)
-    assert ask(running).commands == (Command(Do.POLL, "change"),)
+    assert ask(running).commands == (StepCommand(Do.POLL, "change"),)
 
 
 @pytest.mark.parametrize("status", [S.CHECKING, S.CLEARED])
@@ -232,7 +239,7 @@ def test_a_cancelled_run_rests_as_cancelled():
 
 
 def test_a_process_that_was_asked_to_stop_sends_nothing_new():
-    decision = ask(change(S.CLEARED), session=Session(stopping=True))
+    decision = ask(change(S.CLEARED), session=DriverSession(stopping=True))
     assert decision.commands == ()
     assert decision.stop_reason is StopReason.INTERRUPTED
 
@@ -262,7 +269,7 @@ def test_a_false_condition_skips_and_what_needs_the_step_goes_on():
     runbook, part, specs = make()
     done = {"ask": StepState("ask", S.SUCCEEDED), "change": StepState("change", S.SUCCEEDED)}
     unwanted = replace(state(**done), first_record={"inputs": {"wanted": False}})
-    (command,) = decide(runbook, part, specs, unwanted, Session(), NOW).commands
+    (command,) = decide(runbook, part, specs, unwanted, DriverSession(), NOW).commands
     assert command.type is R.STEP_SKIPPED
 
 
@@ -281,9 +288,9 @@ def test_a_run_with_everything_done_is_done():
 
 def test_a_process_that_comes_back_late_asks_before_it_gives_up():
     late = replace(change(S.RUNNING, entered_ms=NOW - 600_001), opened_ms=NOW - 10)
-    assert ask(late).commands == (Command(Do.POLL, "change"),)
+    assert ask(late).commands == (StepCommand(Do.POLL, "change"),)
     doubt = change(S.IN_DOUBT, intent_at_ms=0, in_doubt_since_ms=NOW - 600_001)
-    assert ask(replace(doubt, opened_ms=NOW - 10)).commands == (Command(Do.PROBE, "change"),)
+    assert ask(replace(doubt, opened_ms=NOW - 10)).commands == (StepCommand(Do.PROBE, "change"),)
 
 
 def test_a_step_that_waits_for_a_secret_is_a_wait_and_no_failure():
@@ -291,19 +298,21 @@ def test_a_step_that_waits_for_a_secret_is_a_wait_and_no_failure():
     assert ask(change(S.FAILED, failures=1, error=waits)).stop_reason is StopReason.NEEDS
     fails = {"exit_code": 4, "message": "400"}
     assert ask(change(S.FAILED, failures=1, error=fails)).stop_reason is StopReason.FAILED
-    session = Session(parked={"change/change": StopReason.NEEDS})
+    session = DriverSession(parked={"change/change": StopReason.NEEDS})
     assert ask(change(S.FANNING_OUT), session=session).stop_reason is StopReason.NEEDS
 
 
 def test_a_run_says_where_a_child_waits_and_for_what():
     child = "change/change"
     waits_for = ("approve: 0 of 2 approvals", "below/approve: 0 of 1 approvals")
-    waits = Session(parked={child: StopReason.WAITING}, parked_for={child: waits_for})
+    waits = DriverSession(parked={child: StopReason.WAITING}, parked_for={child: waits_for})
     asked = ask(change(S.FANNING_OUT), session=waits)
     assert asked.reasons[-2:] == tuple(f"change/{each}" for each in waits_for)
 
 
-def groups_after(rests: StopReason, *, began_ms: int = NOW, **session: Any) -> tuple[Command, ...]:
+def groups_after(
+    rests: StopReason, *, began_ms: int = NOW, **session: Any
+) -> tuple[StepCommand, ...]:
     """Return what is done where one of two groups has come to rest."""
     text = (runbook_folder() / "sqlmi-repoint.yaml").read_text(encoding="utf-8")
     runbook = load_runbook(text, "sqlmi-repoint.yaml", KIT_CATALOGUE)
@@ -324,7 +333,7 @@ def groups_after(rests: StopReason, *, began_ms: int = NOW, **session: Any) -> t
     first_record = {**known.first_record, "inputs": inputs}
     known = replace(known, steps=steps, first_record=first_record, opened_ms=NOW - 10)
     specs = {"proof.databases": spec("proof.databases", Repeat.READ)}
-    parked = Session(parked={"groups/a": rests}, **session)
+    parked = DriverSession(parked={"groups/a": rests}, **session)
     return decide(runbook, part, specs, known, parked, NOW).commands
 
 
@@ -366,9 +375,9 @@ def begun_disks(*, parked: bool, began_ms: int = NOW) -> bool:
     specs = {"consumer.name_left": spec("consumer.name_left", Repeat.READ)}
     where = {"consumers/dc"}
     session = (
-        Session(parked=dict.fromkeys(where, StopReason.FAILED))
+        DriverSession(parked=dict.fromkeys(where, StopReason.FAILED))
         if parked
-        else Session(busy=frozenset(where))
+        else DriverSession(busy=frozenset(where))
     )
     commands = decide(runbook, part, specs, known, session, NOW).commands
     return RunChild("consumers", "apps") in commands
@@ -392,7 +401,7 @@ def test_a_rollback_drives_no_more_groups_at_once_than_the_recovery():
         change(S.FANNING_OUT, children=children), status=RunStatus.ROLLING_BACK, rolling_back=True
     )
     for busy, begun in (((), ["a", "b"]), (("change/a",), ["b"]), (("change/a", "change/b"), [])):
-        session = Session(busy=frozenset(busy))
+        session = DriverSession(busy=frozenset(busy))
         found = decide(replace(runbook, steps=steps), part, specs, ending, session, NOW)
         assert [one.name for one in found.commands if isinstance(one, RunChild)] == begun
 
@@ -406,7 +415,7 @@ def test_time_that_passed_without_a_look_gives_nothing_up(status):
     """A machine that slept, or was too busy for its lab's fast clock."""
     began = NOW - 10 * LIMIT
     slept = change(status, entered_ms=began, recorded_ms=began + 5)
-    assert ask(slept).commands == (Command(WAITS[status], "change"),)
+    assert ask(slept).commands == (StepCommand(WAITS[status], "change"),)
 
 
 @pytest.mark.parametrize("status", WAITS)
@@ -425,4 +434,4 @@ def test_a_status_entered_just_ahead_of_the_clock_has_not_waited_since_the_openi
     ahead = replace(
         change(status, entered_ms=NOW + 421, recorded_ms=NOW + 421), opened_ms=NOW - 10 * LIMIT
     )
-    assert ask(ahead).commands == (Command(WAITS[status], "change"),)
+    assert ask(ahead).commands == (StepCommand(WAITS[status], "change"),)

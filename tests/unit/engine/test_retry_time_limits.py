@@ -13,7 +13,7 @@ from drengine.actions.action import Absent, Busy, InProgress, Present, Verified
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.retry import status_after_failed_poll
 from drengine.engine.driver import Outcome
-from drengine.engine.turn import Turn
+from drengine.engine.environment import Turn
 from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Operation, OperationKind, OperationState, OperationStatus

@@ -10,7 +10,7 @@ from campaigns.simulation.verdict import judge
 from campaigns.simulation.world import simulate
 
 from drengine.engine.chain import Chain
-from drengine.engine.turn import BUSY, NEVER, Turn
+from drengine.engine.environment import BUSY, NEVER, Turn
 from drengine.model.ids import RunId
 
 ROOT, CHILD = RunId("r-1"), RunId("r-1/a")

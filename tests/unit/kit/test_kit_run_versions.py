@@ -24,10 +24,10 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.status.needed import needs
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
-from drengine.engine.core.commands import Append, Session
+from drengine.engine.core.commands import Append, DriverSession
 from drengine.engine.core.decide import decide
 from drengine.engine.core.scope import first_invalid_gate
-from drengine.engine.kit_versions import add_version
+from drengine.engine.run_documents import add_version
 from drengine.errors import JournalDamaged, KitRefused
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.verify_bundle import contradictions, verify_bundle
@@ -108,7 +108,12 @@ class OpenRun:
     def next_records(self):
         world, state = self.place.world, self.place.chain.state
         decision = decide(
-            self.place.runbook, world.plan.root, world.specs, state, Session(), world.clock.now_ms()
+            self.place.runbook,
+            world.plan.root,
+            world.specs,
+            state,
+            DriverSession(),
+            world.clock.now_ms(),
         )
         return [command.type for command in decision.commands if isinstance(command, Append)]
 

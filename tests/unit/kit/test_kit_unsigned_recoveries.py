@@ -27,7 +27,7 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.runs.unverified import UnverifiedSender
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
-from drengine.engine.second_person import unverified_terms
+from drengine.engine.request_gate import unverified_terms
 from drengine.evidence.report.readiness import Check
 from drengine.kit.call import Call, Stage, sign_unverified_call
 from drengine.kit.people import JoinRequest, admit, change_roles

@@ -29,7 +29,7 @@ from drengine.app.runs.unverified import UnverifiedSender, ask_gates_again
 from drengine.app.runs.with_kit import RunKit
 from drengine.app.sign_in import SignIn
 from drengine.app.status.view import read_run
-from drengine.engine.second_person import unverified_terms
+from drengine.engine.request_gate import unverified_terms
 from drengine.errors import GuardError, InputFileError, UsageError
 from drengine.kit.call import CeremonyCall, sign_unverified_call
 from drengine.kit.people import JoinRequest, admit, change_roles, remove

@@ -9,7 +9,7 @@ import pytest
 
 from drengine.app.approvers import check_gates, with_approvers
 from drengine.engine.chain import Chain
-from drengine.engine.starters import add_starters
+from drengine.engine.run_documents import add_starters
 from drengine.errors import GuardError
 from drengine.model.plan import Plan
 from drengine.model.records import RecordType as R

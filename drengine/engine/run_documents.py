@@ -3,21 +3,44 @@
 Like starters, versions are stored as documents of the root run, so that any process can add one.
 The engine attaches them to a chain before it checks a signature there, and verifiers read them from
 that chain. `app/run_versions` verifies each version before it is stored, and before it is used.
+
+Store who counts as having started a run, besides its initiator.
+
+In a fleet, these are its planner, submitters and workers. With a kit, it is everyone who has driven
+the run, or signed its requests or its copy.
+
+A submitter can't append to a journal that a worker holds, so the names are stored as documents.
+The engine copies them into each chain before it checks an approval, and verifiers read them there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, sha256_hex
+from drengine.model.canonical import JsonObject, canonical, digest, sha256_hex
 from drengine.model.first_record import FirstRecord
 from drengine.model.ids import RunId, root_of
 from drengine.model.kit_version import KIT_VERSION, register_in, signed_payload
 from drengine.model.run import RunState
 
-_PREFIX: Final = "version-"
+_VERSION_PREFIX: Final = "version-"
+
+_STARTERS_PREFIX: Final = "starters-"
+
+
+def stored_starters(store: JournalStore, run: RunId) -> frozenset[str]:
+    """Return the names that are stored for a run or its root."""
+    root = root_of(run)
+    documents = (name for name in store.documents(root) if name.startswith(_STARTERS_PREFIX))
+    return frozenset(one for name in documents for one in store.get_document(root, name)["names"])
+
+
+def add_starters(store: JournalStore, run: RunId, names: Iterable[str]) -> None:
+    """Store more names for a root run. Names are never removed."""
+    if new := sorted({*names} - {""} - stored_starters(store, run)):
+        store.put_document(run, f"{_STARTERS_PREFIX}{digest(new)[:16]}", {"names": new})
 
 
 def add_version(store: JournalStore, run: RunId, number: int, envelope: JsonObject) -> None:
@@ -30,8 +53,8 @@ def version_numbers(store: JournalStore, run: RunId, first_record: FirstRecord) 
     """Return the numbers of a run's versions in order; none if it doesn't follow a kit."""
     if KIT_VERSION not in first_record:
         return []
-    names = [name for name in store.documents(root_of(run)) if name.startswith(_PREFIX)]
-    numbers = sorted(int(name.removeprefix(_PREFIX)) for name in names)
+    names = [name for name in store.documents(root_of(run)) if name.startswith(_VERSION_PREFIX)]
+    numbers = sorted(int(name.removeprefix(_VERSION_PREFIX)) for name in names)
     # A start that failed before record 0 may have left an older version.
     return [number for number in numbers if number >= first_record[KIT_VERSION]["number"]]
 
@@ -77,4 +100,4 @@ def version_notes(store: JournalStore, state: RunState) -> Iterator[JsonObject]:
 
 
 def _name(number: int) -> str:
-    return f"{_PREFIX}{number:06}"
+    return f"{_VERSION_PREFIX}{number:06}"
