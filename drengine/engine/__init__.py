@@ -8,6 +8,12 @@ Where a run is created and driven (`app/runs` calls both):
 - `driver.drive` is the loop. `core/decide` returns commands, `send` and `perform` carry them out,
   `chain` appends their records, and `core/fold` applies those to the state.
 
+Where a request is sent:
+
+- `send._send_once` makes the last checks, records the intent, sends, and records the response.
+- `send.probe` and `core/decide._decide_in_doubt` reconcile a step whose response was lost.
+- `hosts` keeps two hosts from sending for the same run.
+
 Where an approval is checked:
 
 - when it arrives: `inbox.check_signature` checks its signature (`trust/check_approval`), and
@@ -28,6 +34,10 @@ Terms:
 - intent: the record that is durable before a request is sent.
 - in doubt: the response was lost. The request is not sent again while it may still take effect.
 - quiet period: how long the effect of a request may stay invisible.
+- outage: a transient failure that is retried for a limited time, which errors store as
+  `patience_ms`. Other transient failures are retried a limited number of times.
 - fan-out: a step that runs child runs.
+- parked: a child run that has stopped in this process without ending.
+- holder tag: a tag on the target HSM that says which host may send the run's requests.
 - generation: how often a group of steps was restarted because its result had become stale.
 """

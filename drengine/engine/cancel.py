@@ -12,8 +12,7 @@ from drengine.errors import JournalError
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
-from drengine.model.records import Lease, Signal
-from drengine.model.records import RecordType as R
+from drengine.model.records import Lease, RecordType, Signal
 from drengine.model.run import RunState
 from drengine.shell import command
 
@@ -42,6 +41,7 @@ def cancel(
     Raises:
         Locked: a running process drives the run.
         HandedOver: the run was handed over to another host.
+        JournalError: the run has created something that it must clean up first.
     """
     lease = store.acquire(run, owner)
     try:
@@ -52,27 +52,31 @@ def cancel(
                 f"cancelling {run}: it has to clean up first; nothing was done",
                 hint=command("drengine rollback {} --reason TEXT   # then drengine resume", run),
             )
-        dropped: list[Signal] = []
+        ignored_signals: list[Signal] = []
         for child in open_children(store, state):
-            dropped += cancel(store, child, owner, actor, reason, clock, approvers=approvers)
+            ignored_signals += cancel(
+                store, child, owner, actor, reason, clock, approvers=approvers
+            )
         if not state.status.is_over:
-            waiting = store.peek_signals(run)
-            fresh = [signal for signal in waiting if signal.id not in state.signals]
-            for signal in fresh:
-                judgement: Judgement = Ignored("the run was cancelled before a process read it")
+            inbox = store.peek_signals(run)
+            unread = [signal for signal in inbox if signal.id not in state.signals]
+            for signal in unread:
                 if signal.kind in NOTES:
                     judgement = judge_note(signal, state, store, approvers, clock.now_ms())
+                else:
+                    judgement = Ignored("the run was cancelled before a process read it")
                 if isinstance(judgement, Ignored):
-                    dropped.append(signal)
+                    ignored_signals.append(signal)
                 state = _record_unread(store, lease, state, signal, judgement, clock=clock)
-            append(store, lease, state, draft(clock, R.RUN_CANCELLED, {"reason": reason}, actor))
-            store.delete_signals(lease, [signal.id for signal in waiting])
+            cancellation = draft(clock, RecordType.RUN_CANCELLED, {"reason": reason}, actor)
+            append(store, lease, state, cancellation)
+            store.delete_signals(lease, [signal.id for signal in inbox])
             store.set_status(lease, "cancelled", None)
         if "/" not in run:
             store.release_claims(run)
     finally:
         store.release(lease)
-    return dropped
+    return ignored_signals
 
 
 def _record_unread(
@@ -85,19 +89,19 @@ def _record_unread(
     clock: Clock,
 ) -> RunState:
     """Record a signal that no process will read, and return the state after the record."""
-    after = [state]
 
-    def record(body: JsonObject, actor: str) -> None:
-        after[0], _ = append(store, lease, state, draft(clock, R.NOTE, body, actor))
+    def append_note(body: JsonObject, actor: str) -> None:
+        nonlocal state
+        state, _ = append(store, lease, state, draft(clock, RecordType.NOTE, body, actor))
 
     if isinstance(judgement, Accepted):
-        record({**judgement.body, "signal": signal.id}, signal.actor)
+        append_note({**judgement.body, "signal": signal.id}, signal.actor)
     else:
-        note_ignored(record, signal, judgement)
-    return after[0]
+        note_ignored(append_note, signal, judgement)
+    return state
 
 
 def open_children(store: JournalStore, state: RunState) -> list[RunId]:
     """Return the child runs that have a journal and are not over."""
     children = [child for step in state.steps.values() for child in step.children.values()]
-    return [c.run for c in children if not c.status.is_over and store.exists(c.run)]
+    return [child.run for child in children if not child.status.is_over and store.exists(child.run)]

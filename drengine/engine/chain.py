@@ -5,7 +5,7 @@ After a failed commit the process exits, because only a new process can find out
 was written.
 
 Taking back a run that was handed over counts as another move between hosts. If the other host
-continued after all, the holder tag on the target HSM (see `engine/send`) stops one of the two.
+continued after all, the holder tag on the target HSM (see `engine/hosts`) stops one of the two.
 """
 
 from __future__ import annotations
@@ -30,24 +30,27 @@ from drengine.errors import (
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.ids import RunId, root_of
-from drengine.model.records import Draft, Lease, Record, Signal
-from drengine.model.records import RecordType as R
+from drengine.model.records import Draft, Lease, Record, RecordType, Signal
 from drengine.model.run import RunState
 from drengine.model.unverified import UNVERIFIED
 from drengine.shell import command
 
 ENGINE = "engine"
+"""The actor of the records that no person has caused."""
+
 MAX_EXCHANGES: Final = 250
 """The largest number of HTTP exchanges in one record."""
 
+_MAX_QUOTE_LENGTH: Final = 200
 
-def draft(clock: Clock, kind: R, body: JsonObject, actor: str = ENGINE) -> Draft:
+
+def draft(clock: Clock, kind: RecordType, body: JsonObject, actor: str = ENGINE) -> Draft:
     """Return a record with the current time that is not yet in a chain."""
     return Draft(kind, actor, body, clock.now_ms(), clock.mono_ms(), clock.wall_ms())
 
 
 def append(
-    store: JournalStore, lease: Lease, state: RunState, written: Draft
+    store: JournalStore, lease: Lease, state: RunState, new_record: Draft
 ) -> tuple[RunState, Record]:
     """Append one record durably after `state`; return the new state and the record.
 
@@ -56,15 +59,15 @@ def append(
         StoreFailed: the commit failed; this process must end.
         InternalError: the lifecycle does not allow the record; nothing was written.
     """
-    _refuse_if_not_allowed(state, written)
-    (record,) = store.append(lease, state.head, [written])
+    _refuse_if_not_allowed(state, new_record)
+    (record,) = store.append(lease, state.head, [new_record])
     return apply(state, record), record
 
 
-def _refuse_if_not_allowed(state: RunState, written: Draft) -> None:
+def _refuse_if_not_allowed(state: RunState, new_record: Draft) -> None:
     """Fold a record before writing it: an invalid one would make the run permanently unreadable."""
     try:
-        preview(state, written)
+        preview(state, new_record)
     except JournalDamaged as refusal:
         raise InternalError(
             f"run {state.run} was about to record what its lifecycle does not allow:"
@@ -77,16 +80,22 @@ def _refuse_if_not_allowed(state: RunState, written: Draft) -> None:
 
 
 def _new_starters(env: Environment, state: RunState) -> list[str]:
+    """Return the starters that the chain has not recorded yet."""
     return sorted((env.begun_by | stored_starters(env.store, state.run)) - state.begun_by)
 
 
-def _opening(env: Environment, lease: Lease, state: RunState) -> JsonObject:
-    starters = _new_starters(env, state)
-    optional = {"copies_to": env.copies_to, "acts_as": env.acts_as, "begun_by": starters}
-    given: dict[str, Any] = {name: value for name, value in optional.items() if value}
+def _opening_body(env: Environment, lease: Lease, state: RunState) -> JsonObject:
+    """Return the body of the `run.opened` record."""
+    body: dict[str, Any] = {"owner": env.owner, "token": lease.token, "tool": drengine.__version__}
+    if env.copies_to:
+        body["copies_to"] = env.copies_to
+    if env.acts_as:
+        body["acts_as"] = env.acts_as
+    if starters := _new_starters(env, state):
+        body["begun_by"] = starters
     if env.unverified:
-        given[UNVERIFIED] = env.unverified.to_json()
-    return {"owner": env.owner, "token": lease.token, "tool": drengine.__version__, **given}
+        body[UNVERIFIED] = env.unverified.to_json()
+    return body
 
 
 def refuse_other_principal(state: RunState, principal: str) -> None:
@@ -95,16 +104,18 @@ def refuse_other_principal(state: RunState, principal: str) -> None:
     Raises:
         GuardError: the run has begun as another principal.
     """
-    if state.openings and principal != state.principal:
-        root = root_of(state.run)
-        how = "drengine resume {}"
-        if state.acts_as:
-            how = "drengine fleet submit {}   # or resume it on a host with the workers' identity"
-        raise GuardError(
-            f"run {root} began as the Azure principal {state.principal}, and can't continue as"
-            f" {principal or 'an unknown one'}; nothing was sent",
-            hint=f"Continue it where that principal is signed in: {command(how, root)}",
-        )
+    if not state.openings or principal == state.principal:
+        return
+    root = root_of(state.run)
+    if state.acts_as:
+        template = "drengine fleet submit {}   # or resume it on a host with the workers' identity"
+    else:
+        template = "drengine resume {}"
+    raise GuardError(
+        f"run {root} began as the Azure principal {state.principal}, and can't continue as"
+        f" {principal or 'an unknown one'}; nothing was sent",
+        hint=f"Continue it where that principal is signed in: {command(template, root)}",
+    )
 
 
 def refuse_if_handed_over(state: RunState) -> None:
@@ -131,17 +142,17 @@ class Chain:
     Use `Chain.open`; call `release` when the driver is done with it.
 
     Attributes:
-        mark_tries: the times at which this process tried to set the target HSM's holder tag;
+        tag_attempts_ms: the times at which this process tried to set the target HSM's holder tag;
             cleared once the tag is set.
-        before_mark: the HSM's settings at the last of these attempts.
+        settings_before_tag: the HSM's settings at the last of these attempts.
     """
 
     def __init__(self, env: Environment, lease: Lease, state: RunState) -> None:
         self._env = env
         self._lease = lease
         self.state = state
-        self.mark_tries: list[int] = []
-        self.before_mark: JsonObject = {}
+        self.tag_attempts_ms: list[int] = []
+        self.settings_before_tag: JsonObject = {}
 
     @classmethod
     def open(cls, env: Environment, run: RunId) -> Chain:
@@ -151,6 +162,7 @@ class Chain:
             Locked: another process holds the run.
             HandedOver: it was handed over to another host.
             JournalDamaged: the chain does not verify.
+            GuardError: the run has begun as another principal.
         """
         lease = env.store.acquire(run, env.owner)
         chain = cls(env, lease, fold(env.store.read(run)))
@@ -159,7 +171,7 @@ class Chain:
             if not chain.state.status.is_over:
                 if env.acts_as != chain.state.acts_as:  # two workers may race to be the first
                     refuse_other_principal(chain.state, env.where.principal)
-                chain.append(R.RUN_OPENED, _opening(env, lease, chain.state))
+                chain.append(RecordType.RUN_OPENED, _opening_body(env, lease, chain.state))
                 chain.note_warnings()
         except BaseException:
             chain.release()
@@ -175,14 +187,16 @@ class Chain:
         """Record who has become a starter of the run since it was opened."""
         if names := _new_starters(self._env, self.state):
             why = f"from now on, the run can't be approved by {', '.join(names)}"
-            self.append(R.NOTE, {"why": why, "begun_by": names})
+            self.append(RecordType.NOTE, {"why": why, "begun_by": names})
 
     def note_warnings(self) -> None:
-        """Record the caller's new warnings, such as an outage of the kit."""
-        for why in () if self.state.status.is_over else self._env.warnings():
-            self.append(R.NOTE, {"why": why})
+        """Record the caller's new warnings, such as a kit outage, unless the run is over."""
+        if self.state.status.is_over:
+            return
+        for why in self._env.warnings():
+            self.append(RecordType.NOTE, {"why": why})
 
-    def append(self, kind: R, body: JsonObject, actor: str = ENGINE) -> Record:
+    def append(self, kind: RecordType, body: JsonObject, actor: str = ENGINE) -> Record:
         """Append one record durably, then fold it.
 
         A record's size is limited. If it has too many HTTP exchanges, the earlier ones are moved to
@@ -195,12 +209,15 @@ class Chain:
         """
         exchanges: Any = body.get("exchanges") or ()
         while len(exchanges) > MAX_EXCHANGES:
-            first, exchanges = exchanges[:MAX_EXCHANGES], exchanges[MAX_EXCHANGES:]
+            earlier = exchanges[:MAX_EXCHANGES]
+            exchanges = exchanges[MAX_EXCHANGES:]
             body = {**body, "exchanges": exchanges}
-            why = f"{len(first)} of the requests that led to the next {kind} are kept here"
-            self.append(R.NOTE, {"step": body.get("step", ""), "why": why, "exchanges": first})
-        written = draft(self._env.clock, kind, body, actor)
-        self.state, record = append(self._env.store, self._lease, self.state, written)
+            why = f"{len(earlier)} of the requests that led to the next {kind} are kept here"
+            self.append(
+                RecordType.NOTE, {"step": body.get("step", ""), "why": why, "exchanges": earlier}
+            )
+        new_record = draft(self._env.clock, kind, body, actor)
+        self.state, record = append(self._env.store, self._lease, self.state, new_record)
         self._env.listener(self.state, record)
         return record
 
@@ -216,10 +233,10 @@ class Chain:
         """
         self._env.store.check_lease(self._lease)
 
-    def drop_signals(self, ids: list[str]) -> None:
+    def drop_signals(self, signal_ids: list[str]) -> None:
         """Delete recorded signals from the inbox."""
-        if ids:
-            self._env.store.delete_signals(self._lease, ids)
+        if signal_ids:
+            self._env.store.delete_signals(self._lease, signal_ids)
 
     def release(self) -> None:
         """Release the run's lease."""
@@ -258,7 +275,7 @@ def hand_over(
                 hint=command("drengine journal export {} --out FILE   # without --hand-over", run),
             )
         body = {"to": to, "owner": owner, "token": lease.token}
-        append(store, lease, state, draft(clock, R.RUN_HANDED_OVER, body, actor))
+        append(store, lease, state, draft(clock, RecordType.RUN_HANDED_OVER, body, actor))
     finally:
         store.release(lease)
 
@@ -269,24 +286,25 @@ def take_back(
     """Take back a run that was handed over but never arrived."""
     head = {"run": state.run, "seq": state.head.seq, "sha256": state.head.sha256}
     body = {"owner": lease.owner, "token": lease.token, "chains": [head], "reason": reason}
-    append(store, lease, state, draft(clock, R.RUN_IMPORTED, body, actor))
+    append(store, lease, state, draft(clock, RecordType.RUN_IMPORTED, body, actor))
 
 
 def note_ignored(
-    record: Callable[[JsonObject, str], object], signal: Signal, ignored: Ignored
+    append_note: Callable[[JsonObject, str], object], signal: Signal, ignored: Ignored
 ) -> None:
     """Record an ignored signal, or a short note about it if it does not fit into a record.
 
     Parameters:
-        record: appends a note, given its body and actor; raises `Unwritable` if they don't fit.
+        append_note: appends a note, given its body and actor; it raises `Unwritable` if they
+            don't fit.
     """
     body: dict[str, Any] = {"ignored": signal.kind, "why": ignored.why, "said": dict(signal.body)}
     if ignored.findings:
         body["findings"] = [finding.to_json() for finding in ignored.findings]
     try:
-        record({**body, "signal": signal.id}, signal.actor)
+        append_note({**body, "signal": signal.id}, signal.actor)
     except Unwritable as error:
-        record(short_note(signal, error.message), shorten_quote(signal.actor))
+        append_note(short_note(signal, error.message), shorten_quote(signal.actor))
 
 
 def short_note(signal: Signal, why: str) -> JsonObject:
@@ -303,8 +321,7 @@ def short_note(signal: Signal, why: str) -> JsonObject:
 
 
 def shorten_quote(text: str) -> str:
-    """Shorten a text to the length that a note may quote."""
-    return text if 0 < len(text) <= _MAX_QUOTED else f"{text[:_MAX_QUOTED]}…"
-
-
-_MAX_QUOTED: Final = 200
+    """Shorten a text to the length that a note may quote; an empty text becomes an ellipsis."""
+    if 0 < len(text) <= _MAX_QUOTE_LENGTH:
+        return text
+    return f"{text[:_MAX_QUOTE_LENGTH]}…"

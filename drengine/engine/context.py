@@ -3,13 +3,14 @@
 The facts that people approved are read again before each request that depends on them. If they
 changed, the approval is void and the gate asks again.
 
-`RunContext` also decides when a step may reuse recent responses instead of reading them again.
+`RunContext` also decides when a step may reuse recent responses instead of reading them again;
+docs/design.md lists these cases under "Access to Azure".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ from drengine.engine.core.scope import (
 )
 from drengine.engine.environment import Environment
 from drengine.engine.rule_checks import check_rules, planned_actions, read_facts
-from drengine.errors import DrError, JournalError, NotCopied
+from drengine.errors import DrError, JournalError
 from drengine.model.canonical import sha256_hex
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Exchange
@@ -37,19 +38,19 @@ from drengine.model.ids import root_of
 from drengine.model.known import SignedEstate
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.run import WAITS_FOR_COPY, GateState, RunState, StepState, StepStatus
+from drengine.model.records import RecordType
+from drengine.model.run import GateState, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.runbook.graph import upstream
 from drengine.runbook.step_values import step_values
-from drengine.shell import command
+
+REUSE_READS_MS: Final = 10_000
+"""How long a step's guards and action may reuse the responses that its probe has read."""
 
 _REPEATABLE: Final = (Repeat.READ, Repeat.BY_NAME, Repeat.HARMLESS)
+
 _DEFAULT_TIMEOUT_MS: Final = 3_600_000
 """How long a command may run if its step has no `timeout`."""
-
-_REUSE_READS_MS: Final = 10_000
-"""How long a step's guards and action may reuse the responses that its probe has read."""
 
 
 def _read_nothing() -> None:
@@ -61,39 +62,34 @@ class ReadBack:
     """The responses that were read to verify a step.
 
     Attributes:
-        at_ms: when reading began.
-        is_new: whether all of it was read after the step's request.
-        settled: the steps that were already done then, and how many requests each had sent.
-        signals: how many signals the run and its parents had recorded.
+        at_ms: when reading began, by the monotonic clock.
+        is_after_request: whether all responses were read after the step's request.
+        send_counts: how many requests this step and each finished step had sent by then.
+        signal_count: how many signals the run and its parents had recorded by then.
     """
 
     at_ms: int
     reads: CachedReads
-    is_new: bool
-    settled: Mapping[str, int]
-    signals: int
-
-
-def by_action(runbook: Runbook, state: RunState) -> dict[str, StepState]:
-    """Return action -> state of the step that calls it; of several, prefer one that has sent."""
-    steps = [(each.action, state.steps[each.id]) for each in runbook.steps]
-    return dict(sorted(steps, key=lambda step: step[1].sends > 0))
+    is_after_request: bool
+    send_counts: Mapping[str, int]
+    signal_count: int
 
 
 @dataclass(frozen=True, slots=True)
 class RunContext:
-    """What every command is performed with: the environment, a chain, its runbook and plan part.
+    """A run that this process is driving: its environment, chain, runbook and part of the plan.
 
     Attributes:
         stop: set when the process is asked to stop; nothing more is sent then.
         read_inbox: records the signals that arrived since the driver last read the inbox.
         parent: the step of the parent run that drives this one; None for the root run.
         step_reads: step -> when its latest reads began, and their cached responses.
-        found: steps whose last probe found the effect; their verification reuses the probe's reads.
         read_backs: step -> what its verification read. The step's next part, or the steps that need
             it, can reuse that.
         shared_reads: the reads shared by steps that start in parallel after the same step.
-        listings: step -> the tenant's listing that it has left, as of the end of its verification.
+        listings: step -> its listing of the tenant, dated at the end of its verification.
+        found_by_probe: steps whose last probe found the effect; their verification reuses the
+            probe's reads.
         deadlines: optional command -> when its timeout ends, by the monotonic clock.
     """
 
@@ -108,205 +104,23 @@ class RunContext:
     read_backs: dict[str, ReadBack] = field(default_factory=dict)
     shared_reads: dict[tuple[str, int, int], CachedReads] = field(default_factory=dict)
     listings: dict[str, ReadBack] = field(default_factory=dict)
-    found: set[str] = field(default_factory=set)
+    found_by_probe: set[str] = field(default_factory=set)
     deadlines: dict[str, int] = field(default_factory=dict)
-
-    def time_left_ms(self) -> dict[str, int]:
-        """Return what is left of the timeout of each optional command that has begun.
-
-        This is real time, because a command is no faster in a lab whose clock is.
-        """
-        state, clock = self.chain.state, self.env.clock
-        for step in (step for step in self.runbook.steps if step.is_optional_command):
-            st = state.steps[step.id]
-            if st.status is StepStatus.PENDING:  # it may wait for a gate or a pause again
-                self.deadlines.pop(step.id, None)
-            elif step.id not in self.deadlines:
-                allowed_ms = step.timeout_ms or _DEFAULT_TIMEOUT_MS
-                if (st.began_ms or 0) < state.opened_ms or st.failures:
-                    allowed_ms = time_allowed_ms(step, st, allowed_ms, clock.now_ms())
-                self.deadlines[step.id] = clock.mono_ms() + allowed_ms
-        return {name: at_ms - clock.mono_ms() for name, at_ms in self.deadlines.items()}
-
-    def start_reads(self, step_id: str) -> CachedReads:
-        """Return the cache for a step's new probe; it may start from the last verification's."""
-        part = self.read_backs.pop(step_id, None)
-        before: CachedReads | None
-        if listing := self._take_listing(step_id):
-            began_ms, before = listing.at_ms, listing.reads
-        elif part is None or self._altered_since(part) is None:
-            began_ms, before = self._reads_of_needs(step_id)
-        else:
-            began_ms, before = part.at_ms, part.reads
-        self.step_reads[step_id] = (began_ms, before)
-        reads = self.recent_reads(step_id)
-        if reads is not before:
-            began_ms = self.env.clock.mono_ms()
-        self.step_reads[step_id] = (began_ms, reads)
-        return reads
-
-    def leave_listing(self, step_id: str, read_back: ReadBack) -> None:
-        """Keep the listing that has just verified a step, for the step that directly follows.
-
-        Its age counts from now, because listing a large tenant takes minutes.
-        """
-        now_ms, listing = self.env.clock.mono_ms(), read_back.reads.of_listing()
-        self.listings[step_id] = replace(read_back, at_ms=now_ms, reads=listing)
-
-    def _take_listing(self, step_id: str) -> ReadBack | None:
-        """Return the listing of a needed step once, unless anything was sent or decided since."""
-        step, _ = self.step(step_id)
-        spec = self.env.specs.get(step.action)
-        if spec is None or not spec.reuses_listing:
-            return None
-        for need in step.needs:
-            listing = self.listings.pop(need, None)
-            if listing is not None and self._altered_since(listing) == set():
-                return listing
-        return None
-
-    def recent_reads(self, step_id: str) -> CachedReads:
-        """Return a repeatable step's cached reads if they are recent; else a new cache.
-
-        A step that cannot be undone reads everything again for each check.
-        """
-        at_ms, reads = self.step_reads.get(step_id, (0, None))
-        is_new = self.env.clock.mono_ms() - at_ms <= _REUSE_READS_MS
-        if reads is not None and is_new and self.is_repeatable(step_id):
-            return reads
-        return CachedReads(self.env.cloud)
-
-    def is_repeatable(self, step_id: str) -> bool:
-        """Whether the step's request can safely be sent again after a probe."""
-        step, _ = self.step(step_id)
-        is_action = step.kind is StepKind.ACTION and step.irreversible is None
-        return is_action and self.env.specs[step.action].repeat in _REPEATABLE
-
-    def reads_for_gate(self, step_id: str) -> CachedReads:
-        """Return the cache for a gate's facts: a verification's recent reads, or a new cache."""
-        at_ms, reads = self._reads_of_needs(step_id)
-        is_new = self.env.clock.mono_ms() - at_ms <= _REUSE_READS_MS
-        return reads if reads is not None and is_new else CachedReads(self.env.cloud)
-
-    def _reads_of_needs(self, step_id: str) -> tuple[int, CachedReads | None]:
-        """Return the reads that verified the steps that this one needs, and when they began.
-
-        A step that may do harm reuses them only if all were made after the last request.
-        """
-        step = self.step(step_id)[0]
-        spec = self.env.specs.get(step.action)
-        if spec is not None and spec.leaves_listing:
-            return 0, None  # it decides the verdict
-        needed = self._done_before(step)
-        if not needed or not {*needed} <= self.read_backs.keys():
-            return 0, None
-        last = max(needed, key=lambda need: self.read_backs[need].at_ms)
-        part = self.read_backs[last]
-        may_harm = step.kind is StepKind.ACTION and not self.is_harmless(step_id)
-        altered = self._altered_since(part)
-        if altered is None or (may_harm and not part.is_new):
-            return 0, None
-        # Steps that start in parallel share one cache until one of them sends a request.
-        sends = sum(step.sends for step in self.chain.state.steps.values())
-        place = (last, part.at_ms, sends)
-        if place not in self.shared_reads:
-            self.shared_reads.clear()
-            self.shared_reads[place] = part.reads.after(altered)
-        return part.at_ms, self.shared_reads[place].beside()
-
-    def _done_before(self, step: Step) -> list[str]:
-        """Return the steps that a step needs, replacing each skipped one with its own needs.
-
-        A replacement is left out if another of these steps came after it, and so has newer reads.
-        """
-        direct: list[str] = []
-        replacements: list[str] = []
-        for need in step.needs:
-            if self.chain.state.steps[need].status is StepStatus.SKIPPED:
-                replacements += self._done_before(self.runbook.step(need))
-            else:
-                direct.append(need)
-        if not replacements:
-            return direct
-        above = upstream(self.runbook)
-        earlier = {name for need in (*direct, *replacements) for name in above[need]}
-        return [*direct, *(need for need in replacements if need not in earlier)]
-
-    def _altered_since(self, part: ReadBack) -> set[str] | None:
-        """Return the reads whose responses parallel steps may have changed since a verification.
-
-        None means that everything must be read again: a request that may do harm was sent, or a
-        signal was recorded.
-        """
-        if part.signals != self.signals():
-            return None
-        steps = self.chain.state.steps.items()
-        sent = [name for name, st in steps if st.sends and part.settled.get(name) != st.sends]
-        if not all(map(self.is_harmless, sent)):
-            return None
-        specs = [self.env.specs[self.step(name)[0].action] for name in sent]
-        return {name for spec in specs for name in spec.alters or ()}
-
-    def signals(self) -> int:
-        """Return how many signals this run and its parents have recorded."""
-        of_parent = 0 if self.parent is None else self.parent.active.signals()
-        return of_parent + len(self.chain.state.signals)
-
-    def reads_before_send(self, step_id: str) -> CachedReads:
-        """Return the cache for the last checks before a request; a new one if it may do harm."""
-        return (
-            self.recent_reads(step_id) if self.is_harmless(step_id) else CachedReads(self.env.cloud)
-        )
-
-    def reads_for_verify(self, step_id: str) -> ReadBack:
-        """Return the cache for the verification of a step.
-
-        Right after a harmless request, what it cannot have changed is not read again. If that
-        verification fails, the next one reads everything again.
-        """
-        at_ms, reads = self.step_reads.pop(step_id, (0, None))
-        was_found = step_id in self.found
-        self.found.discard(step_id)  # a request may follow, so the probe's reads are reused once
-        now_ms, signals = self.env.clock.mono_ms(), self.signals()
-        settled = self.settled(step_id)
-        if reads is not None and now_ms - at_ms <= _REUSE_READS_MS:
-            if was_found:
-                return ReadBack(at_ms, reads, False, settled, signals)
-            if self.is_harmless(step_id):
-                spec = self.env.specs[self.step(step_id)[0].action]
-                only = reads.changed if spec.alters_one else ()
-                kept = reads.after(spec.alters or (), only)
-                return ReadBack(at_ms, kept, False, settled, signals)
-        return ReadBack(now_ms, CachedReads(self.env.cloud), True, settled, signals)
-
-    def settled(self, step_id: str) -> dict[str, int]:
-        """Return how many requests this step and each finished step have sent."""
-        steps = self.chain.state.steps.items()
-        return {name: st.sends for name, st in steps if st.status.is_done or name == step_id}
-
-    def is_harmless(self, step_id: str) -> bool:
-        """Whether the step's request does no harm if it is sent too late or twice."""
-        step, _ = self.step(step_id)
-        if step.kind is not StepKind.ACTION or step.irreversible is not None:
-            return False
-        spec = self.env.specs[step.action]
-        return spec.alters is not None or not spec.changes
 
     def step(self, step_id: str) -> tuple[Step, StepState]:
         """Return a step of the runbook and its current state."""
         return self.runbook.step(step_id), self.chain.state.steps[step_id]
 
-    def waited_ms(self, since_ms: int) -> int:
-        """Return how long this process has waited for something that began at `since_ms`."""
-        return waited_ms(since_ms, self.chain.state.opened_ms, self.env.clock.now_ms())
-
-    def context(self, step_id: str) -> StepContext:
+    def step_context(self, step_id: str) -> StepContext:
         """Return the context that this step's action, observers and rules are given."""
-        step, st = self.step(step_id)
-        state, env = self.chain.state, self.env
+        step, step_state = self.step(step_id)
+        state = self.chain.state
+        env = self.env
         # A step that an earlier version started must be polled and undone even if this version
         # would refuse its values. In a tabletop, outputs are placeholders.
-        has_begun = st.sends > 0 or st.operation is not None or st.status.is_done
+        has_begun = (
+            step_state.sends > 0 or step_state.operation is not None or step_state.status.is_done
+        )
         may_refuse = not has_begun and state.run_class is not RunClass.TABLETOP
         scope = scope_of(state, self.part)
         values = step_values(self.runbook, step, env.specs, scope, may_refuse=may_refuse)
@@ -325,13 +139,13 @@ class RunContext:
             inputs=KnownValues(state.first_record["inputs"]),
             plan=KnownValues(self.part.discovery),
             outputs=state.outputs(),
-            intent_at_ms=st.intent_at_ms,
-            sends=st.sends,
-            refused=st.refused,
-            operation=st.operation,
-            last_code=st.last_code,
+            intent_at_ms=step_state.intent_at_ms,
+            sends=step_state.sends,
+            refused=step_state.refused,
+            operation=step_state.operation,
+            last_code=step_state.last_code,
             holder=env.holder,
-            before=st.before,
+            before=step_state.before,
             by_action=by_action(self.runbook, state),
             steps=self.runbook.steps,
             planned_actions=lambda: planned_actions(
@@ -340,206 +154,222 @@ class RunContext:
             commands=env.commands,
             timeout_ms=step.timeout_ms or _DEFAULT_TIMEOUT_MS,
             time_left_ms=lambda: self.time_left_ms().get(step_id),
-            lost_why=st.lost_why,
-            marked_evidence=st.marked_evidence,
+            lost_why=step_state.lost_why,
+            marked_evidence=step_state.marked_evidence,
         )
 
-
-_COPY_SECONDS: Final = 180.0
-"""How long the folder of the journal's copy may be unavailable before the run stops.
-
-That is enough for a share to be mounted again, or a server to restart.
-"""
-
-_INTENT_SECONDS: Final = 5.0
-"""How long copying an intent may take. It is short because approved facts aren't read again."""
-
-
-async def wait_for_copy(active: RunContext, step_id: str) -> None:
-    """Wait until the journal's copy is up to date, and record a note if that takes long.
-
-    Raises:
-        JournalError: the copy cannot be kept up to date.
-    """
-    try:
-        await active.env.copied(active.chain.state, _INTENT_SECONDS)
-    except NotCopied:
-        folder = str(active.env.copies_to)
-        why = (
-            f"the journal is not copied to {folder} yet; the step waits for that,"
-            f" {_COPY_SECONDS / 60:.0f} minutes at most"
-        )
-        active.chain.append(R.NOTE, {"step": step_id, "why": why, WAITS_FOR_COPY: folder})
-        await active.env.copied(active.chain.state, _COPY_SECONDS)
-
-
-async def is_copied_soon(active: RunContext, step_id: str) -> bool:
-    """Wait as `wait_for_copy` does; if that took long, have the step checked again."""
-    since_ms = active.env.clock.mono_ms()
-    try:
-        await wait_for_copy(active, step_id)
-    except NotCopied:
-        if not active.chain.state.status.is_over:
-            raise
-    if active.chain.state.status.is_over:  # it was cancelled meanwhile
-        return False
-    if active.env.clock.mono_ms() - since_ms <= _REUSE_READS_MS:
-        return True
-    again = command("drengine resume {}", root_of(active.chain.run))
-    late = NotCopied("the copy of the journal came late; the step is checked again", hint=again)
-    _not_sent(active, step_id, R.STEP_FAILED, late, transient=True)
-    return False
-
-
-async def copy_intent(active: RunContext, step_id: str, refused: R) -> bool:
-    """Wait until the intent is in the journal's copy, or record that no request was sent.
-
-    Return whether the request may be sent. If not, the step starts again and waits longer for the
-    copy.
-
-    Raises:
-        JournalError: the copy has failed permanently.
-    """
-    try:
-        await active.env.copied(active.chain.state, _INTENT_SECONDS)
-    except (JournalError, asyncio.CancelledError) as error:
-        again = command("drengine resume {}", root_of(active.chain.run))
-        ended = NotCopied("this process was asked to end", hint=again)
-        why = error if isinstance(error, DrError) else ended
-        _not_sent(active, step_id, refused, why, transient=isinstance(error, NotCopied))
-        if isinstance(error, NotCopied):
+    def is_repeatable(self, step_id: str) -> bool:
+        """Whether the step's request can safely be sent again after a probe."""
+        step = self.runbook.step(step_id)
+        if step.kind is not StepKind.ACTION or step.irreversible is not None:
             return False
-        raise
-    return True
+        return self.env.specs[step.action].repeat in _REPEATABLE
 
+    def is_harmless(self, step_id: str) -> bool:
+        """Whether the step's request does no harm if it is sent too late or twice."""
+        step = self.runbook.step(step_id)
+        if step.kind is not StepKind.ACTION or step.irreversible is not None:
+            return False
+        spec = self.env.specs[step.action]
+        return spec.alters is not None or not spec.changes
 
-def _not_sent(
-    active: RunContext, step_id: str, refused: R, why: DrError, *, transient: bool
-) -> None:
-    """Record that no request was sent because of the copy; if `transient`, the step is retried."""
-    error = error_body(why, active.chain.run)
-    error["message"] = f"nothing was sent: {why.message}"
-    if transient:
-        error |= {"transient": True, "patience_ms": round(1000 * _COPY_SECONDS)}
-    active.chain.append(refused, {"step": step_id, "error": error})
+    def waited_ms(self, since_ms: int) -> int:
+        """Return how long this process has waited for something that began at `since_ms`."""
+        return waited_ms(since_ms, self.chain.state.opened_ms, self.env.clock.now_ms())
 
+    def time_left_ms(self) -> dict[str, int]:
+        """Return what is left of the timeout of each optional command that has begun.
 
-def read_inboxes(active: RunContext) -> None:
-    """Record the signals in the inboxes of this run and its parents, the parents' first.
+        This also starts the timeout of a command that has just begun. It counts real time, because
+        a command is no faster in a lab whose clock is.
+        """
+        state = self.chain.state
+        clock = self.env.clock
+        for step in self.runbook.steps:
+            if not step.is_optional_command:
+                continue
+            step_state = state.steps[step.id]
+            if step_state.status is StepStatus.PENDING:  # it may wait for a gate or a pause again
+                self.deadlines.pop(step.id, None)
+            elif step.id not in self.deadlines:
+                allowed_ms = step.timeout_ms or _DEFAULT_TIMEOUT_MS
+                began_before_opening = (step_state.began_ms or 0) < state.opened_ms
+                if began_before_opening or step_state.failures:
+                    allowed_ms = time_allowed_ms(step, step_state, allowed_ms, clock.now_ms())
+                self.deadlines[step.id] = clock.mono_ms() + allowed_ms
+        return {step_id: ends_ms - clock.mono_ms() for step_id, ends_ms in self.deadlines.items()}
 
-    Raises:
-        Fenced: another process has taken a parent.
-    """
-    if active.parent is not None:
-        active.parent.read_inbox()
-    active.read_inbox()
+    # Which cached responses each phase of a step may reuse
 
+    def start_reads(self, step_id: str) -> CachedReads:
+        """Return the cache for a step's new probe, which its guards and its action then share.
 
-def with_exchanges(body: dict[str, Any], exchanges: list[Exchange]) -> dict[str, Any]:
-    """Return a record's body with the exchanges that led to it."""
-    if exchanges:
-        body["exchanges"] = [exchange.to_json() for exchange in exchanges]
-    return body
+        It starts with the responses of an earlier verification, if `recent_reads` allows that.
+        """
+        previous_part = self.read_backs.pop(step_id, None)
+        inherited: CachedReads | None
+        if listing := self._take_listing(step_id):
+            began_ms, inherited = listing.at_ms, listing.reads
+        elif previous_part is not None and self._reads_altered_since(previous_part) is not None:
+            began_ms, inherited = previous_part.at_ms, previous_part.reads
+        else:
+            began_ms, inherited = self._reads_of_needed_steps(step_id)
+        self.step_reads[step_id] = (began_ms, inherited)
+        reads = self.recent_reads(step_id)
+        if reads is not inherited:
+            began_ms = self.env.clock.mono_ms()
+        self.step_reads[step_id] = (began_ms, reads)
+        return reads
 
+    def recent_reads(self, step_id: str) -> CachedReads:
+        """Return a repeatable step's cached reads if they are recent; else an empty cache.
 
-async def observe(
-    active: RunContext, step_id: str, names: Iterable[str], reads: CachedReads | None = None
-) -> tuple[dict[str, Any], StepContext]:
-    """Read the named facts concurrently, through one cache."""
-    ctx = _context_with_reads(active, step_id, reads)
-    return await read_facts(active.env.registry, ctx, names), ctx
+        A step that cannot be undone reads everything again for each check.
+        """
+        began_ms, reads = self.step_reads.get(step_id, (0, None))
+        if self._is_recent(began_ms) and reads is not None and self.is_repeatable(step_id):
+            return reads
+        return CachedReads(self.env.cloud)
 
+    def reads_before_send(self, step_id: str) -> CachedReads:
+        """Return the cache for the last checks before a request; empty if that may do harm."""
+        if self.is_harmless(step_id):
+            return self.recent_reads(step_id)
+        return CachedReads(self.env.cloud)
 
-async def evaluate_rules(
-    active: RunContext, step_id: str, rules: tuple[str, ...], reads: CachedReads | None = None
-) -> Findings:
-    """Read the facts that the rules need, and return the rules' findings."""
-    if not rules:
-        return ()
-    return await check_rules(
-        active.env.registry, _context_with_reads(active, step_id, reads), rules
-    )
+    def reads_for_verify(self, step_id: str) -> ReadBack:
+        """Return the cache for the verification of a step.
 
+        Right after a harmless request, what it cannot have changed is not read again. If that
+        verification fails, the next one reads everything again.
+        """
+        began_ms, reads = self.step_reads.pop(step_id, (0, None))
+        was_found = step_id in self.found_by_probe
+        self.found_by_probe.discard(step_id)  # a request may follow, so these reads count once
+        now_ms = self.env.clock.mono_ms()
+        if reads is not None and now_ms - began_ms <= REUSE_READS_MS:
+            if was_found:
+                return self.new_read_back(step_id, began_ms, reads)
+            if self.is_harmless(step_id):
+                spec = self.env.specs[self.runbook.step(step_id).action]
+                changed_instances = reads.changed if spec.alters_one else ()
+                unaffected = reads.after(spec.alters or (), changed_instances)
+                return self.new_read_back(step_id, began_ms, unaffected)
+        empty_cache = CachedReads(self.env.cloud)
+        return self.new_read_back(step_id, now_ms, empty_cache, is_after_request=True)
 
-def _context_with_reads(active: RunContext, step_id: str, reads: CachedReads | None) -> StepContext:
-    return replace(active.context(step_id), cloud=reads or CachedReads(active.env.cloud))
+    def reads_for_gate(self, step_id: str) -> CachedReads:
+        """Return the cache for a gate's facts: a verification's recent reads, or an empty cache."""
+        began_ms, reads = self._reads_of_needed_steps(step_id)
+        if self._is_recent(began_ms) and reads is not None:
+            return reads
+        return CachedReads(self.env.cloud)
 
+    def new_read_back(
+        self, step_id: str, began_ms: int, reads: CachedReads, *, is_after_request: bool = False
+    ) -> ReadBack:
+        """Return a step's reads, together with the current counts of requests and signals."""
+        send_counts = {
+            name: step_state.sends
+            for name, step_state in self.chain.state.steps.items()
+            if step_state.status.is_done or name == step_id
+        }
+        return ReadBack(began_ms, reads, is_after_request, send_counts, self.signal_count())
 
-def fail(active: RunContext, step_id: str, error: DrError, exchanges: list[Exchange]) -> None:
-    """Record that a step failed.
+    def signal_count(self) -> int:
+        """Return how many signals this run and its parents have recorded."""
+        parent_count = 0 if self.parent is None else self.parent.active_run.signal_count()
+        return parent_count + len(self.chain.state.signals)
 
-    Raises:
-        JournalError: `error` is one; an error of the journal itself is raised, not recorded.
-    """
-    if isinstance(error, JournalError):
-        raise error
-    body: dict[str, Any] = {"step": step_id, "error": failure_body(active, step_id, error)}
-    active.chain.append(R.STEP_FAILED, with_exchanges(body, exchanges))
+    def keep_listing(self, step_id: str, read_back: ReadBack) -> None:
+        """Keep the listing that has just verified a step, for the step that directly follows.
 
+        Its age counts from now, because listing a large tenant takes minutes.
+        """
+        now_ms = self.env.clock.mono_ms()
+        self.listings[step_id] = replace(
+            read_back, at_ms=now_ms, reads=read_back.reads.of_listing()
+        )
 
-def failure_body(active: RunContext, step_id: str, error: DrError) -> dict[str, Any]:
-    """Return a step's error as the journal stores it, including how long it is retried."""
-    return error_body(error, active.chain.run) | new_role_retry(active, step_id, error)
+    def _take_listing(self, step_id: str) -> ReadBack | None:
+        """Return the listing of a needed step once, unless anything was sent or decided since."""
+        step = self.runbook.step(step_id)
+        spec = self.env.specs.get(step.action)
+        if spec is None or not spec.reuses_listing:
+            return None
+        for need in step.needs:
+            listing = self.listings.pop(need, None)
+            if listing is not None and self._reads_altered_since(listing) == set():
+                return listing
+        return None
 
+    def _is_recent(self, began_ms: int) -> bool:
+        return self.env.clock.mono_ms() - began_ms <= REUSE_READS_MS
 
-def new_role_retry(active: RunContext, step_id: str, error: DrError) -> dict[str, Any]:
-    """Return how long an error is retried because this run has just changed a role."""
-    _, st = active.step(step_id)
-    return new_role_patience(error, st, _role_changed_ms(active), active.env.clock.now_ms())
+    def _reads_of_needed_steps(self, step_id: str) -> tuple[int, CachedReads | None]:
+        """Return when the last verification of a needed step began, and its reads.
 
+        The result is `(0, None)` if this step may not reuse them.
+        """
+        step = self.runbook.step(step_id)
+        spec = self.env.specs.get(step.action)
+        if spec is not None and spec.leaves_listing:
+            return 0, None  # this step decides the verdict
+        needs = self._performed_needs(step)
+        if not needs or any(need not in self.read_backs for need in needs):
+            return 0, None
+        last_need = max(needs, key=lambda need: self.read_backs[need].at_ms)
+        read_back = self.read_backs[last_need]
+        may_harm = step.kind is StepKind.ACTION and not self.is_harmless(step_id)
+        altered = self._reads_altered_since(read_back)
+        if altered is None:
+            return 0, None
+        if may_harm and not read_back.is_after_request:
+            return 0, None
 
-def _role_changed_ms(active: RunContext) -> int | None:
-    """Return when this run or one of its parents last changed a role assignment."""
-    actions = active.env.registry.actions
-    times = [
-        max(st.intent_at_ms, st.ended_ms or 0)
-        for step in active.runbook.steps
-        if step.kind is StepKind.ACTION and actions[step.action].spec.changes_roles
-        if (st := active.chain.state.steps[step.id]).intent_at_ms is not None
-    ]
-    if (
-        active.parent is not None
-        and (of_parent := _role_changed_ms(active.parent.active)) is not None
-    ):
-        times.append(of_parent)
-    return max(times, default=None)
+        # Steps that start in parallel share one cache until one of them sends a request.
+        total_sends = sum(step_state.sends for step_state in self.chain.state.steps.values())
+        cache_key = (last_need, read_back.at_ms, total_sends)
+        if cache_key not in self.shared_reads:
+            self.shared_reads.clear()
+            self.shared_reads[cache_key] = read_back.reads.after(altered)
+        return read_back.at_ms, self.shared_reads[cache_key].beside()
 
+    def _performed_needs(self, step: Step) -> list[str]:
+        """Return the steps that a step needs, replacing each skipped one with its own needs.
 
-async def drifted_gate(active: RunContext, step: Step, reads: CachedReads) -> InvalidGate | None:
-    """Return the first gate before a step that is no longer valid; its facts are read again."""
-    state, now_ms = active.chain.state, active.env.clock.now_ms()
-    if (invalid := first_invalid_gate(step, active.runbook, state, now_ms)) is not None:
-        return invalid
-    for gate_step in gates_of(step, active.runbook):
-        asked = state.steps[gate_step.id].gate
-        if gate_step.gate is None or asked is None:
-            continue
-        facts, _ = await observe(active, gate_step.id, gate_step.gate.facts, reads)
-        if _changed(asked, facts):  # the cached reads may be older than the approval
-            facts, _ = await observe(active, gate_step.id, gate_step.gate.facts)
-        if active.chain.state.steps[gate_step.id].gate != asked:
-            return InvalidGate(
-                gate_step.id, f"{gate_step.id} was decided again in the meantime", is_new=True
-            )
-        if changed := _changed(asked, facts):
-            return InvalidGate(gate_step.id, f"changed since the approval: {', '.join(changed)}")
-    return None
+        A replacement is left out if another of these steps came after it, and so has newer reads.
+        """
+        direct: list[str] = []
+        replacements: list[str] = []
+        for need in step.needs:
+            if self.chain.state.steps[need].status is StepStatus.SKIPPED:
+                replacements += self._performed_needs(self.runbook.step(need))
+            else:
+                direct.append(need)
+        if not replacements:
+            return direct
+        ancestors = upstream(self.runbook)
+        superseded = {name for need in direct + replacements for name in ancestors[need]}
+        return direct + [need for need in replacements if need not in superseded]
 
+    def _reads_altered_since(self, read_back: ReadBack) -> set[str] | None:
+        """Return the reads whose responses parallel steps may have changed since a verification.
 
-def _changed(asked: GateState, facts: Mapping[str, Any]) -> list[str]:
-    """Return the names of the facts that differ from what people approved."""
-    return [
-        name
-        for name, fact in facts.items()
-        if asked.facts.get(name) not in (fact, excerpted(fact, sha256_hex))
-    ]
-
-
-def void_gate(active: RunContext, invalid: InvalidGate) -> None:
-    """Void a gate's approval, so that it asks again; a gate that is still open is left as it is."""
-    is_approved = active.chain.state.steps[invalid.gate].status is StepStatus.SUCCEEDED
-    if is_approved and not invalid.is_new:
-        active.chain.append(R.GATE_VOIDED, {"step": invalid.gate, "why": invalid.why})
+        None means that everything must be read again: a request that may do harm was sent, or a
+        signal was recorded.
+        """
+        if read_back.signal_count != self.signal_count():
+            return None
+        altered: set[str] = set()
+        for step_id, step_state in self.chain.state.steps.items():
+            if not step_state.sends or read_back.send_counts.get(step_id) == step_state.sends:
+                continue
+            if not self.is_harmless(step_id):
+                return None
+            spec = self.env.specs[self.runbook.step(step_id).action]
+            altered.update(spec.alters or ())
+        return altered
 
 
 @dataclass(frozen=True, slots=True)
@@ -551,23 +381,24 @@ class ParentStep:
     step.
 
     Attributes:
+        active_run: the parent run.
         only_waits: returns whether the parent runs have nothing in progress but this child.
     """
 
-    active: RunContext
+    active_run: RunContext
     step: str
     only_waits: Callable[[], bool] = bool
 
     @property
     def root(self) -> Chain:
         """The chain of the root run."""
-        parent = self.active.parent
-        return self.active.chain if parent is None else parent.root
+        parent = self.active_run.parent
+        return self.active_run.chain if parent is None else parent.root
 
     @property
     def rolls_back(self) -> bool:
-        """Whether a person asked for a rollback of the parent."""
-        return self.active.chain.state.rolling_back
+        """Whether a rollback of the parent was requested."""
+        return self.active_run.chain.state.rolling_back
 
     def read_inbox(self) -> None:
         """Record the signals to the parents, the root first.
@@ -578,48 +409,226 @@ class ParentStep:
         Raises:
             Fenced: another process has taken a parent, and may have received other signals.
         """
-        if self.active.parent is not None:
-            self.active.parent.read_inbox()
-        self.active.chain.check_lease()
-        self.active.read_inbox()
-
-    def continue_from(self, child: RunContext, proof: ReadBack | None) -> None:
-        """Let the steps after this one reuse what a child's last verification has read.
-
-        Parameters:
-            proof: None if the child changes something; then everything is read again.
-        """
-        active = self.active
-        active.read_backs.pop(self.step, None)
-        if proof is None and active.parent is not None:
-            active.parent.continue_from(active, None)
-        elif proof is not None and proof.signals == child.signals():
-            reads, signals = proof.reads.of_instances(), active.signals()
-            settled = active.settled(self.step)
-            active.read_backs[self.step] = ReadBack(proof.at_ms, reads, False, settled, signals)
+        if self.active_run.parent is not None:
+            self.active_run.parent.read_inbox()
+        self.active_run.chain.check_lease()
+        self.active_run.read_inbox()
 
     def is_stopped(self) -> bool:
         """Whether a parent is paused or over: then not even an undo is sent."""
-        state, parent = self.active.chain.state, self.active.parent
-        is_stopped = state.paused or state.status.is_over
-        return is_stopped or (parent is not None and parent.is_stopped())
+        return is_paused_or_over(self.active_run)
 
-    def halted(self) -> str:
-        """Return why the child may not send a request now; empty if it may."""
-        active, state = self.active, self.active.chain.state
+    def why_halted(self) -> str:
+        """Return why a parent's state forbids the child to send now; empty if none does."""
+        active_run = self.active_run
+        state = active_run.chain.state
         if why := why_not_sending(state):
             return f"run {state.run} is {why}"
-        step = active.runbook.step(self.step)
-        invalid = first_invalid_gate(step, active.runbook, state, active.env.clock.now_ms())
-        if invalid is not None:
-            return f"{state.run}: {invalid.why}"
-        return "" if active.parent is None else active.parent.halted()
+        step = active_run.runbook.step(self.step)
+        invalid_gate = first_invalid_gate(
+            step, active_run.runbook, state, active_run.env.clock.now_ms()
+        )
+        if invalid_gate is not None:
+            return f"{state.run}: {invalid_gate.why}"
+        if active_run.parent is not None:
+            return active_run.parent.why_halted()
+        return ""
 
-    async def drifted(self, reads: CachedReads) -> str:
-        """Read the facts of the gates again; void a gate whose facts changed, and return why."""
-        active = self.active
-        invalid = await drifted_gate(active, active.runbook.step(self.step), reads)
-        if invalid is not None:
-            void_gate(active, invalid)
-            return f"{active.chain.run}: {invalid.why}"
-        return "" if active.parent is None else await active.parent.drifted(reads)
+    async def recheck_gates(self, reads: CachedReads) -> str:
+        """Read the facts of the parents' gates again, and void the first gate that is invalid.
+
+        Return why that gate is invalid; empty if all gates are valid.
+        """
+        active_run = self.active_run
+        invalid_gate = await drifted_gate(active_run, active_run.runbook.step(self.step), reads)
+        if invalid_gate is not None:
+            void_gate(active_run, invalid_gate)
+            return f"{active_run.chain.run}: {invalid_gate.why}"
+        if active_run.parent is not None:
+            return await active_run.parent.recheck_gates(reads)
+        return ""
+
+    def reuse_reads(self, child: RunContext, read_back: ReadBack) -> None:
+        """Let the steps after this one reuse what a child's verification has read of instances.
+
+        Nothing is reused if a signal was recorded since that verification began.
+        """
+        read_backs = self.active_run.read_backs
+        read_backs.pop(self.step, None)
+        if read_back.signal_count == child.signal_count():
+            reads = read_back.reads.of_instances()
+            read_backs[self.step] = self.active_run.new_read_back(self.step, read_back.at_ms, reads)
+
+    def discard_reads(self) -> None:
+        """Have the parents' next steps read everything again, because a child changes something."""
+        self.active_run.read_backs.pop(self.step, None)
+        if self.active_run.parent is not None:
+            self.active_run.parent.discard_reads()
+
+
+def by_action(runbook: Runbook, state: RunState) -> dict[str, StepState]:
+    """Return action -> state of the step that runs it.
+
+    Of several steps with one action, this is the last that has sent a request, or else the last.
+    """
+    pairs = [(step.action, state.steps[step.id]) for step in runbook.steps]
+    return dict(sorted(pairs, key=lambda pair: pair[1].sends > 0))
+
+
+def is_paused_or_over(active_run: RunContext) -> bool:
+    """Whether a run or one of its parents is paused or has ended."""
+    state = active_run.chain.state
+    if state.paused or state.status.is_over:
+        return True
+    return active_run.parent is not None and active_run.parent.is_stopped()
+
+
+def read_inboxes(active_run: RunContext) -> None:
+    """Record the signals in the inboxes of this run and its parents, the parents' first.
+
+    Raises:
+        Fenced: another process has taken a parent.
+    """
+    if active_run.parent is not None:
+        active_run.parent.read_inbox()
+    active_run.read_inbox()
+
+
+# Facts, rules and gates
+
+
+async def read_step_facts(
+    active_run: RunContext, step_id: str, names: Iterable[str], reads: CachedReads | None = None
+) -> dict[str, Any]:
+    """Read the named facts concurrently, through `reads` or else a new cache."""
+    return await read_facts(
+        active_run.env.registry, _context_with_reads(active_run, step_id, reads), names
+    )
+
+
+async def evaluate_rules(
+    active_run: RunContext, step_id: str, rules: tuple[str, ...], reads: CachedReads | None = None
+) -> Findings:
+    """Read the facts that the rules need, and return the rules' findings."""
+    if not rules:
+        return ()
+    ctx = _context_with_reads(active_run, step_id, reads)
+    return await check_rules(active_run.env.registry, ctx, rules)
+
+
+def _context_with_reads(
+    active_run: RunContext, step_id: str, reads: CachedReads | None
+) -> StepContext:
+    return replace(
+        active_run.step_context(step_id), cloud=reads or CachedReads(active_run.env.cloud)
+    )
+
+
+async def drifted_gate(
+    active_run: RunContext, step: Step, reads: CachedReads
+) -> InvalidGate | None:
+    """Return the first gate before a step whose approval is no longer valid; None if all are valid.
+
+    This checks the journal first, and then reads the approved facts again.
+    """
+    state = active_run.chain.state
+    invalid_gate = first_invalid_gate(
+        step, active_run.runbook, state, active_run.env.clock.now_ms()
+    )
+    if invalid_gate is not None:
+        return invalid_gate
+    for gate_step in gates_of(step, active_run.runbook):
+        approved = state.steps[gate_step.id].gate
+        if gate_step.gate is None or approved is None:
+            continue
+        facts = await read_step_facts(active_run, gate_step.id, gate_step.gate.facts, reads)
+        if _changed_facts(approved, facts):
+            # The cached responses may be older than the approval, so read without them.
+            facts = await read_step_facts(active_run, gate_step.id, gate_step.gate.facts)
+        if active_run.chain.state.steps[gate_step.id].gate != approved:
+            why = f"{gate_step.id} was decided again in the meantime"
+            return InvalidGate(gate_step.id, why, was_decided_again=True)
+        if changed := _changed_facts(approved, facts):
+            return InvalidGate(gate_step.id, f"changed since the approval: {', '.join(changed)}")
+    return None
+
+
+def _changed_facts(approved: GateState, facts: Mapping[str, Any]) -> list[str]:
+    """Return the names of the facts that differ from what people approved.
+
+    The gate's request has a long fact as an excerpt, or in full if an earlier version recorded it.
+    """
+    return [
+        name
+        for name, fact in facts.items()
+        if approved.facts.get(name) not in (fact, excerpted(fact, sha256_hex))
+    ]
+
+
+def void_gate(active_run: RunContext, invalid_gate: InvalidGate) -> None:
+    """Void a gate's approval, so that it asks again, unless it is open or has a new decision."""
+    is_approved = active_run.chain.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED
+    if is_approved and not invalid_gate.was_decided_again:
+        record_step(
+            active_run, RecordType.GATE_VOIDED, invalid_gate.gate, {"why": invalid_gate.why}
+        )
+
+
+# Records
+
+
+def record_step(
+    active_run: RunContext,
+    kind: RecordType,
+    step_id: str,
+    fields: Mapping[str, Any],
+    exchanges: Sequence[Exchange] = (),
+) -> None:
+    """Append a record about a step durably, with the HTTP exchanges that led to it."""
+    body = {"step": step_id, **fields}
+    if exchanges:
+        body["exchanges"] = [exchange.to_json() for exchange in exchanges]
+    active_run.chain.append(kind, body)
+
+
+def record_failure(
+    active_run: RunContext, step_id: str, error: DrError, exchanges: list[Exchange]
+) -> None:
+    """Record that a step failed.
+
+    Raises:
+        JournalError: `error` is an error of the journal itself, which is raised and not recorded.
+    """
+    if isinstance(error, JournalError):
+        raise error
+    body = {"error": failure_body(active_run, step_id, error)}
+    record_step(active_run, RecordType.STEP_FAILED, step_id, body, exchanges)
+
+
+def failure_body(active_run: RunContext, step_id: str, error: DrError) -> dict[str, Any]:
+    """Return a step's error as the journal stores it, including how long it is retried."""
+    return error_body(error, active_run.chain.run) | new_role_retry(active_run, step_id, error)
+
+
+def new_role_retry(active_run: RunContext, step_id: str, error: DrError) -> dict[str, Any]:
+    """Return the fields that retry an error while a new role propagates; empty if none apply."""
+    _, step_state = active_run.step(step_id)
+    return new_role_patience(
+        error, step_state, _last_role_change_ms(active_run), active_run.env.clock.now_ms()
+    )
+
+
+def _last_role_change_ms(active_run: RunContext) -> int | None:
+    """Return when this run or one of its parents last changed a role assignment; None if never."""
+    actions = active_run.env.registry.actions
+    times_ms = []
+    for step in active_run.runbook.steps:
+        if step.kind is StepKind.ACTION and actions[step.action].spec.changes_roles:
+            step_state = active_run.chain.state.steps[step.id]
+            if step_state.intent_at_ms is not None:
+                times_ms.append(max(step_state.intent_at_ms, step_state.ended_ms or 0))
+    if active_run.parent is not None:
+        parent_ms = _last_role_change_ms(active_run.parent.active_run)
+        if parent_ms is not None:
+            times_ms.append(parent_ms)
+    return max(times_ms, default=None)

@@ -28,28 +28,38 @@ def targets_of(
     """
     if plan.run_class is RunClass.TABLETOP:
         return []
-    targets = set(_targets_of(plan.root, load, actions))
+    targets = set(_part_targets(plan.root, load, actions))
     if plan.root.inputs.get("only_instances"):
-        # It switches instances that a recovery missed, while that recovery still holds the HSM.
-        targets = {one for one in targets if not one.startswith("hsm:")}
+        # The run switches instances that a recovery missed, while the recovery still holds the HSM.
+        targets = {target for target in targets if not target.startswith("hsm:")}
     return sorted(targets)
 
 
-def _targets_of(
+def _part_targets(
     part: PlanPart, load: Callable[[PlanPart], Runbook], actions: Mapping[str, Action]
 ) -> Iterator[str]:
-    specs = (actions[step.action].spec for step in load(part).steps if step.action)
-    for name in ("target_hsm", *(created for spec in specs for created in spec.creates)):
-        if isinstance(hsm := part.inputs.get(name), str):
-            yield f"hsm:{hsm.lower()}"
-    for found in part.discovery.values():
-        if isinstance(found, (list, tuple)):
-            ids = [item.get("id") for item in found if isinstance(item, dict)]
-            yield from (str(item).lower() for item in ids if item)
-        elif isinstance(found, dict) and isinstance(group := found.get("group"), dict):
-            yield str(group.get("id", "")).lower()
+    """Yield the targets of a plan's part and its children: `hsm:NAME`, or a resource id."""
+    hsm_inputs = ["target_hsm"]
+    for step in load(part).steps:
+        if step.action:
+            hsm_inputs += actions[step.action].spec.creates
+    for input_name in hsm_inputs:
+        hsm_name = part.inputs.get(input_name)
+        if isinstance(hsm_name, str):
+            yield f"hsm:{hsm_name.lower()}"
+
+    for discovery in part.discovery.values():
+        if isinstance(discovery, (list, tuple)):
+            for resource in discovery:
+                if isinstance(resource, dict) and resource.get("id"):
+                    yield str(resource["id"]).lower()
+        elif isinstance(discovery, dict):
+            group = discovery.get("group")
+            if isinstance(group, dict):
+                yield str(group.get("id", "")).lower()
+
     for child in part.children.values():
-        yield from _targets_of(child, load, actions)
+        yield from _part_targets(child, load, actions)
 
 
 def create_run(
@@ -62,7 +72,7 @@ def create_run(
     initiator: str,
     tool: ToolFacts,
     path: Sequence[str] = (),
-    item: JsonObject | None = None,
+    fan_out_item: JsonObject | None = None,
     parent: RunId | None = None,
     targets: Sequence[str] = (),
     unverified: UnverifiedOperator | None = None,
@@ -70,6 +80,8 @@ def create_run(
     """Write record 0 of a run or child run; do nothing if the run exists.
 
     Parameters:
+        path: the steps that lead from the root runbook to a child run.
+        fan_out_item: the item of the parent's fan-out that a child run works on.
         targets: reserved in the same commit, so a crash can't leave a reservation without its run.
         unverified: who starts the run, if it has a kit and no operator's key was opened.
 
@@ -79,11 +91,14 @@ def create_run(
     if env.store.exists(run):
         return
     objectives = runbook.objectives
-    if parent is None and KIT in env.plan.summary:  # those of the kit replace the runbook's
+    if parent is None and KIT in env.plan.summary:  # the kit's objectives replace the runbook's
         objectives = Objectives(**env.plan.summary["objectives"])
-    # The gates judge the backup by this input, so the evidence must, too.
-    rpo_ms = inputs.get(runbook.name_of("rpo_ms")) if parent is None else None
-    rpo_ms = rpo_ms if isinstance(rpo_ms, int) else objectives.rpo_ms
+    rpo_ms = objectives.rpo_ms
+    if parent is None:
+        # The gates judge the backup by this input, so the evidence must, too.
+        rpo_input = inputs.get(runbook.name_of("rpo_ms"))
+        if isinstance(rpo_input, int):
+            rpo_ms = rpo_input
     body: FirstRecord = {
         "class": str(env.plan.run_class),
         "title": runbook.title,
@@ -95,16 +110,18 @@ def create_run(
         "steps": [step.id for step in runbook.steps],
         "actions": {step.id: step.action for step in runbook.steps if step.action},
         "path": list(path),
-        "item": item,
+        "item": fan_out_item,
         "parent": parent,
         "cloud": env.plan.cloud.to_json(),
         "initiator": initiator,
         "tool": cast("ToolFacts", dict(tool)),
     }
-    if steps := {step.id: step.action for step in runbook.steps if step.clean_up}:
-        body["clean_up"] = steps
-    if until := next((step.clean_up_until for step in runbook.steps if step.clean_up_until), ""):
-        body["clean_up_until"] = until
+    clean_up_steps = {step.id: step.action for step in runbook.steps if step.clean_up}
+    if clean_up_steps:
+        body["clean_up"] = clean_up_steps
+    until_steps = [step.clean_up_until for step in runbook.steps if step.clean_up_until]
+    if until_steps:
+        body["clean_up_until"] = until_steps[0]
     if parent is None and "origin" in env.plan.summary:
         body["origin"] = env.plan.summary["origin"]
     if parent is None and "child_actions" in env.plan.summary:

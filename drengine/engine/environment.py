@@ -1,9 +1,4 @@
-"""Define the services and settings that a run shares with its children.
-
-Let a worker leave a run in an orderly way, so that another process continues it later.
-
-A worker drives many runs. While Azure works on one for minutes, the worker can drive another one.
-"""
+"""Define the services and settings that a run shares with its children."""
 
 from __future__ import annotations
 
@@ -35,10 +30,13 @@ Listener = Callable[[RunState, Record], None]
 """Called after each record is durable and folded; only used to show progress."""
 
 Copied = Callable[[RunState, float], Awaitable[None]]
-"""Waits up to the given number of seconds until the journal's copy is up to date with a run.
+"""Waits up to the given number of seconds until the journal copy is up to date with a run.
 
 It raises a `JournalError` if the copy is not; no request may be sent then.
 """
+
+Judge = Callable[[object, Terms], Judged]
+"""Checks a signed decision, given its envelope and the gate's terms."""
 
 BUSY: Final = 0
 """Used in place of a due time: the run has work in progress."""
@@ -50,6 +48,9 @@ NEVER: Final = sys.maxsize
 @dataclass(slots=True)
 class Turn:
     """The time that a worker spends on one run and its children, which it leaves together.
+
+    A worker drives many runs. While Azure works on one for minutes, the worker can leave it in an
+    orderly way and drive another one. Another process continues it later.
 
     Attributes:
         idle_ms: the worker leaves the run when nothing is due for this long.
@@ -67,28 +68,27 @@ class Turn:
         self._next_ms[run] = next_ms
 
     def forget(self, run: RunId) -> None:
-        """Note that a run has stopped."""
+        """Stop considering a run, because this process no longer drives it."""
         self._next_ms.pop(run, None)
 
     def is_over(self, now_ms: int) -> bool:
-        """Whether the process should leave now."""
-        if self.due_ms is None:
-            next_ms = min(self._next_ms.values(), default=BUSY)
-            if next_ms == NEVER:
-                return False  # a child has just ended, and its parent has not noted that yet
-            if next_ms >= now_ms + self.idle_ms:
-                self.due_ms = next_ms
-            elif next_ms != BUSY and time.monotonic() >= self.ends:
-                self.due_ms = max(next_ms, now_ms)
-        return self.due_ms is not None
+        """Return whether the process should leave now; if so, set `due_ms`. That is final."""
+        if self.due_ms is not None:
+            return True
+        next_ms = min(self._next_ms.values(), default=BUSY)
+        if next_ms == NEVER:
+            return False  # a child has just ended, and its parent has not noted that yet
+        if next_ms >= now_ms + self.idle_ms:
+            self.due_ms = next_ms
+            return True
+        if next_ms != BUSY and time.monotonic() >= self.ends:
+            self.due_ms = max(next_ms, now_ms)
+            return True
+        return False
 
 
 async def no_copy(state: RunState, seconds: float) -> None:
     """Return at once: the run's journal has no copy."""
-
-
-Judge = Callable[[object, Terms], Judged]
-"""Checks a signed decision, given its envelope and the gate's terms."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,8 +127,8 @@ class Environment(RunSetup):
         on_idle: called at each poll of the inbox while the run only waits for people.
         inbox_ms: the interval between polls of the inbox, in wall-clock milliseconds.
         copies_to: where the journals of this run are copied; empty if they are not.
-        warnings: returns the caller's new warnings, which are recorded as notes.
         copied: waits for that copy before anything that must not be lost with this host.
+        warnings: returns the caller's new warnings, which are recorded as notes.
         commands: runs the commands that runbooks name.
         turn: when to leave the run to another process; None to drive it until it stops.
         holder: the expected value of the target HSM's holder tag; the root run's driver sets it.
@@ -162,5 +162,5 @@ class Environment(RunSetup):
 
     @property
     def specs(self) -> Mapping[str, ActionSpec]:
-        """Return the specs of all actions, for `decide`."""
+        """The specs of all actions, by name."""
         return self.registry.specs

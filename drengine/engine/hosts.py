@@ -1,45 +1,248 @@
-"""What a run can't know after it was taken over from the kit.
+"""Keep a request from being sent twice when a run moves to another host.
 
-A run doesn't stop for the kit, and anyone who can write there can remove the newest heads. So such
-a copy never proves that a request wasn't sent. It has no restore blob either.
+A lock does not work across hosts, so a run that has moved sets a holder tag on its target HSM. The
+new host sets the tag before its first request; the old one finds a later holder there and stops.
+
+A run that is continued from the kit's journal copy knows less than its last host did. A run doesn't
+stop for the kit, and anyone who can write there can remove the newest heads. So such a copy never
+proves that a request wasn't sent. It has no restore blob either.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from drengine.actions.lookup.target import has_moved
+from drengine.actions.action import StepContext
+from drengine.actions.cached_reads import later
+from drengine.actions.lookup.hsm_update import settings_of, side_effects
+from drengine.actions.lookup.target import (
+    HOLDER_TAG,
+    RUN_TAG,
+    has_moved,
+    holder_of,
+    living_tag,
+    refuse_if_superseded,
+    target_hsm,
+)
+from drengine.engine.chain import Chain
 from drengine.engine.context import RunContext
+from drengine.engine.core.retry import OTHER_OPERATION_MS
+from drengine.errors import AzureError, GuardError, UnknownOutcome
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import parse_canonical
 from drengine.model.catalogue import Repeat
-from drengine.model.ids import root_of
-from drengine.model.records import RecordType as R
+from drengine.model.cloud import HsmResource, find_named
+from drengine.model.ids import RunId, root_of
+from drengine.model.records import RecordType
 from drengine.model.run import RunState
 from drengine.model.runbook import Runbook, Step
+from drengine.shell import command
 
 NOT_DELIVERED_HERE: Final = "the delivered file stayed on the last host; deliver it again"
 
+_TAG_RETRY_MS: Final = 15_000
+_MIN_TAG_ATTEMPTS: Final = 4
+"""The fewest attempts to set the holder tag: a gate may ask again between two."""
 
-def may_have_been_sent(active: RunContext, step: Step) -> bool:
-    """Return whether a person must still confirm that the last host didn't send this request."""
-    env, run = active.env, active.chain.run
-    is_unrepeatable = env.registry.actions[step.action].spec.repeat is Repeat.NEVER
-    if not (is_unrepeatable and has_moved(env.holder)):
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """Why a request has to wait, and until when; 0 if it doesn't wait for a time."""
+
+    why: str
+    not_before_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class PendingSend:
+    """A request that is about to be sent.
+
+    Attributes:
+        root: the chain of the root run; its holder tag applies to all its children.
+        quiet_ms: how long an effect of the step's request may stay invisible.
+        why_blocked: returns why nothing may be sent now; empty if it may.
+        marks_living: whether the request needs a holder tag on an HSM that the run didn't create.
+    """
+
+    root: Chain
+    ctx: StepContext
+    quiet_ms: int
+    why_blocked: Callable[[], str] = str
+    marks_living: bool = False
+
+
+async def check_holder_tag(pending: PendingSend) -> Hold | None:
+    """Read the target's holder tag, and return why the request must wait; None if it may be sent.
+
+    If the run has just moved to this host, the tag is set first. Reading the tag and sending are
+    two requests, so the old host may still send once. After setting the tag, the new host therefore
+    waits for the step's quiet period and checks the step again.
+
+    Raises:
+        HandedOver: another host has continued the run.
+        AzureError: the target cannot be read, or Azure refuses to set the tag.
+        GuardError: the tag could not be set for half an hour.
+    """
+    # A child run need not know which HSM its root run has created.
+    own_inputs = {name: value for name, value in pending.ctx.inputs.items() if value is not None}
+    ctx = replace(pending.ctx, inputs={**pending.root.state.first_record["inputs"], **own_inputs})
+    if pending.marks_living:
+        return await _check_existing_hsm(pending, ctx)
+    if not ctx.inputs.get("target_hsm") or not ctx.inputs.get("resource_group"):
+        return None
+    hsm = await target_hsm(ctx)
+    if hsm is not None and holder_of(hsm) != ctx.holder:
+        hsm = await target_hsm(replace(ctx, cloud=later(ctx.cloud)))  # the cached tag may be old
+    if hsm is None or hsm.tags.get(RUN_TAG) != ctx.root:
+        return None  # no HSM yet, or not ours: the action's own guard reports that
+    return await _ensure_holder(pending, hsm, HOLDER_TAG)
+
+
+async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Hold | None:
+    """Check the holder tag of an HSM that the run did not create.
+
+    Only a restore uses a tag there, and sets it only once the run has moved: setting it takes
+    minutes, during which databases are without their key.
+    """
+    listed = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) if listed else None
+    if hsm is None:
+        return None  # the action's own guard reports that
+    tag = living_tag(ctx.root)
+    if not has_moved(ctx.holder):
+        refuse_if_superseded(hsm, ctx.holder, tag)
+        return None
+    return await _ensure_holder(pending, hsm, tag)
+
+
+async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold | None:
+    """Hold the request until the tag names this host and the quiet period after that is over."""
+    root = pending.root
+    ctx = pending.ctx
+    refuse_if_superseded(hsm, ctx.holder, tag)
+    if holder_of(hsm, tag) != ctx.holder:
+        return await _set_holder_tag(pending, hsm, tag)
+
+    root.tag_attempts_ms.clear()
+    earlier_settings = root.settings_before_tag
+    root.settings_before_tag = {}
+    if changes := side_effects(earlier_settings, hsm):
+        why = f"while the holder tag was set, {changes}"
+        root.append(RecordType.NOTE, {"for": f"{ctx.run} {ctx.step}", "why": why})
+
+    tagged_ms = root.state.marked_ms
+    if tagged_ms is None:
+        return None  # the run did not have to set the tag
+    if tagged_ms > ctx.now_ms:
+        tagged_ms = root.state.opened_ms  # the clock has been set back since
+    quiet_ends_ms = tagged_ms + pending.quiet_ms
+    if ctx.now_ms >= quiet_ends_ms:
+        return None
+    return Hold("the target was marked as this host's; quiet period", quiet_ends_ms)
+
+
+async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold:
+    """Try to set the holder tag, and return until when the request waits.
+
+    Raises:
+        GuardError: the tag is still not set after half an hour and at least four attempts.
+    """
+    if why := pending.why_blocked():
+        return Hold(why, not_before_ms=0)
+    hold = await _send_tag_update(pending, hsm, tag)
+    attempts_ms = pending.root.tag_attempts_ms
+    attempts_ms.append(pending.ctx.now_ms)
+    elapsed_ms = attempts_ms[-1] - attempts_ms[0]
+    if len(attempts_ms) < _MIN_TAG_ATTEMPTS or elapsed_ms < OTHER_OPERATION_MS:
+        return hold
+    minutes = elapsed_ms // 60_000
+    attempts_ms.clear()  # a resume gets the full time again
+    raise GuardError(
+        f"{hsm.name} could not be marked as this host's in {minutes} minutes: {hold.why}. The host"
+        " that had the run before might still change it, so the step's request was not sent",
+        hint=command(
+            "Find out what blocks the HSM: az keyvault show --hsm-name {}; then: drengine resume"
+            " {}",
+            hsm.name,
+            pending.ctx.root,
+        ),
+    )
+
+
+async def _send_tag_update(pending: PendingSend, hsm: HsmResource, tag: str) -> Hold:
+    """Send the request that sets the tag, unless the HSM is busy; return when to check again."""
+    ctx = pending.ctx
+    retry_at_ms = ctx.now_ms + _TAG_RETRY_MS
+    if hsm.provisioning_state.lower() != "succeeded":
+        why = f"the target is {hsm.provisioning_state} and not yet marked as this host's"
+        return Hold(why, retry_at_ms)
+    last_holder = holder_of(hsm, tag)
+    why = f"the holder tag of {hsm.name} is {last_holder!r}; this host took over and sets it"
+    # This note is the intent. The change is safe to repeat: the tag has one value for each move.
+    pending.root.append(
+        RecordType.NOTE, {"for": f"{ctx.run} {ctx.step}", "holder": ctx.holder, "why": why}
+    )
+    pending.root.settings_before_tag = settings_of(hsm)
+    patch = {"tags": {**hsm.tags, tag: ctx.holder}}
+    try:
+        await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
+    except UnknownOutcome as error:
+        return Hold(error.message, retry_at_ms)
+    except AzureError as error:
+        if error.transient:
+            return Hold(error.message, retry_at_ms)
+        error.hint = command(
+            "The HSM needs a tag before this host may change it. Ask someone with permission"
+            " to set it: az keyvault update-hsm --hsm-name {} -g {} --set {}   Then: drengine"
+            " resume {}",
+            hsm.name,
+            hsm.resource_group,
+            f"tags.{tag}={ctx.holder}",
+            ctx.root,
+        )
+        raise
+    return Hold(why, ctx.now_ms + pending.quiet_ms)
+
+
+def last_host_may_have_sent(active_run: RunContext, step: Step) -> bool:
+    """Return whether a person must still confirm that the last host didn't send a step's request.
+
+    That applies to a request that must never be repeated, in a run that was continued from a
+    journal copy that may lack the newest records.
+    """
+    env = active_run.env
+    run = active_run.chain.run
+    if env.registry.actions[step.action].spec.repeat is not Repeat.NEVER:
         return False
-    lines = (line for line in env.store.lines(root_of(run)) if b'"may_lag":true' in line)
+    if not has_moved(env.holder):
+        return False
+    lagging_import = _last_lagging_import(env.store, run)
+    if lagging_import is None:
+        return False
+    imported_seqs = (head["seq"] for head in lagging_import["chains"] if head["run"] == run)
+    for record in env.store.read(run, next(imported_seqs, -1)):
+        if record.type is RecordType.OUTCOME_ABSENT and record.body["step"] == step.id:
+            return False  # a person has confirmed it since the import
+    return True
+
+
+def _last_lagging_import(store: JournalStore, run: RunId) -> Any:
+    """Return the body of the root run's last `run.imported` record with `may_lag`, or None."""
+    lines = (line for line in store.lines(root_of(run)) if b'"may_lag":true' in line)
     records: list[Any] = [parse_canonical(line[:-1]) for line in lines]
-    if not (imports := [one["body"] for one in records if one["type"] == R.RUN_IMPORTED]):
-        return False
-    seq = next((one["seq"] for one in imports[-1]["chains"] if one["run"] == run), -1)
-    since = env.store.read(run, seq)
-    return not any(one.type is R.OUTCOME_ABSENT and one.body["step"] == step.id for one in since)
+    imports = [record["body"] for record in records if record["type"] == RecordType.RUN_IMPORTED]
+    return imports[-1] if imports else None
 
 
 def lacks_delivery(store: JournalStore, state: RunState, runbook: Runbook, step: Step) -> bool:
     """Return whether a file that was delivered for the step's group stayed on the last host."""
     if not step.group:
         return False
-    steps = (one for one in runbook.steps if one.group == step.group and one.delivery)
-    digests = (state.steps[one.id].outputs.get("sha256") for one in steps)
-    return any(one and not store.has_object(str(one)) for one in digests)
+    for member in runbook.steps:
+        if member.group == step.group and member.delivery:
+            sha256 = state.steps[member.id].outputs.get("sha256")
+            if sha256 and not store.has_object(str(sha256)):
+                return True
+    return False

@@ -35,45 +35,52 @@ from drengine.model.findings import Findings, all_hold, block, warn
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
+from drengine.model.records import RecordType, Signal
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
 from drengine.shell import command
 from drengine.trust.approval import Asked, Terms, asked_to_deliver, asked_to_note, read_standing
 
+_GATE_DECISIONS: Final = ("approve", "reject", "withdraw")
+_SIGNALS_WITH_FILE: Final = ("deliver", "attach")
+
 
 def record_signals(
     env: Environment, chain: Chain, runbook: Runbook, *, parent_rolls_back: bool = False
-) -> tuple[R, ...]:
-    """Check and record every signal in the inbox; return the types of the new records."""
-    done: list[str] = []
-    recorded: list[R] = []
+) -> tuple[RecordType, ...]:
+    """Check and record every signal in the inbox; return the types of the new records.
+
+    The signals are deleted from the inbox afterwards. One that the chain already has is not
+    recorded again.
+    """
+    handled_ids: list[str] = []
+    recorded_types: list[RecordType] = []
     # There can be hundreds of child runs, and most of them have no gate.
-    if "/" not in chain.run or any(st.gate for st in chain.state.steps.values()):
+    if "/" not in chain.run or any(step_state.gate for step_state in chain.state.steps.values()):
         _record_kit_versions(env, chain)
-    for signal in _signals(env, chain, runbook):
+    for signal in _incoming_signals(env, chain, runbook):
         if signal.id not in chain.state.signals:
             if signal.kind == "approve" and not chain.state.status.is_over:
                 chain.note_starters()
             if "envelope" in signal.body:
                 _record_kit_versions(env, chain)
-            checked = _check(env, chain.state, runbook, signal)
+            checked = _check_signal(env, chain.state, runbook, signal)
             checked = replace(checked, parent_rolls_back=parent_rolls_back)
             judgement = judge(signal, chain.state, runbook, checked)
-            recorded.append(_record(chain, signal, judgement))
-        done.append(signal.id)
-    chain.drop_signals(done)
-    return tuple(recorded)
+            recorded_types.append(_record_judgement(chain, signal, judgement))
+        handled_ids.append(signal.id)
+    chain.drop_signals(handled_ids)
+    return tuple(recorded_types)
 
 
 def _record_kit_versions(env: Environment, chain: Chain) -> None:
+    """Record the kit versions that the chain lacks, unless the run is over."""
     if not chain.state.status.is_over:
         for note in version_notes(env.store, chain.state):
-            chain.append(R.NOTE, note)
+            chain.append(RecordType.NOTE, note)
 
 
-def _signals(env: Environment, chain: Chain, runbook: Runbook) -> Iterator[Signal]:
+def _incoming_signals(env: Environment, chain: Chain, runbook: Runbook) -> Iterator[Signal]:
     """Yield the signals in the inbox, then the standing approval if its gate is open.
 
     If the standing approval is refused, the run is cancelled: it was started to run unattended, and
@@ -83,90 +90,111 @@ def _signals(env: Environment, chain: Chain, runbook: Runbook) -> Iterator[Signa
     if env.standing is None:
         return
     _, standing = read_standing(env.standing)
-    st = chain.state.steps.get(standing.step)
-    if st is None or st.gate is None or st.status is not StepStatus.AWAITING_APPROVAL:
+    step_state = chain.state.steps.get(standing.step)
+    if step_state is None or step_state.gate is None:
+        return
+    if step_state.status is not StepStatus.AWAITING_APPROVAL:
         return
     body = {
-        "step": st.id,
-        "request_seq": st.gate.seq,
-        "digest": st.gate.digest,
+        "step": step_state.id,
+        "request_seq": step_state.gate.seq,
+        "digest": step_state.gate.digest,
         "reason": standing.reason,
         "role": standing.role,
         "envelope": env.standing,
     }
-    name = digest([standing.nonce, chain.run, st.gate.seq])[: len(standing.nonce)]
+    signal_id = digest([standing.nonce, chain.run, step_state.gate.seq])[: len(standing.nonce)]
     actor = f"approver:{standing.by}"
-    approval = Signal(name, chain.run, "approve", actor, body, env.clock.now_ms())
+    approval = Signal(signal_id, chain.run, "approve", actor, body, env.clock.now_ms())
     yield approval
-    gate = chain.state.steps[st.id].gate  # the state after the approval was processed
+
+    # The caller has now recorded the approval, or a note that it was ignored.
+    gate = chain.state.steps[step_state.id].gate
     if gate is not None and not gate.approvers:
-        why = _check(env, chain.state, runbook, approval).refusal or "it does not fit the gate"
-        ends = {"reason": f"refused at {st.id}: {why}"}
-        yield Signal(f"{name}-end", chain.run, "cancel", ENGINE, ends, env.clock.now_ms())
+        refusal = _check_signal(env, chain.state, runbook, approval).refusal
+        why = refusal or "it does not fit the gate"
+        cancel_body = {"reason": f"refused at {step_state.id}: {why}"}
+        yield Signal(
+            f"{signal_id}-end", chain.run, "cancel", ENGINE, cancel_body, env.clock.now_ms()
+        )
 
 
-def _record(chain: Chain, signal: Signal, judgement: Accepted | Ignored) -> R:
+def _record_judgement(chain: Chain, signal: Signal, judgement: Accepted | Ignored) -> RecordType:
     """Record an accepted or ignored signal; return the type of its record."""
     if isinstance(judgement, Ignored):
-        note_ignored(lambda body, actor: chain.append(R.NOTE, body, actor), signal, judgement)
-        return R.NOTE
+        note_ignored(
+            lambda body, actor: chain.append(RecordType.NOTE, body, actor), signal, judgement
+        )
+        return RecordType.NOTE
     for kind, body in judgement.before:
         chain.append(kind, body)
     try:
         chain.append(judgement.type, {**judgement.body, "signal": signal.id}, signal.actor)
-    except Unwritable as unfit:
+    except Unwritable as error:
         # The store refuses such a signal, but one from an older version must not block the run.
-        chain.append(R.NOTE, short_note(signal, unfit.message), shorten_quote(signal.actor))
-        return R.NOTE
+        chain.append(
+            RecordType.NOTE, short_note(signal, error.message), shorten_quote(signal.actor)
+        )
+        return RecordType.NOTE
     return judgement.type
 
 
-def _check(env: Environment, state: RunState, runbook: Runbook, signal: Signal) -> Checked:
-    """Check the signature or the file that comes with a signal."""
+def _check_signal(env: Environment, state: RunState, runbook: Runbook, signal: Signal) -> Checked:
+    """Check the signature or the file that comes with a signal.
+
+    A signal that has neither, or names no step that takes it, is left to `judge`.
+    """
     if signal.kind == "note":
         return check_stored_note(signal, state, env.store, env.judge, env.clock.now_ms())
-    st = state.steps.get(str(signal.body.get("step")))
-    if st is None:
+    step_state = state.steps.get(str(signal.body.get("step")))
+    if step_state is None:
         return Checked()
-    step = runbook.step(st.id)
-    if signal.kind in _SIGNED:
+    step = runbook.step(step_state.id)
+    if signal.kind in _GATE_DECISIONS:
         return check_signature(signal, state, step, env.judge, env.clock.now_ms())
     if signal.kind == "mark":
         sha256 = str(signal.body.get("evidence"))
         if not env.store.has_object(sha256):
             return Checked("the evidence is not stored with the journal")
-        findings = check_evidence(step, st, lambda: env.store.get_object(sha256), env.registry)
+        findings = check_evidence(
+            step, step_state, lambda: env.store.get_object(sha256), env.registry
+        )
         return Checked("" if all_hold(findings) else "the evidence does not fit", findings)
-    if signal.kind not in _WITH_FILE or not step.delivery or st.request_seq < 0:
+
+    has_asked_for_file = step_state.request_seq >= 0
+    if signal.kind not in _SIGNALS_WITH_FILE or not step.delivery or not has_asked_for_file:
         return Checked()
     try:
-        data = env.store.get_object(str(signal.body.get("sha256")))
+        content = env.store.get_object(str(signal.body.get("sha256")))
     except JournalDamaged as error:
         return Checked(error.message)
     if signal.kind == "attach":
-        return check_attachment(signal, state, data, env.registry)
-    checked = check_delivery(signal, st, data, step.delivery.kind, env.registry)
-    if "envelope" not in signal.body or checked.refusal:
-        return checked
-    signed = check_deliverer(signal, state, env.store, env.judge, env.clock.now_ms())
-    return replace(signed, findings=checked.findings, record={**checked.record, **signed.record})
+        return _check_attachment(signal, state, content, env.registry)
+    file_check = _check_delivery(signal, step_state, content, step.delivery.kind, env.registry)
+    if "envelope" not in signal.body or file_check.refusal:
+        return file_check
+    signature_check = check_deliverer(signal, state, env.store, env.judge, env.clock.now_ms())
+    record = {**file_check.record, **signature_check.record}
+    return replace(signature_check, findings=file_check.findings, record=record)
 
 
 def check_deliverer(
     signal: Signal, state: RunState, store: JournalStore, approvers: Judge | None, at_ms: int
 ) -> Checked:
     """Check the signature of a person who delivers a file on a web page."""
-    said, st = signal.body, state.steps[str(signal.body["step"])]
-    if approvers is None or st.request_seq < 0:
+    step_state = state.steps[str(signal.body["step"])]
+    if approvers is None or step_state.request_seq < 0:
         return Checked("the run has no register of approvers, or asks for no file")
-    request = next(iter(store.read(state.run, st.request_seq - 1)))
-    sha256 = str(said.get("sha256"))
+    request = next(iter(store.read(state.run, step_state.request_seq - 1)))
+    sha256 = str(signal.body.get("sha256"))
     try:
         file: JsonObject = {"sha256": sha256, "size": len(store.get_object(sha256))}
     except JournalDamaged as error:
         return Checked(error.message)
-    place = (request.seq, request.sha256)
-    asked = asked_to_deliver(str(state.run), state.first_record, request.body, place, file)
+    request_position = (request.seq, request.sha256)
+    asked = asked_to_deliver(
+        str(state.run), state.first_record, request.body, request_position, file
+    )
     checked = _check_envelope(signal, approvers, _terms_without_gate(asked, state, at_ms))
     return replace(checked, record={**checked.record, "request_seq": request.seq})
 
@@ -185,6 +213,7 @@ def check_stored_note(
 
 
 def _terms_without_gate(asked: Asked, state: RunState, at_ms: int) -> Terms:
+    """Return the terms for a signed note or delivery: no role is needed, and no break-glass."""
     return Terms(
         asked=asked,
         roles=(),
@@ -206,8 +235,10 @@ def judge_note(
 
 def note_request_of(store: JournalStore, note: Signal) -> Asked:
     """Return what the signature of a note is bound to."""
-    first, text = next(iter(store.read(note.run))), str(note.body.get("text", ""))
-    return asked_to_note(str(note.run), as_first_record(first), first.sha256, text, note.body)
+    record_0 = next(iter(store.read(note.run)))
+    text = str(note.body.get("text", ""))
+    first_record = as_first_record(record_0)
+    return asked_to_note(str(note.run), first_record, record_0.sha256, text, note.body)
 
 
 def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> Checked:
@@ -216,20 +247,17 @@ def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> Checked:
     Parameters:
         load: returns the file with a SHA-256.
     """
-    said = signal.body
+    note = signal.body
     # Bytes on a command line that are not valid text arrive as surrogate escapes.
-    findings = check_note(str(said.get("text", "")).encode(errors="surrogateescape"), {})
-    if "sha256" in said:
+    findings = check_note(str(note.get("text", "")).encode(errors="surrogateescape"), {})
+    if "sha256" in note:
         try:
-            findings += check_file(load(str(said["sha256"])), {})
+            findings += check_file(load(str(note["sha256"])), {})
         except JournalDamaged as error:
             return Checked(error.message)
-    wrong = [each for each in findings if not each.holds]
-    return Checked("; ".join(f"{each.rule}: {each.message}" for each in wrong), tuple(wrong))
-
-
-_SIGNED: Final = ("approve", "reject", "withdraw")
-_WITH_FILE: Final = ("deliver", "attach")
+    blocking = tuple(finding for finding in findings if not finding.holds)
+    refusal = "; ".join(f"{finding.rule}: {finding.message}" for finding in blocking)
+    return Checked(refusal, blocking)
 
 
 def check_signature(
@@ -241,47 +269,60 @@ def check_signature(
         step: None if the runbook cannot be read.
         approvers: checks it against the register of approvers; None if the run has no register.
     """
-    said = signal.body
-    st = state.steps.get(str(said["step"]))
-    if approvers is None or st is None or st.gate is None:
+    step_id = str(signal.body["step"])
+    step_state = state.steps.get(step_id)
+    if approvers is None or step_state is None or step_state.gate is None:
         return Checked()  # `judge` refuses a decision on a gate that is not open
     terms = Terms(
-        asked=approval_request_of(state, str(said["step"])),
-        roles=st.gate.roles,
+        asked=approval_request_of(state, step_id),
+        roles=step_state.gate.roles,
         break_glass=allows_break_glass(step),
         first_record=state.first_record,
         at_ms=at_ms,
-        warnings=st.gate.warnings,
+        warnings=step_state.gate.warnings,
         begun_by=state.begun_by,
         kit_version=state.kit_version,
-        takes_any_role=st.gate.takes_any_role,
+        takes_any_role=step_state.gate.takes_any_role,
     )
     return _check_envelope(signal, approvers, terms)
 
 
 def _check_envelope(signal: Signal, approvers: Judge, terms: Terms) -> Checked:
-    said = signal.body
-    judged = approvers(said.get("envelope"), terms)
-    approval, person = judged.approval, judged.person
-    if judged.why or approval is None or person is None:
-        return Checked(judged.why or "nothing shows who signed it")
-    if (approval.decision, person.actor) != (signal.kind, signal.actor):
+    """Verify a signal's signed envelope, and check that the signal claims only what was signed."""
+    claims = signal.body
+    judged = approvers(claims.get("envelope"), terms)
+    approval = judged.approval
+    person = judged.person
+    if judged.why:
+        return Checked(judged.why)
+    if approval is None or person is None:
+        return Checked("nothing shows who signed it")
+    if approval.decision != signal.kind or person.actor != signal.actor:
         return Checked(f"it is signed as {approval.decision} of {person.actor}")
-    if approval.nonce != signal.id and not judged.stands:
+    if approval.nonce != signal.id and not judged.stands:  # a standing approval serves many runs
         return Checked("its nonce is not the signal's id: it was sent before in another cover")
-    claimed = (said.get("role"), said.get("reason"), said.get("break_glass") is True)
+    claimed = (claims.get("role"), claims.get("reason"), claims.get("break_glass") is True)
     if (approval.role, approval.reason, approval.break_glass) != claimed:
         return Checked("role, reason or break-glass are not those that were signed")
-    signed = {"envelope": said["envelope"], "signer": judged.keyid, "expires": approval.expires_ms}
+
+    record = {
+        "envelope": claims["envelope"],
+        "signer": judged.keyid,
+        "expires": approval.expires_ms,
+    }
     if signal.kind == "note":  # use the signed time, not that of the submitter's clock
-        signed[NOTED] = approval.issued_ms
+        record[NOTED] = approval.issued_ms
     if judged.page:
-        signed["page"] = {"address": judged.page, "served_by": str(said.get("served_by", ""))}
-    return Checked(record=signed)
+        record["page"] = {"address": judged.page, "served_by": str(claims.get("served_by", ""))}
+    return Checked(record=record)
 
 
 def approval_request_of(state: RunState, step: str) -> Asked:
-    """Return a gate's current request, which a signed decision is bound to."""
+    """Return a gate's current request, which a signed decision is bound to.
+
+    Raises:
+        InputError: the gate has no request now.
+    """
     gate = state.steps[step].gate
     if gate is None:
         raise InputError(
@@ -302,65 +343,75 @@ def approval_request_of(state: RunState, step: str) -> Asked:
 
 
 def check_evidence(
-    step: Step, st: StepState, read: Callable[[], bytes], registry: Registry
+    step: Step, step_state: StepState, read: Callable[[], bytes], registry: Registry
 ) -> Findings:
     """Check the evidence that a step was done manually, if its action has a check for that."""
     check = registry.evidence.get(step.action)
     if check is None:
         return ()
-    if "expects" not in st.outputs:
+    if "expects" not in step_state.outputs:
         return (block(step.action, "it has not begun: nothing was handed out for it yet"),)
-    return check(read(), st.outputs["expects"])
+    return check(read(), step_state.outputs["expects"])
 
 
-def check_delivery(
-    signal: Signal, st: StepState, data: bytes, kind: str, registry: Registry
+def _check_delivery(
+    signal: Signal, step_state: StepState, content: bytes, kind: str, registry: Registry
 ) -> Checked:
-    """Check whether a file is what a delivery asks for, and find out how it was made."""
+    """Check whether a file is what a delivery asks for, and note which ceremony created it."""
     sha256 = str(signal.body["sha256"])
-    findings = (*registry.deliveries[kind](data, st.expects), *transcript_warnings(st, sha256))
-    outputs: dict[str, Any] = {"sha256": sha256, "size": len(data)}
+    findings = (
+        *registry.deliveries[kind](content, step_state.expects),
+        *transcript_warnings(step_state, sha256),
+    )
+    outputs: dict[str, Any] = {"sha256": sha256, "size": len(content)}
     record: dict[str, Any] = {"outputs": outputs}
-    said = signal.body.get("ceremony")
-    made = st.transcripts.get(sha256) or ({"form": said, "transcript": ""} if said else None)
     if kind == NOTE and all_hold(findings):
-        outputs["text"] = note_of(data)
-    if made:
-        outputs["made"] = made
-        record["ceremony"] = made["form"]
-    people = {name: signal.body.get(name) for name in ("opened_by", "holders")}
-    record |= {name: names for name, names in people.items() if names}
-    return _with_findings(findings, record, "the delivered file does not fit")
+        outputs["text"] = note_of(content)
+
+    # An attached transcript takes precedence over the form of ceremony that the deliverer names.
+    ceremony = step_state.transcripts.get(sha256)
+    if not ceremony and signal.body.get("ceremony"):
+        ceremony = {"form": signal.body["ceremony"], "transcript": ""}
+    if ceremony:
+        outputs["made"] = ceremony
+        record["ceremony"] = ceremony["form"]
+    for field_name in ("opened_by", "holders"):
+        if people := signal.body.get(field_name):
+            record[field_name] = people
+    return _checked_by_findings(findings, record, "the delivered file does not fit")
 
 
-def _with_findings(findings: Findings, record: JsonObject, unfit: str) -> Checked:
-    listed = [finding.to_json() for finding in findings]
-    refusal = "" if all_hold(findings) else unfit
-    return Checked(refusal, findings, {**record, "findings": listed})
+def _checked_by_findings(findings: Findings, record: JsonObject, refusal: str) -> Checked:
+    """Return the result of a file's check, with `refusal` only if a finding blocks."""
+    record = {**record, "findings": [finding.to_json() for finding in findings]}
+    return Checked("" if all_hold(findings) else refusal, findings, record)
 
 
 def transcript_warnings(step: StepState, sha256: str) -> Findings:
     """Return a warning if a delivery has transcripts, but none is about this file."""
     if not step.transcripts or sha256 in step.transcripts:
         return ()
-    named = ", ".join(f"{blob[:12]}…" for blob in step.transcripts)
+    other_files = ", ".join(f"{blob[:12]}…" for blob in step.transcripts)
     text = (
-        f"the attached transcript is of another file ({named}): how this one was made is not known"
+        f"the attached transcript is of another file ({other_files}):"
+        " how this one was made is not known"
     )
     return (warn("TRANSCRIPT", text),)
 
 
-def check_attachment(signal: Signal, state: RunState, data: bytes, registry: Registry) -> Checked:
+def _check_attachment(
+    signal: Signal, state: RunState, content: bytes, registry: Registry
+) -> Checked:
     """Check whether a document belongs to the delivery that it is attached to."""
     kind = str(signal.body.get("kind"))
     check = registry.attachments.get(kind)
     if check is None:
         return Checked(f"{kind!r} is nothing that this version can attach")
-    found = check(data, state.steps[str(signal.body["step"])].expects, state.run_class)
+    attachment = check(content, state.steps[str(signal.body["step"])].expects, state.run_class)
     record = {
         "attached": kind,
-        "size": len(data),
-        "facts": dict(found.facts),
-        "why": "; ".join(finding.message for finding in found.findings),
+        "size": len(content),
+        "facts": dict(attachment.facts),
+        "why": "; ".join(finding.message for finding in attachment.findings),
     }
-    return _with_findings(found.findings, record, "the attached document does not fit")
+    return _checked_by_findings(attachment.findings, record, "the attached document does not fit")

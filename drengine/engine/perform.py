@@ -1,36 +1,40 @@
-"""Perform the engine's commands other than sending: check, poll, verify and undo.
+"""Perform the commands that come before and after a step's request, and those that undo a step.
 
-Each function ends with a record in the journal. A read that fails makes the step fail; an error
-of the journal itself ends the process.
+Each command ends with a record in the journal. A read that fails makes the step fail; an error of
+the journal itself ends the process.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
-from drengine.actions.action import CommandFailed, Kept
+from drengine.actions.action import CommandFailed, Kept, Verified
+from drengine.actions.cached_reads import CachedReads
 from drengine.engine.context import (
+    ReadBack,
     RunContext,
-    copy_intent,
+    drifted_gate,
     evaluate_rules,
-    fail,
     failure_body,
+    is_paused_or_over,
     new_role_retry,
     read_inboxes,
-    wait_for_copy,
-    with_exchanges,
+    record_failure,
+    record_step,
+    void_gate,
 )
 from drengine.engine.core.retry import (
     TRANSIENT_CODES,
     UNREACHABLE_MS,
-    advice_of,
     error_body,
+    findings_hint,
     next_step,
-    patience_of,
+    patience_field,
     poll_delay_ms,
     status_after_failed_poll,
 )
+from drengine.engine.send import copy_intent, is_still_cleared, wait_for_copy, why_blocked
 from drengine.errors import (
     AzureError,
     DrError,
@@ -41,83 +45,114 @@ from drengine.errors import (
     UnknownOutcome,
 )
 from drengine.model.canonical import JsonObject, digest
-from drengine.model.cloud import Operation, OperationState, OperationStatus
+from drengine.model.catalogue import ActionSpec
+from drengine.model.cloud import Exchange, Operation, OperationState, OperationStatus
 from drengine.model.excerpts import excerpted
 from drengine.model.findings import Findings, all_hold
 from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.model.records import RecordType
 from drengine.model.run import ENDS_RUN, StepState
 from drengine.model.runbook import Step
 from drengine.shell import command
 
-_POLL_JITTER_PERCENT = 10
+_POLL_JITTER_PERCENT: Final = 10
+_UNDO_CHECK_MS: Final = 30_000
+_MAX_UNDO_CHECKS: Final = 60
+_MAX_UNDO_SENDS: Final = 5
 
 
-async def check(active: RunContext, step_id: str) -> None:
-    """Evaluate the guards that must hold before a step."""
-    step, _ = active.step(step_id)
-    spec = active.env.specs.get(step.action)
-    only_reads = spec is not None and not spec.changes  # no probe precedes
-    reads = active.start_reads(step_id) if only_reads else active.recent_reads(step_id)
-    with active.env.collect() as exchanges:
+async def check_guards(active_run: RunContext, step_id: str) -> None:
+    """Evaluate the guards that must hold before a step, and record whether they do."""
+    step, _ = active_run.step(step_id)
+    spec = active_run.env.specs.get(step.action)
+    if spec is not None and not spec.changes:
+        reads = active_run.start_reads(
+            step_id
+        )  # a read-only step has no probe that starts its reads
+    else:
+        reads = active_run.recent_reads(step_id)
+    with active_run.env.collect() as exchanges:
         try:
-            findings = await evaluate_rules(active, step_id, step.guards_before, reads)
+            findings = await evaluate_rules(active_run, step_id, step.guards_before, reads)
         except DrError as error:
-            fail(active, step_id, error, exchanges)
+            record_failure(active_run, step_id, error, exchanges)
             return
-    body: dict[str, Any] = {"step": step_id, "findings": [f.to_json() for f in findings]}
+    body: dict[str, Any] = {"findings": [finding.to_json() for finding in findings]}
     if all_hold(findings):
-        active.chain.append(R.GUARDS_HELD, with_exchanges(body, exchanges))
-        return
+        record_step(active_run, RecordType.GUARDS_HELD, step_id, body, exchanges)
+    else:
+        hint = findings_hint(active_run.chain.run, findings)
+        body["error"] = GuardError(_format_blocking(findings), hint=hint).to_json()
+        record_step(active_run, RecordType.GUARDS_REFUSED, step_id, body, exchanges)
+
+
+def _format_blocking(findings: Findings) -> str:
+    """Return the rule and message of each blocking finding; empty if none blocks."""
     blocking = [finding for finding in findings if not finding.holds]
-    message = "; ".join(f"{f.rule}: {f.message}" for f in blocking)
-    hint = advice_of(active.chain.run, findings)
-    body["error"] = GuardError(message, hint=hint).to_json()
-    active.chain.append(R.GUARDS_REFUSED, with_exchanges(body, exchanges))
+    return "; ".join(f"{finding.rule}: {finding.message}" for finding in blocking)
 
 
-async def observe_step(active: RunContext, step_id: str) -> None:
-    """Run a read-only action."""
-    step, _ = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    with active.env.collect() as exchanges:
+async def run_read_action(active_run: RunContext, step_id: str) -> None:
+    """Run an action that only reads, and record its outputs. It needs no intent."""
+    step, _ = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    with active_run.env.collect() as exchanges:
         try:
-            ctx = replace(active.context(step_id), cloud=active.recent_reads(step_id))
+            ctx = replace(active_run.step_context(step_id), cloud=active_run.recent_reads(step_id))
             outputs = await action.start(ctx)
         except CommandFailed as error:
-            failure = {**failure_body(active, step_id, error), "transient": True}
-            body = {"step": step_id, "error": failure, "outputs": error.outputs}
-            active.chain.append(R.STEP_FAILED, body)
+            failure = {**failure_body(active_run, step_id, error), "transient": True}
+            body = {"error": failure, "outputs": error.outputs}
+            record_step(active_run, RecordType.STEP_FAILED, step_id, body)
             return
         except DrError as error:
-            fail(active, step_id, error, exchanges)
+            record_failure(active_run, step_id, error, exchanges)
             return
     if isinstance(outputs, Operation):
         raise TypeError(f"{step.action} only reads, yet it started an operation")
-    active.chain.append(
-        R.ANSWER_DONE, with_exchanges({"step": step_id, "outputs": outputs}, exchanges)
-    )
+    record_step(active_run, RecordType.ANSWER_DONE, step_id, {"outputs": outputs}, exchanges)
 
 
-async def poll(active: RunContext, step_id: str) -> None:
-    """Ask the service for the state of the operation."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    if st.operation is None:
-        raise TypeError(f"step {step_id} runs without an operation")
-    with active.env.collect() as exchanges:
+async def fan_out(active_run: RunContext, step_id: str) -> None:
+    """Start a fan-out if the gates before it are still valid and nothing else blocks it."""
+    step, _ = active_run.step(step_id)
+    with active_run.env.collect() as exchanges:
         try:
-            status = await action.poll(active.context(step_id), st.operation)
+            invalid_gate = await drifted_gate(active_run, step, CachedReads(active_run.env.cloud))
+        except DrError as error:
+            record_failure(active_run, step_id, error, exchanges)
+            return
+    if not is_still_cleared(active_run, step_id):
+        return
+    if invalid_gate is not None:
+        record_step(active_run, RecordType.STEP_HELD, step_id, {"why": invalid_gate.why}, exchanges)
+        void_gate(active_run, invalid_gate)
+    elif why := why_blocked(active_run, step):
+        record_step(active_run, RecordType.STEP_HELD, step_id, {"why": why}, exchanges)
+    else:
+        record_step(active_run, RecordType.FANOUT_BEGUN, step_id, {}, exchanges)
+
+
+async def poll(active_run: RunContext, step_id: str) -> None:
+    """Read and record the state of a step's operation; a transient error counts as running."""
+    step, step_state = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    if step_state.operation is None:
+        raise TypeError(f"step {step_id} runs without an operation")
+    with active_run.env.collect() as exchanges:
+        try:
+            status = await action.poll(active_run.step_context(step_id), step_state.operation)
         except DrError as error:
             if not _is_transient(error):
-                fail(active, step_id, error, exchanges)
+                record_failure(active_run, step_id, error, exchanges)
                 return
-            kind, body = _poll_record(active, step, st, status_after_failed_poll(error))
-            left_ms = (step.timeout_ms or action.spec.timeout_ms) - active.waited_ms(st.entered_ms)
-            body |= {"why": error.message, "unread_until": active.env.clock.now_ms() + left_ms}
+            kind, body = _poll_record(active_run, step, step_state, status_after_failed_poll(error))
+            timeout_ms = step.timeout_ms or action.spec.timeout_ms
+            left_ms = timeout_ms - active_run.waited_ms(step_state.entered_ms)
+            body |= {"why": error.message, "unread_until": active_run.env.clock.now_ms() + left_ms}
         else:
-            kind, body = _poll_record(active, step, st, status)
-    active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
+            kind, body = _poll_record(active_run, step, step_state, status)
+    record_step(active_run, kind, step_id, body, exchanges)
 
 
 def _is_transient(error: DrError) -> bool:
@@ -125,258 +160,313 @@ def _is_transient(error: DrError) -> bool:
 
 
 def _poll_record(
-    active: RunContext, step: Step, st: StepState, status: OperationStatus
-) -> tuple[R, dict[str, Any]]:
-    action = active.env.registry.actions[step.action]
+    active_run: RunContext, step: Step, step_state: StepState, status: OperationStatus
+) -> tuple[RecordType, dict[str, Any]]:
+    """Return the type and body of the record that an operation's status leads to."""
+    action = active_run.env.registry.actions[step.action]
     match status.state:
         case OperationState.RUNNING:
-            now = active.env.clock.now_ms()
-            age = active.waited_ms(st.entered_ms if st.intent_at_ms is None else st.intent_at_ms)
-            wait = poll_delay_ms(age, action.spec.poll_ms, status.retry_after_ms)
-            if not st.polls:
-                # Jitter spreads the polls of many children. It comes from the run's id, so that it
-                # is reproducible.
-                spread = int(digest([active.chain.run, step.id])[:4], 16) % 100
-                wait += wait * _POLL_JITTER_PERCENT * spread // 10_000
-            return R.OPERATION_POLLED, {
+            now_ms = active_run.env.clock.now_ms()
+            began_ms = step_state.intent_at_ms
+            if began_ms is None:  # a probe has found the operation
+                began_ms = step_state.entered_ms
+            age_ms = active_run.waited_ms(began_ms)
+            delay_ms = poll_delay_ms(age_ms, action.spec.poll_ms, status.retry_after_ms)
+            if not step_state.polls:
+                delay_ms += _jitter_ms(active_run.chain.run, step.id, delay_ms)
+            return RecordType.OPERATION_POLLED, {
                 "detail": status.detail,
-                "polls": st.polls + 1,
-                "not_before": now + wait,
+                "polls": step_state.polls + 1,
+                "not_before": now_ms + delay_ms,
             }
         case OperationState.SUCCEEDED:
-            return R.OPERATION_SUCCEEDED, {
-                "detail": status.detail,
-                "outputs": dict(action.outputs_of(status)),
-            }
+            outputs = dict(action.outputs_of(status))
+            return RecordType.OPERATION_SUCCEEDED, {"detail": status.detail, "outputs": outputs}
         case OperationState.LOST:
-            return R.OPERATION_LOST, {"why": "the status URL is gone; reading the resource instead"}
-        case OperationState.FAILED:
-            code = status.error_code or "no error code"
-            error = {
-                "kind": "AzureError",
-                "code": "DR-A030",
-                "message": f"{action.spec.title}: the operation failed: {code}: {status.detail}",
-                "hint": status.hint or _failure_hint(active.chain.run, status.error_code),
-                "exit_code": 4,
-                "service_code": status.error_code,
-                "transient": status.error_code in TRANSIENT_CODES,
-                **patience_of(status.error_code),
+            return RecordType.OPERATION_LOST, {
+                "why": "the status URL is gone; reading the resource instead"
             }
-            if status.patience_ms:
-                error |= {"transient": True, "patience_ms": status.patience_ms}
-            return R.OPERATION_FAILED, {"error": error}
+        case OperationState.FAILED:
+            error = _operation_error(active_run.chain.run, action.spec, status)
+            return RecordType.OPERATION_FAILED, {"error": error}
 
 
-def _failure_hint(run: RunId, code: str) -> str:
-    resume = next_step(run)
-    return resume + command("   # drengine explain {}", code) if code else resume
+def _jitter_ms(run: RunId, step_id: str, delay_ms: int) -> int:
+    """Return an extra delay that spreads the polls of many child runs.
+
+    It comes from the run's id, so that it is reproducible.
+    """
+    percentile = int(digest([run, step_id])[:4], 16) % 100
+    return delay_ms * _POLL_JITTER_PERCENT * percentile // 10_000
 
 
-async def verify(active: RunContext, step_id: str) -> None:
-    """Read the result back: this is the only way in which an action's step succeeds by itself."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions.get(step.action)
-    outputs: JsonObject = {}
-    evidence: JsonObject = {}
+def _operation_error(run: RunId, spec: ActionSpec, status: OperationStatus) -> dict[str, Any]:
+    """Return the error of a failed operation as the journal stores it."""
+    if status.hint:
+        hint = status.hint
+    elif status.error_code:
+        hint = next_step(run) + command("   # drengine explain {}", status.error_code)
+    else:
+        hint = next_step(run)
+    code = status.error_code or "no error code"
+    error = {
+        "kind": "AzureError",
+        "code": "DR-A030",
+        "message": f"{spec.title}: the operation failed: {code}: {status.detail}",
+        "hint": hint,
+        "exit_code": 4,
+        "service_code": status.error_code,
+        "transient": status.error_code in TRANSIENT_CODES,
+        **patience_field(status.error_code),
+    }
+    if status.patience_ms:
+        error |= {"transient": True, "patience_ms": status.patience_ms}
+    return error
+
+
+async def verify(active_run: RunContext, step_id: str) -> None:
+    """Read the result back: this is the only way in which an action's step succeeds by itself.
+
+    A verification that doesn't pass is repeated until `settle_ms` is over; then the step fails.
+    """
+    step, step_state = active_run.step(step_id)
+    action = active_run.env.registry.actions.get(step.action)  # a fan-out has only guards
+    verification = Verified(findings=())
     findings: Findings = ()
-    again_ms, more, watches = 10_000, False, False
+    evidence: JsonObject = {}
     settle_ms = action.spec.settle_ms if action else 0
-    read_back = active.reads_for_verify(step_id)
+    read_back = active_run.reads_for_verify(step_id)
     reads = read_back.reads
-    with active.env.collect() as exchanges:
+    with active_run.env.collect() as exchanges:
         try:
             if action:
-                ctx = replace(active.context(step_id), cloud=reads)
-                seen = await action.verify(ctx)
-                findings, outputs, evidence = seen.findings, seen.outputs, seen.evidence
-                again_ms, more, watches = seen.again_ms, seen.more, seen.watches
-                settle_ms = settle_ms if seen.settle_ms is None else seen.settle_ms
-            if not more:
-                findings += await evaluate_rules(active, step_id, step.guards_after, reads)
+                ctx = replace(active_run.step_context(step_id), cloud=reads)
+                verification = await action.verify(ctx)
+                findings = verification.findings
+                evidence = verification.evidence
+                if verification.settle_ms is not None:
+                    settle_ms = verification.settle_ms
+            if not verification.more:
+                findings += await evaluate_rules(active_run, step_id, step.guards_after, reads)
         except DrError as error:
-            # A failed read says nothing about the result, so the step keeps checking.
-            settles = active.waited_ms(st.entered_ms) < settle_ms
-            if not (isinstance(error, AzureError) and error.transient and settles):
-                fail(active, step_id, error, exchanges)
+            has_time_left = active_run.waited_ms(step_state.entered_ms) < settle_ms
+            if not _is_transient(error) or not has_time_left:
+                record_failure(active_run, step_id, error, exchanges)
                 return
+            # A failed read says nothing about the result, so the step keeps checking.
             evidence = {"could_not_read": error.message}
-    body: dict[str, Any] = {"step": step_id, "findings": [f.to_json() for f in findings]}
+
+    body: dict[str, Any] = {"findings": [finding.to_json() for finding in findings]}
     if evidence:
-        body["evidence"] = excerpted(evidence, active.env.store.put_object)
-    now = active.env.clock.now_ms()
+        body["evidence"] = excerpted(evidence, active_run.env.store.put_object)
+    now_ms = active_run.env.clock.now_ms()
+
     if all_hold(findings) and "could_not_read" not in evidence:
-        body["outputs"] = dict(outputs)
-        kind = R.PART_DONE if more else R.STEP_SUCCEEDED
-        changes = action and (action.spec.changes or action.spec.alters is not None)
-        if changes:
-            active.read_backs[step_id] = read_back
-        if action and action.spec.leaves_listing:
-            active.leave_listing(step_id, read_back)
-        if action and active.parent is not None:
-            active.parent.continue_from(active, None if changes else read_back)
-        active.chain.append(kind, with_exchanges(body, exchanges))
-    elif (age := active.waited_ms(st.entered_ms)) < settle_ms:
-        body["not_before"] = now + (again_ms if watches else poll_delay_ms(age, again_ms))
-        active.chain.append(R.VERIFY_MISSED, with_exchanges(body, exchanges))
-    else:
-        body["error"] = _verify_error(active.chain.run, findings).to_json()
-        active.chain.append(R.STEP_FAILED, with_exchanges(body, exchanges))
-
-
-def _verify_error(run: RunId, findings: Findings) -> StepFailed:
-    wrong = "; ".join(f"{f.rule}: {f.message}" for f in findings if not f.holds)
-    message = f"the result is not as expected: {wrong or 'it could not be read'}"
-    return StepFailed(message, hint=advice_of(run, findings), code="DR-S003")
-
-
-async def end_if_needless(active: RunContext, step_id: str) -> None:
-    """Skip a child run's step that is stuck, if one of the run's actions says that the run ends."""
-    if active.parent is None or not _may_skip(active, step_id):
+        body["outputs"] = dict(verification.outputs)
+        if action:
+            _keep_reads(active_run, step_id, action.spec, read_back)
+        kind = RecordType.PART_DONE if verification.more else RecordType.STEP_SUCCEEDED
+        record_step(active_run, kind, step_id, body, exchanges)
         return
-    actions = active.env.registry.actions
+
+    age_ms = active_run.waited_ms(step_state.entered_ms)
+    if age_ms < settle_ms:
+        if verification.watches:
+            delay_ms = verification.again_ms  # an observation period is not shortened
+        else:
+            delay_ms = poll_delay_ms(age_ms, verification.again_ms)
+        body["not_before"] = now_ms + delay_ms
+        record_step(active_run, RecordType.VERIFY_MISSED, step_id, body, exchanges)
+        return
+
+    problems = _format_blocking(findings) or "it could not be read"
+    body["error"] = StepFailed(
+        f"the result is not as expected: {problems}",
+        hint=findings_hint(active_run.chain.run, findings),
+        code="DR-S003",
+    ).to_json()
+    record_step(active_run, RecordType.STEP_FAILED, step_id, body, exchanges)
+
+
+def _keep_reads(
+    active_run: RunContext, step_id: str, spec: ActionSpec, read_back: ReadBack
+) -> None:
+    """Offer the responses of a successful verification to the steps that follow."""
+    changes_something = spec.changes or spec.alters is not None
+    if changes_something:
+        active_run.read_backs[step_id] = read_back
+    if spec.leaves_listing:
+        active_run.keep_listing(step_id, read_back)
+    if active_run.parent is None:
+        return
+    if changes_something:
+        active_run.parent.discard_reads()
+    else:
+        active_run.parent.reuse_reads(active_run, read_back)
+
+
+async def end_child_if_needless(active_run: RunContext, step_id: str) -> None:
+    """Skip a child run's stuck step and all later ones, if an action says that it isn't needed.
+
+    Every action of the run is asked; see `Action.why_run_ends`.
+    """
+    if active_run.parent is None or not _may_skip(active_run, step_id):
+        return
+    actions = active_run.env.registry.actions
     try:
-        ctx = active.context(step_id)
+        ctx = active_run.step_context(step_id)
     except InputError:
         return  # a `foreach` step has values only for each item, and invalid values stay a failure
-    with active.env.collect() as exchanges:
-        names = sorted({step.action for step in active.runbook.steps} & actions.keys())
-        reasons = [await actions[name].why_run_ends(ctx) for name in names]
+    with active_run.env.collect() as exchanges:
+        action_names = sorted({step.action for step in active_run.runbook.steps} & actions.keys())
+        reasons = [await actions[name].why_run_ends(ctx) for name in action_names]
     reason = next(filter(None, reasons), "")
-    if reason and _may_skip(active, step_id):  # a person may have decided during the reads
-        body = {"step": step_id, "reason": reason, "outputs": {ENDS_RUN: reason}}
-        active.chain.append(R.STEP_SKIPPED, with_exchanges(body, exchanges))
+    if reason and _may_skip(active_run, step_id):  # a person may have decided during the reads
+        body = {"reason": reason, "outputs": {ENDS_RUN: reason}}
+        record_step(active_run, RecordType.STEP_SKIPPED, step_id, body, exchanges)
 
 
-def _may_skip(active: RunContext, step_id: str) -> bool:
-    state = active.chain.state
-    return state.steps[step_id].is_stuck_safely and not (state.rolling_back or state.status.is_over)
+def _may_skip(active_run: RunContext, step_id: str) -> bool:
+    """Whether the run goes on, and a step is stuck without a request that may still take effect."""
+    state = active_run.chain.state
+    if state.rolling_back or state.status.is_over:
+        return False
+    return state.steps[step_id].is_stuck_safely
 
 
-_UNDO_CHECK_MS = 30_000
-_MAX_UNDO_CHECKS = 60
-_MAX_UNDO_SENDS = 5
+# Undoing a step in a rollback
 
 
-async def undo(active: RunContext, step_id: str) -> None:
+async def undo(active_run: RunContext, step_id: str) -> None:
     """Check that the step can be undone, record the intent, send once and record the response."""
-    step, _ = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    await wait_for_copy(active, step_id)
-    ctx = active.context(step_id)
-    with active.env.collect() as exchanges:
+    step, _ = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    await wait_for_copy(active_run, step_id)
+    ctx = active_run.step_context(step_id)
+    with active_run.env.collect() as exchanges:
         try:
             kept = await action.may_undo(ctx)
         except DrError as error:
-            _refuse(active, step_id, error, exchanges)
+            _record_undo_refused(active_run, step_id, error, exchanges)
             return
     if isinstance(kept, Kept):
-        body = {"step": step_id, "why": kept.why}
-        active.chain.append(R.UNDO_KEPT, with_exchanges(body, exchanges))
+        record_step(active_run, RecordType.UNDO_KEPT, step_id, {"why": kept.why}, exchanges)
         return
-    read_inboxes(active)
-    state, parent = active.chain.state, active.parent
-    is_stopped = (
-        state.paused or state.status.is_over or (parent is not None and parent.is_stopped())
-    )
-    if active.stop.is_set() or is_stopped:
-        return  # paused or cancelled in the meantime, or the process is stopping
-    active.chain.append(R.UNDO_INTENT, {"step": step_id, "action": step.action})
-    if not await copy_intent(active, step_id, R.UNDO_REFUSED):
+
+    # Apply the signals that arrived during those reads.
+    read_inboxes(active_run)
+    if active_run.stop.is_set() or is_paused_or_over(active_run):
         return
-    with active.env.collect() as exchanges:
+
+    record_step(active_run, RecordType.UNDO_INTENT, step_id, {"action": step.action})
+    if not await copy_intent(active_run, step_id, RecordType.UNDO_REFUSED):
+        return
+    body: dict[str, Any]
+    with active_run.env.collect() as exchanges:
         try:
-            answer = await action.undo(ctx)
+            response = await action.undo(ctx)
         except UnknownOutcome as error:
-            answered: dict[str, Any] = {"step": step_id, "why": error.message}
+            body = {"why": error.message}  # `check_undo` reads back whether it took effect
         except DrError as error:
-            _refuse(active, step_id, error, exchanges)
+            _record_undo_refused(active_run, step_id, error, exchanges)
             return
         else:
-            operation = answer.to_json() if isinstance(answer, Operation) else None
-            answered = {"step": step_id, "operation": operation}
-    active.chain.append(R.UNDO_ANSWERED, with_exchanges(answered, exchanges))
+            body = {"operation": response.to_json() if isinstance(response, Operation) else None}
+    record_step(active_run, RecordType.UNDO_ANSWERED, step_id, body, exchanges)
 
 
-async def poll_undo(active: RunContext, step_id: str) -> None:
-    """Poll the operation that undoes a step; if it is lost, the effect is read back instead."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    if st.undo_operation is None:
+async def poll_undo(active_run: RunContext, step_id: str) -> None:
+    """Poll the operation that undoes a step. However it ends, the effect is then read back."""
+    step, step_state = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    if step_state.undo_operation is None:
         raise TypeError(f"step {step_id} is undone without an operation")
-    with active.env.collect() as exchanges:
+    with active_run.env.collect() as exchanges:
         try:
-            status = await active.env.cloud.operations.poll(st.undo_operation)
+            status = await active_run.env.cloud.operations.poll(step_state.undo_operation)
         except DrError as error:
-            if not (_is_transient(error) or new_role_retry(active, step_id, error)):
-                _refuse(active, step_id, error, exchanges, was_sent=True)
+            if not _is_transient(error) and not new_role_retry(active_run, step_id, error):
+                _record_undo_refused(active_run, step_id, error, exchanges, was_sent=True)
                 return
             status = status_after_failed_poll(error)
-    body: dict[str, Any] = {"step": step_id, "why": status.detail}
+    body: dict[str, Any] = {"why": status.detail}
     if status.state is OperationState.RUNNING:
-        now = active.env.clock.now_ms()
-        age = active.waited_ms(st.entered_ms)
-        body["running"] = True
-        body["not_before"] = now + poll_delay_ms(age, action.spec.poll_ms, status.retry_after_ms)
-    active.chain.append(R.UNDO_POLLED, with_exchanges(body, exchanges))
+        now_ms = active_run.env.clock.now_ms()
+        age_ms = active_run.waited_ms(step_state.entered_ms)
+        delay_ms = poll_delay_ms(age_ms, action.spec.poll_ms, status.retry_after_ms)
+        body |= {"running": True, "not_before": now_ms + delay_ms}
+    record_step(active_run, RecordType.UNDO_POLLED, step_id, body, exchanges)
 
 
-async def check_undo(active: RunContext, step_id: str) -> None:
-    """Read back whether the effect is gone."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    with active.env.collect() as exchanges:
+async def check_undo(active_run: RunContext, step_id: str) -> None:
+    """Read back whether a step's effect is gone; after too many checks or requests, give up."""
+    step, step_state = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    body: dict[str, Any]
+    with active_run.env.collect() as exchanges:
         try:
-            findings = await action.verify_undone(active.context(step_id))
+            findings = await action.verify_undone(active_run.step_context(step_id))
         except DrError as error:
-            if not _may_check_again(active, step_id, error):
-                _refuse(active, step_id, error, exchanges, was_sent=True)
+            if not _may_check_undo_again(active_run, step_id, error):
+                _record_undo_refused(active_run, step_id, error, exchanges, was_sent=True)
                 return
             # A failed read says nothing about the effect, so it must not cause another request.
-            again = active.env.clock.now_ms() + _UNDO_CHECK_MS
-            unread = {"step": step_id, "why": error.message, "unread": True, "not_before": again}
-            active.chain.append(R.UNDO_POLLED, with_exchanges(unread, exchanges))
+            next_check_ms = active_run.env.clock.now_ms() + _UNDO_CHECK_MS
+            body = {"why": error.message, "unread": True, "not_before": next_check_ms}
+            record_step(active_run, RecordType.UNDO_POLLED, step_id, body, exchanges)
             return
-    now = active.env.clock.now_ms()
-    body: dict[str, Any] = {"step": step_id, "findings": [f.to_json() for f in findings]}
+    now_ms = active_run.env.clock.now_ms()
+    body = {"findings": [finding.to_json() for finding in findings]}
+    remains = "; ".join(finding.message for finding in findings if not finding.holds)
     if all_hold(findings):
-        active.chain.append(R.UNDO_DONE, with_exchanges(body, exchanges))
-    elif st.undo_checks < _MAX_UNDO_CHECKS and st.undo_sends <= _MAX_UNDO_SENDS:
-        body["not_before"] = now + max(_UNDO_CHECK_MS, action.spec.look_gap_ms)
-        body["why"] = "; ".join(f.message for f in findings if not f.holds)
-        active.chain.append(R.UNDO_POLLED, with_exchanges(body, exchanges))
+        record_step(active_run, RecordType.UNDO_DONE, step_id, body, exchanges)
+    elif step_state.undo_checks < _MAX_UNDO_CHECKS and step_state.undo_sends <= _MAX_UNDO_SENDS:
+        body["not_before"] = now_ms + max(_UNDO_CHECK_MS, action.spec.look_gap_ms)
+        body["why"] = remains
+        record_step(active_run, RecordType.UNDO_POLLED, step_id, body, exchanges)
     else:
-        left = "; ".join(f.message for f in findings if not f.holds)
-        message, hint = (
-            f"it still exists after the request to remove it: {left}",
-            next_step(active.chain.run),
-        )
-        body["error"] = StepFailed(message, hint=hint, code="DR-S005").to_json()
-        active.chain.append(R.UNDO_REFUSED, with_exchanges(body, exchanges))
+        body["error"] = StepFailed(
+            f"it still exists after the request to remove it: {remains}",
+            hint=next_step(active_run.chain.run),
+            code="DR-S005",
+        ).to_json()
+        record_step(active_run, RecordType.UNDO_REFUSED, step_id, body, exchanges)
 
 
-def _may_check_again(active: RunContext, step_id: str, error: DrError) -> bool:
-    if new_role_retry(active, step_id, error):
+def _may_check_undo_again(active_run: RunContext, step_id: str, error: DrError) -> bool:
+    """Whether a failed check is repeated: while a role propagates, or for a limited outage."""
+    if new_role_retry(active_run, step_id, error):
         return True
-    since_ms = active.step(step_id)[1].outage_since_ms
-    return _is_transient(error) and (
-        since_ms is None or active.waited_ms(since_ms) < UNREACHABLE_MS
-    )
+    if not _is_transient(error):
+        return False
+    _, step_state = active_run.step(step_id)
+    if step_state.outage_since_ms is None:
+        return True  # the outage has just begun
+    return active_run.waited_ms(step_state.outage_since_ms) < UNREACHABLE_MS
 
 
-def _refuse(
-    active: RunContext, step_id: str, error: DrError, exchanges: Any, *, was_sent: bool = False
+def _record_undo_refused(
+    active_run: RunContext,
+    step_id: str,
+    error: DrError,
+    exchanges: list[Exchange],
+    *,
+    was_sent: bool = False,
 ) -> None:
     """Record why a step could not be undone.
 
     Parameters:
-        asked: whether the undo was already sent; then only a person can have it sent again.
+        was_sent: whether the undo was already sent; then only a person can have it sent again.
+
+    Raises:
+        JournalError: `error` is an error of the journal itself, which is raised and not recorded.
     """
     if isinstance(error, JournalError):
         raise error
     if was_sent:
-        body = error_body(error, active.chain.run)
-        body.pop("patience_ms", None)
-        body["transient"] = False
+        failure = error_body(error, active_run.chain.run)
+        failure.pop("patience_ms", None)
+        failure["transient"] = False
     else:
-        body = failure_body(active, step_id, error)
-    active.chain.append(R.UNDO_REFUSED, with_exchanges({"step": step_id, "error": body}, exchanges))
+        failure = failure_body(active_run, step_id, error)
+    record_step(active_run, RecordType.UNDO_REFUSED, step_id, {"error": failure}, exchanges)

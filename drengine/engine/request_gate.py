@@ -1,22 +1,25 @@
-"""Record the request of a gate: everything that its approvers are shown, and sign.
-
-Decide what a gate asks for in a run that an unverified person has driven.
-"""
+"""Record the request of a gate: everything that its approvers are shown, and sign."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
-from drengine.engine.context import RunContext, evaluate_rules, fail, observe, with_exchanges
+from drengine.engine.context import (
+    RunContext,
+    evaluate_rules,
+    read_step_facts,
+    record_failure,
+    record_step,
+)
 from drengine.engine.core.fold import fold
-from drengine.engine.core.scope import scope_of, text_of
+from drengine.engine.core.scope import confirms_operator, evaluate_text, scope_of
 from drengine.engine.environment import Environment
 from drengine.errors import DrError
 from drengine.model.canonical import digest
 from drengine.model.excerpts import excerpted
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, StepState, StepStatus
+from drengine.model.records import RecordType
+from drengine.model.run import RunState
 from drengine.model.runbook import Gate, RunClass
 from drengine.model.unverified import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED
 from drengine.runbook.gate_context import gate_context
@@ -24,53 +27,67 @@ from drengine.runbook.production import question_at
 from drengine.trust.approval import read_standing
 
 
-async def request_gate(active: RunContext, step_id: str) -> None:
-    """Read the facts of a gate and record what is to be approved."""
-    step, st = active.step(step_id)
+async def request_gate(active_run: RunContext, step_id: str) -> None:
+    """Read the facts of a gate, and record the request for their approval."""
+    step, step_state = active_run.step(step_id)
     gate = step.gate
     if gate is None:
         raise TypeError(f"step {step_id} is no gate")
-    with active.env.collect() as exchanges:
+    with active_run.env.collect() as exchanges:
         try:
-            ask = text_of(gate.ask, scope_of(active.chain.state, active.part))
-            reads = active.reads_for_gate(step_id)
-            facts, _ = await observe(active, step_id, gate.facts, reads)
-            findings = await evaluate_rules(active, step_id, gate.rules, reads)
+            question = evaluate_text(gate.ask, scope_of(active_run.chain.state, active_run.part))
+            reads = active_run.reads_for_gate(step_id)
+            facts = await read_step_facts(active_run, step_id, gate.facts, reads)
+            findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
         except DrError as error:
-            fail(active, step_id, error, exchanges)
+            record_failure(active_run, step_id, error, exchanges)
             return
-    if active.step(step_id)[1].generation != st.generation:
+    state = active_run.chain.state
+    if state.steps[step_id].generation != step_state.generation:
         return  # another file was delivered during the reads, so the facts are outdated
-    plan, path = active.env.plan, (*active.chain.state.first_record["path"], step_id)
-    shown: dict[str, Any] = {
+
+    plan = active_run.env.plan
+    path = (*state.first_record["path"], step_id)
+    request: dict[str, Any] = {
         "step": step_id,
-        "ask": question_at(path, ask, plan.summary, is_lab=plan.cloud.lab),
-        "facts": excerpted(facts, active.env.store.put_object),
+        "ask": question_at(path, question, plan.summary, is_lab=plan.cloud.lab),
+        "facts": excerpted(facts, active_run.env.store.put_object),
         "findings": [finding.to_json() for finding in findings],
-        "generation": st.generation,
+        "generation": step_state.generation,
         "approvals": gate.approvals,
         "roles": list(gate.roles),
     }
     if gate.break_glass:
-        shown["break_glass"] = True
-    shown |= unverified_terms(active.env, active.chain.state, step_id, gate)
-    inputs = active.chain.state.first_record["inputs"]
-    hsms = {name: inputs.get(active.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")}
-    if context := gate_context(plan, "/".join(path), hsms, active.env.acts_as, gate.facts):
-        shown["context"] = context | _rejection(active.chain.state)
-    shown["digest"] = digest(shown)
-    active.chain.append(R.GATE_REQUESTED, with_exchanges(shown, exchanges))
+        request["break_glass"] = True
+    request |= unverified_terms(active_run.env, state, step_id, gate)
+    inputs = state.first_record["inputs"]
+    hsms = {
+        name: inputs.get(active_run.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")
+    }
+    if context := gate_context(plan, "/".join(path), hsms, active_run.env.acts_as, gate.facts):
+        request["context"] = dict(context)
+        if _may_rejection_end_run(state):
+            request["context"]["reject_ends_run"] = True
+    request["digest"] = digest(request)
+    record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
 
 
-def _rejection(state: RunState) -> dict[str, bool]:
-    """Say whether a rejection can delete what the run creates while people decide."""
-    until = state.steps.get(state.clean_up_until)
-    is_past = until is None or until.sends or until.status.is_done
-    return {} if is_past else {"reject_ends_run": True}
+def _may_rejection_end_run(state: RunState) -> bool:
+    """Whether a rejection can delete what the run creates while people decide.
+
+    That is so until the step named by `clean_up_until` has sent its request or is done.
+    """
+    until_step = state.steps.get(state.clean_up_until)
+    if until_step is None:
+        return False
+    return not until_step.sends and not until_step.status.is_done
 
 
 def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate) -> dict[str, Any]:
-    """Return the members to add to a gate's request; none if only operators drove the run."""
+    """Return the fields that a gate's request gets if an unverified person has driven the run.
+
+    The result is empty if only verified operators have driven it.
+    """
     operator = state.unverified
     if operator is None:
         return {}
@@ -81,31 +98,23 @@ def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate
     return terms
 
 
-def confirms_operator(step: StepState, keyid: str) -> bool:
-    """Return whether two people have passed this gate for the unverified person with a key.
-
-    Parameters:
-        keyid: empty for a person without a key.
-    """
-    gate = step.gate
-    if gate is None or step.status is not StepStatus.SUCCEEDED:
-        return False
-    return gate.unverified_keyid == keyid and gate.suffices(TWO_PEOPLE)
-
-
 def _needs_second_person(env: Environment, state: RunState, step_id: str, keyid: str) -> bool:
-    if state.run_class is RunClass.TABLETOP:  # it changes nothing
-        return False
+    """Whether two people must approve this gate to confirm the unverified person with a key."""
+    if state.run_class is RunClass.TABLETOP:
+        return False  # a tabletop changes nothing
     if env.standing is not None and state.run_class is not RunClass.INCIDENT:
-        # Its signer has approved this gate for runs that nobody attends, whoever starts them.
         _, standing = read_standing(env.standing)
         if standing.step == step_id:
+            # Its signer has approved this gate for runs that nobody attends, whoever starts them.
             return False
-    steps = (step for run in _with_ancestors(env, state) for step in run.steps.values())
-    return not any(confirms_operator(step, keyid) for step in steps)
+    for run_state in _run_and_ancestors(env, state):
+        if any(confirms_operator(step_state, keyid) for step_state in run_state.steps.values()):
+            return False  # two people have confirmed this person at another gate
+    return True
 
 
-def _with_ancestors(env: Environment, state: RunState) -> Iterator[RunState]:
+def _run_and_ancestors(env: Environment, state: RunState) -> Iterator[RunState]:
+    """Yield the state of a run, then that of each parent up to the root."""
     yield state
     while parent := state.first_record["parent"]:
         state = fold(env.store.read(parent))

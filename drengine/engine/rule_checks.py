@@ -19,24 +19,24 @@ from drengine.model.plan import PlanPart
 from drengine.model.runbook import Runbook, Step, StepKind
 from drengine.runbook.expressions import evaluate
 
-_REPORTED: Final = (Severity.BLOCK, Severity.WARN)
-_RIGHTS: Final = "rights"
+_REPORTED_SEVERITIES: Final = (Severity.BLOCK, Severity.WARN)
+_PERMISSIONS_RULE: Final = "rights"
 
 
 async def read_facts(registry: Registry, ctx: StepContext, names: Iterable[str]) -> dict[str, Any]:
-    """Read the named facts concurrently."""
-    wanted = sorted(set(names))
-    answers = await gather(*(registry.observers[name](ctx) for name in wanted))
-    return {name: plain(fact) for name, fact in zip(wanted, answers, strict=True)}
+    """Read the named facts concurrently, and return them by name as JSON values."""
+    fact_names = sorted(set(names))
+    facts = await gather(*(registry.observers[name](ctx) for name in fact_names))
+    return {name: plain(fact) for name, fact in zip(fact_names, facts, strict=True)}
 
 
-async def check_rules(registry: Registry, ctx: StepContext, rules: Iterable[str]) -> Findings:
-    """Read the facts that the rules need, and return the rules' findings."""
-    chosen = [registry.rules[rule] for rule in rules]
-    if not chosen:
+async def check_rules(registry: Registry, ctx: StepContext, names: Iterable[str]) -> Findings:
+    """Read the facts that the named rules need, and return the rules' findings."""
+    rules = [registry.rules[name] for name in names]
+    if not rules:
         return ()
-    facts = await read_facts(registry, ctx, (need for rule in chosen for need in rule.needs))
-    return tuple(finding for rule in chosen for finding in rule.check(facts, ctx))
+    facts = await read_facts(registry, ctx, (need for rule in rules for need in rule.needs))
+    return tuple(finding for rule in rules for finding in rule.check(facts, ctx))
 
 
 def planned_actions(
@@ -45,8 +45,10 @@ def planned_actions(
     """Return the specs of the steps of a runbook and its children, except for clean-up steps."""
     steps = [step for step in runbook.steps if not step.clean_up]
     specs = [registry.specs[step.action] for step in steps if step.kind is StepKind.ACTION]
-    for child in (part.children[step.id] for step in steps if step.id in part.children):
-        specs += planned_actions(registry, load(child), child, load)
+    for step in steps:
+        if step.id in part.children:
+            child = part.children[step.id]
+            specs += planned_actions(registry, load(child), child, load)
     return specs
 
 
@@ -57,7 +59,7 @@ async def evaluate_planned_guards(
     ctx: StepContext,
     load: Callable[[str], Runbook],
 ) -> dict[str, Findings]:
-    """Return the warnings and refusals of the steps that no changing request precedes.
+    """Return, by step, the warnings and refusals of the steps that no changing request precedes.
 
     Their guards check the inputs and the current state of the cloud. What they find now, they would
     also find in the run, after someone was woken up to approve. A guard that cannot be checked now
@@ -67,44 +69,59 @@ async def evaluate_planned_guards(
         ctx: a context that belongs to no step; its cloud and clock are used.
         load: returns a child's runbook by its name; findings about its steps are included.
     """
-    inputs, plan = KnownValues(part.inputs), KnownValues(part.discovery)
-    cached = replace(
+    plan_ctx = replace(
         ctx,
         cloud=CachedReads(ctx.cloud),
-        inputs=inputs,
-        plan=plan,
+        inputs=KnownValues(part.inputs),
+        plan=KnownValues(part.discovery),
         steps=runbook.steps,
         planned_actions=lambda: planned_actions(
             registry, runbook, part, lambda child: load(child.runbook_name)
         ),
     )
-    found: dict[str, Findings] = {}
-    reported: set[str] = set()
-    scope = {"inputs": part.inputs, "plan": part.discovery, "run": {"class": str(ctx.run_class)}}
-    first = _first_steps(registry, runbook, scope)
-    for step, rules in _rules_of(first):
-        here = replace(cached, step=step.id)
-        each = await gather(*(_check_if_readable(registry, here, rule) for rule in rules))
-        findings = (finding for findings in each for finding in findings)
-        against = tuple(one for one in findings if one.severity in _REPORTED or one.is_reminder)
+    findings_by_step: dict[str, Findings] = {}
+    reported_messages: set[str] = set()
+    first_steps = _steps_before_first_send(registry, runbook, _plan_scope(part, ctx))
+    for step, rules in _rules_by_step(first_steps):
+        findings = await _findings_to_report(registry, replace(plan_ctx, step=step.id), rules)
         if step.gate is not None:
-            against = tuple(finding for finding in against if finding.message not in reported)
-        reported |= {finding.message for finding in against}
-        if against:
-            found[step.id] = against
-    for step in first:
-        if step.kind is StepKind.RUNBOOK and step.foreach is None:
-            child = part.children[step.id]
-            below = await evaluate_planned_guards(registry, load(step.runbook), child, ctx, load)
-            for name, against in below.items():
-                if new := tuple(one for one in against if not _is_repeated(one, reported)):
-                    found[f"{step.id}/{name}"] = new
-    return found
+            findings = [finding for finding in findings if finding.message not in reported_messages]
+        reported_messages.update(finding.message for finding in findings)
+        if findings:
+            findings_by_step[step.id] = tuple(findings)
+
+    for step in first_steps:
+        if step.kind is not StepKind.RUNBOOK or step.foreach is not None:
+            continue
+        child = part.children[step.id]
+        in_child = await evaluate_planned_guards(registry, load(step.runbook), child, ctx, load)
+        for child_step, child_findings in in_child.items():
+            findings = [
+                finding
+                for finding in child_findings
+                if not _is_repeated_warning(finding, reported_messages)
+            ]
+            if findings:
+                findings_by_step[f"{step.id}/{child_step}"] = tuple(findings)
+    return findings_by_step
 
 
-def _is_repeated(finding: Finding, reported: set[str]) -> bool:
+async def _findings_to_report(
+    registry: Registry, ctx: StepContext, rules: Sequence[str]
+) -> list[Finding]:
+    """Check rules concurrently, and return their refusals, warnings and reminders."""
+    findings_by_rule = await gather(*(_check_if_readable(registry, ctx, rule) for rule in rules))
+    return [
+        finding
+        for findings in findings_by_rule
+        for finding in findings
+        if finding.severity in _REPORTED_SEVERITIES or finding.is_reminder
+    ]
+
+
+def _is_repeated_warning(finding: Finding, reported_messages: set[str]) -> bool:
     """Whether a child's finding is a warning that its parent has, too."""
-    return finding.severity is Severity.WARN and finding.message in reported
+    return finding.severity is Severity.WARN and finding.message in reported_messages
 
 
 async def check_permissions(
@@ -119,7 +136,7 @@ async def check_permissions(
     Parameters:
         ctx, load: as in `evaluate_planned_guards`.
     """
-    steps = list(_steps_ahead(runbook, part, ctx, load))
+    steps = list(_planned_steps(runbook, part, ctx, load))
     specs = [registry.specs[step.action] for step in steps if step.kind is StepKind.ACTION]
     ctx = replace(
         ctx,
@@ -127,55 +144,64 @@ async def check_permissions(
         plan=KnownValues(part.discovery),
         planned_actions=lambda: specs,
     )
-    found = [one for some in await gather(read_findings(ctx), access_findings(ctx)) for one in some]
-    gates = (step.gate.rules for step in steps if step.gate is not None)
-    if not any(_RIGHTS in rules for rules in (*gates, *(step.guards_before for step in steps))):
-        found[:0] = await _check_if_readable(registry, ctx, _RIGHTS)
-    return tuple(finding for finding in found if finding.severity in _REPORTED)
+    about_reads, about_access = await gather(read_findings(ctx), access_findings(ctx))
+    findings = (*about_reads, *about_access)
+    # If a guard or gate has the rule, `evaluate_planned_guards` or the run reports its findings.
+    if not any(_PERMISSIONS_RULE in rules for _, rules in _rules_by_step(steps)):
+        findings = await _check_if_readable(registry, ctx, _PERMISSIONS_RULE) + findings
+    return tuple(finding for finding in findings if finding.severity in _REPORTED_SEVERITIES)
 
 
-def _steps_ahead(
+def _plan_scope(part: PlanPart, ctx: StepContext) -> dict[str, Json]:
+    """Return the names that expressions can use before the run has started."""
+    return {"inputs": part.inputs, "plan": part.discovery, "run": {"class": str(ctx.run_class)}}
+
+
+def _planned_steps(
     runbook: Runbook, part: PlanPart, ctx: StepContext, load: Callable[[str], Runbook]
 ) -> Iterator[Step]:
     """Yield the steps of a runbook and its children, except clean-up steps and skipped ones."""
-    scope = {"inputs": part.inputs, "plan": part.discovery, "run": {"class": str(ctx.run_class)}}
+    scope = _plan_scope(part, ctx)
     for step in runbook.steps:
-        if not (step.clean_up or _is_skipped(step, scope)):
-            yield step
-            if child := part.children.get(step.id):
-                yield from _steps_ahead(load(child.runbook_name), child, ctx, load)
+        if step.clean_up or _is_skipped(step, scope):
+            continue
+        yield step
+        if child := part.children.get(step.id):
+            yield from _planned_steps(load(child.runbook_name), child, ctx, load)
 
 
 async def _check_if_readable(registry: Registry, ctx: StepContext, rule: str) -> Findings:
+    """Return a rule's findings; none if its facts can't be read now."""
     try:
         return await check_rules(registry, ctx, (rule,))
     except DrError:
         return ()
 
 
-def _first_steps(registry: Registry, runbook: Runbook, scope: Mapping[str, Json]) -> list[Step]:
+def _steps_before_first_send(
+    registry: Registry, runbook: Runbook, scope: Mapping[str, Json]
+) -> list[Step]:
     """Return the steps that depend, directly or indirectly, on no step that sends a request.
 
     An optional step counts as skipped, because the run continues without it.
     """
     steps = {step.id: step for step in runbook.steps}
 
+    def counts_as_skipped(step: Step) -> bool:
+        return step.optional or _is_skipped(step, scope)
+
     def follows_a_send(step: Step) -> bool:
-        needed = [steps[need] for need in step.needs]
-        sends = (
-            _sends(registry, each) and not (each.optional or _is_skipped(each, scope))
-            for each in needed
-        )
-        return any(sends) or any(map(follows_a_send, needed))
+        needs = [steps[need] for need in step.needs]
+        if any(_may_send(registry, need) and not counts_as_skipped(need) for need in needs):
+            return True
+        return any(follows_a_send(need) for need in needs)
 
     return [
-        step
-        for step in runbook.steps
-        if not (step.optional or _is_skipped(step, scope) or follows_a_send(step))
+        step for step in runbook.steps if not counts_as_skipped(step) and not follows_a_send(step)
     ]
 
 
-def _rules_of(steps: Sequence[Step]) -> list[tuple[Step, tuple[str, ...]]]:
+def _rules_by_step(steps: Sequence[Step]) -> list[tuple[Step, tuple[str, ...]]]:
     """Return each step that has rules, with its rules; gates come last."""
     guarded = [(step, step.guards_before) for step in steps]
     gates = [(step, step.gate.rules) for step in steps if step.gate is not None]
@@ -190,7 +216,8 @@ def _is_skipped(step: Step, scope: Mapping[str, Json]) -> bool:
         return False  # only the run will know
 
 
-def _sends(registry: Registry, step: Step) -> bool:
+def _may_send(registry: Registry, step: Step) -> bool:
+    """Whether a step is an action that changes something, or starts child runs."""
     if step.kind is StepKind.ACTION:
         return registry.actions[step.action].spec.repeat is not Repeat.READ
     return step.kind is StepKind.RUNBOOK

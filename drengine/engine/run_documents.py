@@ -1,16 +1,14 @@
-"""Store the versions of the kit that a run follows, and describe them for its journals.
+"""Store the starters and kit versions of a run, which any process may add to while it runs.
 
-Like starters, versions are stored as documents of the root run, so that any process can add one.
-The engine attaches them to a chain before it checks a signature there, and verifiers read them from
-that chain. `app/run_versions` verifies each version before it is stored, and before it is used.
+Only the process that holds a run can append to its journal, so both are stored as documents of the
+root run. The engine copies them into a chain before it checks an approval or a signature there, and
+verifiers read them from that chain.
 
-Store who counts as having started a run, besides its initiator.
+A starter counts as having started the run, besides its initiator. In a fleet, the starters are the
+run's planner, submitters and workers. With a kit, they are everyone who has driven the run, or
+signed its requests or its journal copy.
 
-In a fleet, these are its planner, submitters and workers. With a kit, it is everyone who has driven
-the run, or signed its requests or its copy.
-
-A submitter can't append to a journal that a worker holds, so the names are stored as documents.
-The engine copies them into each chain before it checks an approval, and verifiers read them there.
+`app/run_versions` verifies each version of the kit before it is stored, and before it is used.
 """
 
 from __future__ import annotations
@@ -25,32 +23,35 @@ from drengine.model.ids import RunId, root_of
 from drengine.model.kit_version import KIT_VERSION, register_in, signed_payload
 from drengine.model.run import RunState
 
-_VERSION_PREFIX: Final = "version-"
-
 _STARTERS_PREFIX: Final = "starters-"
+_VERSION_PREFIX: Final = "version-"
 
 
 def stored_starters(store: JournalStore, run: RunId) -> frozenset[str]:
-    """Return the names that are stored for a run or its root."""
+    """Return the starters that are stored for a run or its root."""
     root = root_of(run)
-    documents = (name for name in store.documents(root) if name.startswith(_STARTERS_PREFIX))
-    return frozenset(one for name in documents for one in store.get_document(root, name)["names"])
+    starters: set[str] = set()
+    for document_name in store.documents(root):
+        if document_name.startswith(_STARTERS_PREFIX):
+            starters.update(store.get_document(root, document_name)["names"])
+    return frozenset(starters)
 
 
 def add_starters(store: JournalStore, run: RunId, names: Iterable[str]) -> None:
-    """Store more names for a root run. Names are never removed."""
-    if new := sorted({*names} - {""} - stored_starters(store, run)):
-        store.put_document(run, f"{_STARTERS_PREFIX}{digest(new)[:16]}", {"names": new})
+    """Store more starters for a root run, ignoring empty names. Starters are never removed."""
+    new_names = sorted(set(names) - {""} - stored_starters(store, run))
+    if new_names:
+        store.put_document(run, f"{_STARTERS_PREFIX}{digest(new_names)[:16]}", {"names": new_names})
 
 
 def add_version(store: JournalStore, run: RunId, number: int, envelope: JsonObject) -> None:
-    """Store a verified version for a root run, unless it has that version already."""
-    if _name(number) not in store.documents(run):
-        store.put_document(run, _name(number), envelope)
+    """Store a verified version of the kit for a root run, unless the run has it already."""
+    if _version_document_name(number) not in store.documents(run):
+        store.put_document(run, _version_document_name(number), envelope)
 
 
 def version_numbers(store: JournalStore, run: RunId, first_record: FirstRecord) -> list[int]:
-    """Return the numbers of a run's versions in order; none if it doesn't follow a kit."""
+    """Return the numbers of a run's kit versions in order; none if it doesn't follow a kit."""
     if KIT_VERSION not in first_record:
         return []
     names = [name for name in store.documents(root_of(run)) if name.startswith(_VERSION_PREFIX)]
@@ -60,8 +61,8 @@ def version_numbers(store: JournalStore, run: RunId, first_record: FirstRecord) 
 
 
 def stored_version(store: JournalStore, run: RunId, number: int) -> JsonObject:
-    """Return the envelope of one of a run's versions."""
-    return store.get_document(root_of(run), _name(number))
+    """Return the signed envelope of one of a run's kit versions."""
+    return store.get_document(root_of(run), _version_document_name(number))
 
 
 def current_register(store: JournalStore, run: RunId, first_record: FirstRecord) -> Any:
@@ -85,9 +86,10 @@ def version_notes(store: JournalStore, state: RunState) -> Iterator[JsonObject]:
             continue
         envelope = stored_version(store, state.run, number)
         data = canonical(envelope) + b"\n"
-        why = f"from now on, the people of version {number} of the kit may approve"
         if number == numbers[0]:
             why = f"the run began with the people of version {number} of the kit"
+        else:
+            why = f"from now on, the people of version {number} of the kit may approve"
         keys = [key for person in register_in(envelope)["people"] for key in person["keys"]]
         yield {
             "why": why,
@@ -99,5 +101,5 @@ def version_notes(store: JournalStore, state: RunState) -> Iterator[JsonObject]:
         }
 
 
-def _name(number: int) -> str:
+def _version_document_name(number: int) -> str:
     return f"{_VERSION_PREFIX}{number:06}"

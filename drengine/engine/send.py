@@ -1,18 +1,17 @@
-"""Send a step's request once, after checking that nothing forbids it.
+"""Send a step's request at most once, and reconcile the step if the response is lost.
 
 Each request has an `intent` record before it and an `answer` record after it. So a new process
 knows after a crash that a request may have taken effect, and checks that before it sends again.
-Before the `intent`, `probe` finds out whether the effect is already there, and `may_send` whether
-this host may still change the target HSM.
 
-Say what to do when Resource Manager refuses a step's request for a missing permission.
+`_send_once` is the whole path of one request. `probe` checks whether the request's effect exists:
+before the request is sent, and again after a lost response.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from drengine.actions.action import (
@@ -27,525 +26,547 @@ from drengine.actions.action import (
     StepContext,
     Undecidable,
 )
-from drengine.actions.cached_reads import CachedReads, later
-from drengine.actions.lookup.hsm_update import settings_of, side_effects
-from drengine.actions.lookup.target import (
-    HOLDER_TAG,
-    RUN_TAG,
-    has_moved,
-    holder_of,
-    living_tag,
-    refuse_if_superseded,
-    target_hsm,
-)
-from drengine.engine.chain import Chain
+from drengine.actions.cached_reads import CachedReads
+from drengine.actions.lookup.target import has_moved
 from drengine.engine.context import (
+    REUSE_READS_MS,
     RunContext,
-    copy_intent,
     drifted_gate,
-    fail,
     failure_body,
-    is_copied_soon,
     read_inboxes,
+    record_failure,
+    record_step,
     void_gate,
-    with_exchanges,
 )
 from drengine.engine.core.retry import (
     FIRST_CHECK_MS,
-    OTHER_OPERATION_MS,
-    how_to_resolve,
+    error_body,
     next_step,
     poll_delay_ms,
     quiet_until_ms,
+    resolve_hint,
 )
 from drengine.engine.core.scope import first_invalid_gate, why_not_sending
-from drengine.engine.hosts import NOT_DELIVERED_HERE, lacks_delivery, may_have_been_sent
-from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
+from drengine.engine.hosts import (
+    NOT_DELIVERED_HERE,
+    Hold,
+    PendingSend,
+    check_holder_tag,
+    lacks_delivery,
+    last_host_may_have_sent,
+)
+from drengine.errors import AzureError, DrError, GuardError, JournalError, NotCopied, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Repeat
-from drengine.model.cloud import Exchange, HsmResource, Operation, find_named
-from drengine.model.ids import RunId
+from drengine.model.cloud import Exchange, Operation
+from drengine.model.ids import root_of
 from drengine.model.recorded_text import FOR_SOMEONE_WITH
-from drengine.model.records import RecordType as R
-from drengine.model.run import AbsentBy, Effect, StepState, StepStatus
-from drengine.model.runbook import Step
+from drengine.model.records import RecordType
+from drengine.model.run import WAITS_FOR_COPY, AbsentBy, Effect, StepState, StepStatus
+from drengine.model.runbook import Runbook, Step
 from drengine.rules.placing import role_allowing
 from drengine.shell import command, recorded_command
 
-_CLIENT_ERRORS = range(400, 500)
-_REQUEST_TIMEOUT = 408
-_JUST_NOW_MS: Final = 1_000
-"""How long a request that may do harm can reuse the reads of its last checks."""
+_CLIENT_ERRORS: Final = range(400, 500)
+_REQUEST_TIMEOUT: Final = 408
 
-_REFUSED: Final = re.compile(
+_LAST_CHECKS_VALID_MS: Final = 1_000
+"""How long a request that can't be repeated may reuse the responses of its last checks."""
+
+_IN_DOUBT_RETRY_MS: Final = 15_000
+"""The shortest delay before a failed probe of a step in doubt is repeated."""
+
+_ANONYMOUS_EFFECTS: Final = (Repeat.NEVER, Repeat.FINDABLE)
+"""Effects that don't show who caused them: a restore, the security domain of an HSM."""
+
+_COPY_OUTAGE_SECONDS: Final = 180.0
+"""How long the folder of the journal copy may be unavailable before the run stops.
+
+That is enough for a share to be mounted again, or a server to restart.
+"""
+
+_COPY_INTENT_SECONDS: Final = 5.0
+"""How long copying an intent may take. It is short because approved facts aren't read again."""
+
+_MISSING_PERMISSION: Final = re.compile(
     r"does not have (?:authorization|permission) to perform action(?:\(s\))? '([\w./]+)'"
 )
 
 
-async def send(active: RunContext, step_id: str) -> None:
-    """Send a step's request once, after the journal was copied."""
-    if await is_copied_soon(active, step_id):
-        if active.parent is not None:
-            active.parent.continue_from(active, None)
-        await _send(active, step_id)
-        active.chain.note_warnings()
+async def send(active_run: RunContext, step_id: str) -> None:
+    """Wait until the journal copy is up to date, then send a step's request at most once."""
+    if not await _is_copied_in_time(active_run, step_id):
+        return
+    if active_run.parent is not None:
+        active_run.parent.discard_reads()
+    await _send_once(active_run, step_id)
+    active_run.chain.note_warnings()
 
 
-async def _send(active: RunContext, step_id: str) -> None:
-    """Check the approved facts and the holder tag again, make the intent durable, and send once."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    checked_ms = active.env.clock.mono_ms()
-    with active.env.collect() as exchanges:
+async def _send_once(active_run: RunContext, step_id: str) -> None:
+    """Make the last checks, record the intent, send the request and record the response.
+
+    If a check objects, nothing is sent: the step fails, or returns to `pending`.
+    """
+    env = active_run.env
+    step, step_state = active_run.step(step_id)
+    action = env.registry.actions[step.action]
+
+    # 1. Read the approved facts and the holder tag again.
+    checks_began_ms = env.clock.mono_ms()
+    before: JsonObject = {}
+    with env.collect() as exchanges:
         try:
-            reads = active.reads_before_send(step_id)
-            held = await _last_checks(active, step, action.spec, reads)
-            before = {} if held else await _read_before(active, step_id, reads)
+            reads = active_run.reads_before_send(step_id)
+            hold = await _check_gates_and_holder(active_run, step, action.spec, reads)
+            if hold is None:
+                before = await _read_state_before(active_run, step_id, action, reads)
         except DrError as error:
-            if active.chain.state.steps[step_id].status is StepStatus.CLEARED:
-                fail(active, step_id, error, exchanges)
+            if is_still_cleared(active_run, step_id):
+                record_failure(active_run, step_id, error, exchanges)
             elif isinstance(error, JournalError):
                 raise
             return
-    if active.chain.state.steps[step_id].status is not StepStatus.CLEARED:
-        return  # its group was restarted in the meantime
-    # Nothing may be awaited between this and the intent: signals that arrived during the reads
-    # above must take effect.
-    if why := why_blocked(active, step):
-        held = Held(why, 0)
-    if held is not None:
-        body = {"step": step_id, "why": held.why, "not_before": held.not_before_ms}
-        active.chain.append(R.STEP_HELD, with_exchanges(body, exchanges))
+    if not is_still_cleared(active_run, step_id):
         return
-    ctx = replace(active.context(step_id), cloud=reads, before=before)
-    intent = {
-        "step": step_id,
+
+    # 2. Apply the signals that arrived during those reads, such as a pause or a withdrawn approval.
+    # Nothing may be awaited between this and the intent, or a later signal would be missed.
+    if why := why_blocked(active_run, step):
+        hold = Hold(why, not_before_ms=0)
+    if hold is not None:
+        postponement = {"why": hold.why, "not_before": hold.not_before_ms}
+        record_step(active_run, RecordType.STEP_HELD, step_id, postponement, exchanges)
+        return
+
+    # 3. Make the intent durable, in the journal and in its copy. From here on, a process that finds
+    # no response in the journal assumes that the request was sent.
+    ctx = replace(active_run.step_context(step_id), cloud=reads, before=before)
+    intent: dict[str, Any] = {
         "action": step.action,
-        "attempt": st.attempt,
+        "attempt": step_state.attempt,
         "rest": action.spec.rest,
         "manual": action.manual(ctx),
     }
     if before:
         intent["before"] = dict(before)
-    active.chain.append(R.INTENT, with_exchanges(intent, exchanges))
-    if not await copy_intent(active, step_id, R.ANSWER_REFUSED):
+    record_step(active_run, RecordType.INTENT, step_id, intent, exchanges)
+    if not await copy_intent(active_run, step_id, RecordType.ANSWER_REFUSED):
         return
-    if active.env.clock.mono_ms() - checked_ms > _JUST_NOW_MS and not active.is_repeatable(step_id):
-        ctx = replace(ctx, cloud=active.env.cloud)  # another host may have taken over since
-    with active.env.collect() as exchanges:
-        kind, body = await _send_request(active, step_id, ctx, exchanges)
-    active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
+    are_checks_old = env.clock.mono_ms() - checks_began_ms > _LAST_CHECKS_VALID_MS
+    if are_checks_old and not active_run.is_repeatable(step_id):
+        # Another host may have continued the run since, so the action gets no cached responses.
+        ctx = replace(ctx, cloud=env.cloud)
 
-
-async def _read_before(active: RunContext, step_id: str, reads: CachedReads) -> JsonObject:
-    """Return what the action records before its request. The target is read again after that."""
-    action = active.env.registry.actions[active.step(step_id)[0].action]
-    known = reads.answers
-    before = await action.before(replace(active.context(step_id), cloud=reads))
-    if reads.answers > known and not active.is_repeatable(step_id):
-        reads.forget("get")
-    return before
-
-
-async def _last_checks(
-    active: RunContext, step: Step, spec: ActionSpec, reads: CachedReads
-) -> Held | None:
-    """Check the approved facts and the holder tag again; return why the request must wait."""
-    if (invalid := await drifted_gate(active, step, reads)) is not None:
-        void_gate(active, invalid)
-        return Held(invalid.why, 0)
-    parent = active.parent
-    if parent is not None and (why := await parent.drifted(reads)):
-        return Held(why, 0)
-    root = active.chain if parent is None else parent.root
-    # The holder tag is read last, because another host may have taken over while the gates' facts
-    # were read. If those needed only the target HSM, that read is already the last one.
-    if not (active.is_harmless(step.id) or reads.has_read_only("get")):
-        reads.forget("get")
-    ctx = replace(active.context(step.id), cloud=reads)
-    pending = PendingSend(
-        root, ctx, spec.quiet_ms, lambda: why_blocked(active, step), marks_living=spec.marks_living
-    )
-    return await may_send(pending)
-
-
-def why_blocked(active: RunContext, step: Step) -> str:
-    """Return why a step must not send now: a stop, a pause, a cancel or an invalid gate.
-
-    The inboxes are read first, so that the latest signals count.
-    """
-    read_inboxes(active)
-    state, env = active.chain.state, active.env
-    if active.stop.is_set():
-        return "this process is asked to end"
-    if why := why_not_sending(state, cleans_up=step.clean_up):
-        return f"the run is {why}"
-    invalid = first_invalid_gate(step, active.runbook, state, env.clock.now_ms())
-    if invalid is not None:
-        return invalid.why
-    return "" if active.parent is None else active.parent.halted()
-
-
-async def _send_request(
-    active: RunContext, step_id: str, ctx: StepContext, exchanges: list[Exchange]
-) -> tuple[R, dict[str, Any]]:
-    """Send the request, and return the record of its response.
-
-    If there is any doubt about the request, the response counts as lost, never as refused.
-    """
-    step, _ = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    try:
-        result = await action.start(ctx)
-    except UnknownOutcome as error:
-        return R.ANSWER_LOST, {"why": error.message}
-    except JournalError:
-        raise
-    except CommandFailed as error:
-        if error.is_unknown:
-            return R.ANSWER_LOST, {"why": error.message, "outputs": error.outputs}
-        failure = failure_body(active, step_id, error)
-        return R.ANSWER_REFUSED, {"error": failure, "outputs": error.outputs}
-    except DrError as error:
-        if any(e.sent and not _refused(e.status) for e in exchanges):
-            return R.ANSWER_LOST, {"why": error.message}
-        error.hint = advise_on_permission(action, ctx, error)
-        return R.ANSWER_REFUSED, {"error": failure_body(active, step_id, error)}
-    now = active.env.clock.now_ms()
-    if isinstance(result, Operation):
-        first = now + (result.retry_after_ms or FIRST_CHECK_MS)
-        return R.ANSWER_OPERATION, {"operation": result.to_json(), "not_before": first}
-    return R.ANSWER_DONE, {"outputs": dict(result)}
-
-
-def _refused(status: int) -> bool:
-    return status in _CLIENT_ERRORS and status != _REQUEST_TIMEOUT
-
-
-async def fan_out(active: RunContext, step_id: str) -> None:
-    """Start a fan-out if the gates before it are still valid."""
-    step, _ = active.step(step_id)
-    with active.env.collect() as exchanges:
+    # 4. Send the request. If it may have taken effect, its response is lost, never refused.
+    body: dict[str, Any]
+    with env.collect() as exchanges:
         try:
-            invalid = await drifted_gate(active, step, CachedReads(active.env.cloud))
+            response = await action.start(ctx)
+        except UnknownOutcome as error:
+            kind = RecordType.ANSWER_LOST
+            body = {"why": error.message}
+        except JournalError:
+            raise
+        except CommandFailed as error:
+            if error.is_unknown:
+                kind = RecordType.ANSWER_LOST
+                body = {"why": error.message, "outputs": error.outputs}
+            else:
+                kind = RecordType.ANSWER_REFUSED
+                body = {"error": failure_body(active_run, step_id, error), "outputs": error.outputs}
         except DrError as error:
-            fail(active, step_id, error, exchanges)
-            return
-    if active.chain.state.steps[step_id].status is not StepStatus.CLEARED:
-        return  # its group was restarted in the meantime
-    why = invalid.why if invalid else why_blocked(active, step)
-    kind = R.STEP_HELD if why else R.FANOUT_BEGUN
-    active.chain.append(
-        kind, with_exchanges({"step": step_id} | ({"why": why} if why else {}), exchanges)
-    )
-    if invalid is not None:
-        void_gate(active, invalid)
+            if any(_may_have_taken_effect(exchange) for exchange in exchanges):
+                kind = RecordType.ANSWER_LOST
+                body = {"why": error.message}
+            else:
+                error.hint = _refusal_hint(action, ctx, error)
+                kind = RecordType.ANSWER_REFUSED
+                body = {"error": failure_body(active_run, step_id, error)}
+        else:
+            now_ms = env.clock.now_ms()
+            if isinstance(response, Operation):
+                first_poll_ms = now_ms + (response.retry_after_ms or FIRST_CHECK_MS)
+                kind = RecordType.ANSWER_OPERATION
+                body = {"operation": response.to_json(), "not_before": first_poll_ms}
+            else:
+                kind = RecordType.ANSWER_DONE
+                body = {"outputs": dict(response)}
+
+    # 5. Record the response. If the process dies first, the next one records it as lost.
+    record_step(active_run, kind, step_id, body, exchanges)
+
+    # 6. A lost response puts the step in doubt. It is reconciled from the journal and not here, so
+    # that a crash takes the same path. `core/decide._decide_in_doubt` has `probe` run until:
+    # - the effect or its operation is found, and the step continues with that;
+    # - the effect is absent twice after the quiet period, and the step is checked and sent again;
+    # - the outcome is unknown, and a person decides: the probe can't tell, the time limit has
+    #   passed, or the effect is absent but the request must never be repeated.
 
 
-_NOT_FOUND = (Absent, Undecidable)
-_ANONYMOUS = (Repeat.NEVER, Repeat.FINDABLE)
-"""Effects that don't show who caused them: a restore, the security domain of an HSM."""
-
-_IN_DOUBT_RETRY_MS = 15_000
-
-
-async def probe(active: RunContext, step_id: str) -> None:
-    """Check whether the step's effect already exists."""
-    step, st = active.step(step_id)
-    action = active.env.registry.actions[step.action]
-    with active.env.collect() as exchanges:
+async def probe(active_run: RunContext, step_id: str) -> None:
+    """Check whether the step's effect exists, and record what that means for the step."""
+    step, _ = active_run.step(step_id)
+    action = active_run.env.registry.actions[step.action]
+    with active_run.env.collect() as exchanges:
         try:
-            ctx = replace(active.context(step_id), cloud=active.start_reads(step_id))
+            ctx = replace(active_run.step_context(step_id), cloud=active_run.start_reads(step_id))
             result = await action.probe(ctx)
         except DrError as error:
-            _probe_failed(active, step_id, error, exchanges)
+            _record_failed_probe(active_run, step_id, error, exchanges)
             return
-    st = active.chain.state.steps[step_id]
-    if isinstance(result, Absent) and has_moved(active.env.holder):
-        if lacks_delivery(active.env.store, active.chain.state, active.runbook, step):
+    step_state = active_run.chain.state.steps[step_id]
+
+    if isinstance(result, Absent) and has_moved(active_run.env.holder):
+        if lacks_delivery(active_run.env.store, active_run.chain.state, active_run.runbook, step):
             result = Stale(NOT_DELIVERED_HERE)
-        elif may_have_been_sent(active, step):
+        elif last_host_may_have_sent(active_run, step):
             result = Absent("the last host may have sent it after its last copy to the kit")
-    kind, body = _probe_record(active, step, st, _weigh_probe(active, step, st, result))
-    is_cleared = kind is R.PROBE_ABSENT and st.status is StepStatus.PROBING
-    if is_cleared and may_have_been_sent(active, step):
-        kind, body = R.DOUBT_RAISED, {"why": result.why}
-    if kind is R.PROBE_PRESENT:
-        active.found.add(step_id)
-    active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
+
+    interpreted = _interpret_probe(active_run, action.spec, step_state, result)
+    kind, body = _probe_record(active_run, step, step_state, interpreted)
+    allows_sending = kind is RecordType.PROBE_ABSENT and step_state.status is StepStatus.PROBING
+    if allows_sending and last_host_may_have_sent(active_run, step):
+        kind = RecordType.DOUBT_RAISED
+        body = {"why": result.why}
+    if kind is RecordType.PROBE_PRESENT:
+        active_run.found_by_probe.add(step_id)
+    record_step(active_run, kind, step_id, body, exchanges)
 
 
-def _weigh_probe(active: RunContext, step: Step, st: StepState, result: ProbeResult) -> ProbeResult:
-    """Return what a probe's result means now, given the quiet period.
+# What a probe's result means
+
+
+def _interpret_probe(
+    active_run: RunContext, spec: ActionSpec, step_state: StepState, result: ProbeResult
+) -> ProbeResult:
+    """Adjust a probe's result for the quiet period and for what is known about the last request.
 
     Before the quiet period is over, only an effect that was found decides anything. That is also
     true if a person reported it as absent, because no one can see an effect that is late.
     """
-    spec, now = active.env.registry.actions[step.action].spec, active.env.clock.now_ms()
-    left = quiet_until_ms(st, spec.quiet_ms) - now
-    if st.status is not StepStatus.IN_DOUBT:
-        if st.absent_by is AbsentBy.PERSON and left > 0 and isinstance(result, _NOT_FOUND):
-            return Busy(f"{st.absent_by}, and it is too early to know: {result.why}", left)
-        return _given_report(active.chain.run, st, spec.repeat, result)
-    if left <= 0 or isinstance(result, (Present, InProgress, Busy)):
+    quiet_left_ms = quiet_until_ms(step_state, spec.quiet_ms) - active_run.env.clock.now_ms()
+    is_too_early = quiet_left_ms > 0
+
+    if step_state.status is StepStatus.IN_DOUBT:
+        if is_too_early and not isinstance(result, (Present, InProgress, Busy)):
+            return Busy(f"too early to know: {result.why}", quiet_left_ms)
         return result
-    return Busy(f"too early to know: {result.why}", left)
 
-
-def _given_report(run: RunId, st: StepState, repeat: Repeat, result: ProbeResult) -> ProbeResult:
-    """Adjust a probe's result if a person or the service said that the request had no effect."""
-    if _is_foreign(st, repeat, result):
+    is_not_found = isinstance(result, (Absent, Undecidable))
+    if step_state.absent_by is AbsentBy.PERSON and is_too_early and is_not_found:
+        return Busy(
+            f"{step_state.absent_by}, and it is too early to know: {result.why}", quiet_left_ms
+        )
+    if _was_done_by_someone_else(step_state, spec.repeat, result):
         return Undecidable(
             f"{result.why}; of this run's request {AbsentBy.SERVICE}, so someone else did it",
-            command("If it is right: drengine mark-done {} {} --evidence FILE", run, st.id),
+            command(
+                "If it is right: drengine mark-done {} {} --evidence FILE",
+                active_run.chain.run,
+                step_state.id,
+            ),
         )
-    if st.absent_by is not AbsentBy.NO_ONE and isinstance(result, Undecidable):
-        return Absent(f"{st.absent_by}; a check cannot show it: {result.why}")
+    if step_state.absent_by is not AbsentBy.NO_ONE and isinstance(result, Undecidable):
+        # The probe can't tell, but a person or the service said that the request had no effect.
+        return Absent(f"{step_state.absent_by}; a check cannot show it: {result.why}")
     return result
 
 
-def _is_foreign(st: StepState, repeat: Repeat, result: ProbeResult) -> bool:
-    """Whether someone else caused what a probe found, since the service refused all our requests.
-
-    If a response was lost, that request may have taken effect late, and the next been refused
-    because of it. An effect that has our name or tag shows by itself who caused it.
-    """
-    if repeat not in _ANONYMOUS or not st.sends or st.refused < st.sends:
+def _was_done_by_someone_else(step_state: StepState, repeat: Repeat, result: ProbeResult) -> bool:
+    """Whether a probe found an effect although the service refused all of this step's requests."""
+    if repeat not in _ANONYMOUS_EFFECTS:
+        return False  # an effect that has our name or tag shows by itself who caused it
+    if not step_state.sends:
+        return False
+    if step_state.refused < step_state.sends:
+        # A request may have taken effect late, and the next one been refused because of it.
         return False
     if isinstance(result, InProgress):
-        return result.operation != st.operation
-    return isinstance(result, Present) and not result.by_anyone
-
-
-def _probe_failed(
-    active: RunContext, step_id: str, error: DrError, exchanges: list[Exchange]
-) -> None:
-    step, st = active.step(step_id)
-    if st.status is not StepStatus.IN_DOUBT or isinstance(error, JournalError):
-        fail(active, step_id, error, exchanges)
-        return
-    now = active.env.clock.now_ms()
-    early = quiet_until_ms(st, active.env.registry.actions[step.action].spec.quiet_ms) - now
-    if isinstance(error, AzureError) or early > 0:
-        # A failed probe decides nothing: the step stays in doubt and is probed again later. A
-        # person is not asked either before the effect can be visible.
-        asked = error.retry_after_seconds if isinstance(error, AzureError) else early / 1000
-        again = now + max(_IN_DOUBT_RETRY_MS, round(1000 * (asked or 0)))
-        body = {"step": step_id, "why": error.message, "not_before": again}
-        active.chain.append(R.PROBE_BUSY, with_exchanges(body, exchanges))
-        return
-    # The probe is not allowed now (because of another run's tag, say). That does not mean that the
-    # request failed.
-    why = f"could not check whether it was done: {error.message}"
-    kind, body = _undecidable(active, step, st, why, error.hint)
-    active.chain.append(kind, with_exchanges({"step": step_id, **body}, exchanges))
+        return result.operation != step_state.operation
+    if isinstance(result, Present):
+        return not result.by_anyone
+    return False
 
 
 def _probe_record(
-    active: RunContext, step: Step, st: StepState, result: ProbeResult
-) -> tuple[R, dict[str, Any]]:
-    now = active.env.clock.now_ms()
-    doubt = st.status is StepStatus.IN_DOUBT
+    active_run: RunContext, step: Step, step_state: StepState, result: ProbeResult
+) -> tuple[RecordType, dict[str, Any]]:
+    """Return the type and body of the record that a probe's result leads to."""
+    now_ms = active_run.env.clock.now_ms()
+    is_in_doubt = step_state.status is StepStatus.IN_DOUBT
     match result:
-        case Absent(why) | Stale(why) if not doubt and st.effect is not Effect.NONE:
-            # It was sent, or reported as done, but is not found. An effect that is late looks the
-            # same.
-            return R.DOUBT_RAISED, {"why": f"it may have been done before ({st.effect}): {why}"}
+        case Absent(why) | Stale(why) if not is_in_doubt and step_state.effect is not Effect.NONE:
+            # The request was sent, or reported as done, but its effect is not found. An effect
+            # that is late looks the same.
+            return RecordType.DOUBT_RAISED, {
+                "why": f"it may have been done before ({step_state.effect}): {why}"
+            }
         case Absent(why):
-            gap = active.env.registry.actions[step.action].spec.look_gap_ms
-            return R.PROBE_ABSENT, {"why": why, "not_before": now + gap if doubt else 0}
+            gap_ms = active_run.env.registry.actions[step.action].spec.look_gap_ms
+            not_before_ms = now_ms + gap_ms if is_in_doubt else 0
+            return RecordType.PROBE_ABSENT, {"why": why, "not_before": not_before_ms}
         case Present(outputs, why):
-            return R.PROBE_PRESENT, {"why": why, "outputs": outputs}
+            return RecordType.PROBE_PRESENT, {"why": why, "outputs": outputs}
         case InProgress(operation, why):
-            # The probe has just asked for its state.
-            again = now + poll_delay_ms(0, 0, operation.retry_after_ms)
-            body = {"why": why, "operation": operation.to_json(), "not_before": again}
-            return R.PROBE_IN_PROGRESS, body
+            # The probe has just read the operation's state, so the first poll can wait.
+            first_poll_ms = now_ms + poll_delay_ms(0, 0, operation.retry_after_ms)
+            body = {"why": why, "operation": operation.to_json(), "not_before": first_poll_ms}
+            return RecordType.PROBE_IN_PROGRESS, body
         case Busy(why, again_ms):
-            reported = st.absent_by is AbsentBy.PERSON
-            age = active.waited_ms(st.entered_ms)
-            wait = again_ms if doubt or reported else poll_delay_ms(age, again_ms)
-            return R.PROBE_BUSY, {"why": why, "not_before": now + wait}
+            age_ms = active_run.waited_ms(step_state.entered_ms)
+            if is_in_doubt or step_state.absent_by is AbsentBy.PERSON:
+                delay_ms = again_ms  # this may be the rest of the quiet period
+            else:
+                delay_ms = poll_delay_ms(age_ms, again_ms)
+            return RecordType.PROBE_BUSY, {"why": why, "not_before": now_ms + delay_ms}
         case Stale(why):
-            members = [s.id for s in active.runbook.steps if step.group and s.group == step.group]
-            return R.GENERATION_ENDED, {
-                "steps": members or [step.id],
+            restarted = _steps_in_group(active_run.runbook, step)
+            return RecordType.GENERATION_ENDED, {
+                "steps": restarted,
                 "group": step.group,
                 "why": why,
             }
         case Undecidable(why, advice):
-            return _undecidable(active, step, st, why, advice)
+            return _undecidable_record(active_run, step, step_state, why, advice)
 
 
-def _undecidable(
-    active: RunContext, step: Step, st: StepState, why: str, advice: str
-) -> tuple[R, dict[str, Any]]:
-    doubt, run = st.status is StepStatus.IN_DOUBT, active.chain.run
+def _steps_in_group(runbook: Runbook, step: Step) -> list[str]:
+    """Return the ids of the steps in a step's group; only its own id if it has no group."""
+    if not step.group:
+        return [step.id]
+    return [member.id for member in runbook.steps if member.group == step.group]
+
+
+def _undecidable_record(
+    active_run: RunContext, step: Step, step_state: StepState, why: str, advice: str
+) -> tuple[RecordType, dict[str, Any]]:
+    """Return the record that leaves a step to a person, because a probe can't decide it."""
+    run = active_run.chain.run
     # What the last request was based on may no longer hold, so people aren't told to repeat it.
-    ctx = replace(active.context(step.id), before={})
-    manual = active.env.registry.actions[step.action].manual(ctx)
-    if doubt:
-        unknown = UnknownOutcome(why, hint=advice or how_to_resolve(run, step.id))
-        return R.OUTCOME_UNKNOWN, {"error": {**unknown.to_json(), "manual": manual}}
-    refused = GuardError(why, hint=next_step(run, advice), code="DR-G002")
-    return R.PROBE_UNDECIDABLE, {"error": {**refused.to_json(), "manual": manual}}
+    ctx = replace(active_run.step_context(step.id), before={})
+    manual = active_run.env.registry.actions[step.action].manual(ctx)
+    if step_state.status is StepStatus.IN_DOUBT:
+        unknown = UnknownOutcome(why, hint=advice or resolve_hint(run, step.id))
+        return RecordType.OUTCOME_UNKNOWN, {"error": {**unknown.to_json(), "manual": manual}}
+    refusal = GuardError(why, hint=next_step(run, advice), code="DR-G002")
+    return RecordType.PROBE_UNDECIDABLE, {"error": {**refusal.to_json(), "manual": manual}}
 
 
-_AGAIN_MS: Final = 15_000
-_MIN_TAG_ATTEMPTS: Final = 4
-"""The fewest attempts to set the holder tag: a gate may ask again between two."""
+def _record_failed_probe(
+    active_run: RunContext, step_id: str, error: DrError, exchanges: list[Exchange]
+) -> None:
+    """Record that a probe raised an error. That fails the step, unless the step is in doubt."""
+    step, step_state = active_run.step(step_id)
+    if step_state.status is not StepStatus.IN_DOUBT or isinstance(error, JournalError):
+        record_failure(active_run, step_id, error, exchanges)
+        return
+    now_ms = active_run.env.clock.now_ms()
+    spec = active_run.env.registry.actions[step.action].spec
+    quiet_left_ms = quiet_until_ms(step_state, spec.quiet_ms) - now_ms
+    if isinstance(error, AzureError):
+        # A failed read decides nothing: the step stays in doubt and is probed again.
+        delay_ms = round(1000 * (error.retry_after_seconds or 0))
+    elif quiet_left_ms > 0:
+        # A person is not asked before the effect can be visible.
+        delay_ms = quiet_left_ms
+    else:
+        # The probe is not allowed now, for example because of another run's tag. That does not
+        # mean that the request failed.
+        why = f"could not check whether it was done: {error.message}"
+        kind, body = _undecidable_record(active_run, step, step_state, why, error.hint)
+        record_step(active_run, kind, step_id, body, exchanges)
+        return
+    body = {"why": error.message, "not_before": now_ms + max(_IN_DOUBT_RETRY_MS, delay_ms)}
+    record_step(active_run, RecordType.PROBE_BUSY, step_id, body, exchanges)
 
 
-@dataclass(frozen=True, slots=True)
-class Held:
-    """Why a request has to wait, and until when."""
-
-    why: str
-    not_before_ms: int
+# The last checks before a request
 
 
-@dataclass(frozen=True, slots=True)
-class PendingSend:
-    """A request that is about to be sent.
+async def _check_gates_and_holder(
+    active_run: RunContext, step: Step, spec: ActionSpec, reads: CachedReads
+) -> Hold | None:
+    """Read the approved facts and the holder tag again; return why the request must wait, or None.
 
-    Attributes:
-        root: the chain of the root run; its holder tag applies to all its children.
-        quiet_ms: how long an effect of the step's request may stay invisible.
-        why_blocked: returns why nothing may be sent now; empty if it may.
-        marks_living: as in `ActionSpec`.
+    A gate whose approval is no longer valid is voided, so that it asks again.
     """
+    invalid_gate = await drifted_gate(active_run, step, reads)
+    if invalid_gate is not None:
+        void_gate(active_run, invalid_gate)
+        return Hold(invalid_gate.why, not_before_ms=0)
 
-    root: Chain
-    ctx: StepContext
-    quiet_ms: int
-    why_blocked: Callable[[], str] = str
-    marks_living: bool = False
+    root = active_run.chain
+    if active_run.parent is not None:
+        if why := await active_run.parent.recheck_gates(reads):
+            return Hold(why, not_before_ms=0)
+        root = active_run.parent.root
 
-
-async def may_send(pending: PendingSend) -> Held | None:
-    """Read the target's holder tag; set it if this host has just taken the run over.
-
-    A lock does not work across hosts, so a run that moved sets a tag on its target HSM. The new
-    host sets it before its first request; the old one finds a later holder than itself and stops.
-
-    Reading the tag and sending are two requests, so the old host may still send once. After setting
-    the tag, the new host therefore waits for the step's quiet period and checks the step again.
-
-    On an HSM that the run did not create, only a restore uses a tag, and only once the run has
-    moved: setting it takes minutes, during which databases are without their key.
-
-    Raises:
-        HandedOver: another host took the run over.
-        AzureError: the target cannot be read.
-        GuardError: the tag could not be set for half an hour.
-    """
-    own = {name: value for name, value in pending.ctx.inputs.items() if value is not None}
-    # A child run need not know which HSM its root run has created.
-    ctx = replace(pending.ctx, inputs={**pending.root.state.first_record["inputs"], **own})
-    if pending.marks_living:
-        return await _may_change_existing(pending, ctx)
-    if not ctx.inputs.get("target_hsm") or not ctx.inputs.get("resource_group"):
-        return None
-    hsm = await target_hsm(ctx)
-    if hsm is not None and holder_of(hsm) != ctx.holder:
-        hsm = await target_hsm(replace(ctx, cloud=later(ctx.cloud)))  # the tag may be newer
-    if hsm is None or hsm.tags.get(RUN_TAG) != ctx.root:
-        return None  # no HSM yet, or not ours: the action's own guard reports that
-    return await _check_holder_tag(pending, hsm, HOLDER_TAG)
-
-
-async def _may_change_existing(pending: PendingSend, ctx: StepContext) -> Held | None:
-    listed = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
-    hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) if listed else None
-    if hsm is None:
-        return None  # the action's own guard reports that
-    tag = living_tag(ctx.root)
-    if not has_moved(ctx.holder):
-        refuse_if_superseded(hsm, ctx.holder, tag)
-        return None
-    return await _check_holder_tag(pending, hsm, tag)
-
-
-async def _check_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> Held | None:
-    """Set the holder tag if it is not this host's yet, or return the quiet period after that."""
-    refuse_if_superseded(hsm, pending.ctx.holder, tag)
-    if holder_of(hsm, tag) != pending.ctx.holder:
-        return await _set_holder_tag(pending, hsm, tag)
-    pending.root.mark_tries.clear()
-    before, pending.root.before_mark = pending.root.before_mark, {}
-    if changed := side_effects(before, hsm):
-        why = f"while the holder tag was set, {changed}"
-        pending.root.append(R.NOTE, {"for": f"{pending.ctx.run} {pending.ctx.step}", "why": why})
-    state, now_ms = pending.root.state, pending.ctx.now_ms
-    if state.marked_ms is None:
-        return None
-    # A time in the future means that the clock has been set back since.
-    marked = state.marked_ms if state.marked_ms <= now_ms else state.opened_ms
-    if now_ms >= marked + pending.quiet_ms:
-        return None
-    return Held("the target was marked as this host's; quiet period", marked + pending.quiet_ms)
-
-
-async def _set_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> Held:
-    if why_blocked := pending.why_blocked():
-        return Held(why_blocked, 0)
-    held, tries = await _try_holder_tag(pending, hsm, tag), pending.root.mark_tries
-    tries.append(pending.ctx.now_ms)
-    if len(tries) < _MIN_TAG_ATTEMPTS or tries[-1] - tries[0] < OTHER_OPERATION_MS:
-        return held
-    minutes = (tries[-1] - tries[0]) // 60_000
-    tries.clear()  # a resume gets the full time again
-    raise GuardError(
-        f"{hsm.name} could not be marked as this host's in {minutes} minutes: {held.why}. The host"
-        " that had the run before might still change it, so the step's request was not sent",
-        hint=command(
-            "Find out what blocks the HSM: az keyvault show --hsm-name {}; then: drengine resume"
-            " {}",
-            hsm.name,
-            pending.ctx.root,
-        ),
+    # The holder tag is read last, because another host may have continued the run while the gates'
+    # facts were read. If those needed only the target HSM, that read is already the last one.
+    if not active_run.is_harmless(step.id) and not reads.has_read_only("get"):
+        reads.forget("get")
+    pending = PendingSend(
+        root=root,
+        ctx=replace(active_run.step_context(step.id), cloud=reads),
+        quiet_ms=spec.quiet_ms,
+        why_blocked=lambda: why_blocked(active_run, step),
+        marks_living=spec.marks_living,
     )
+    return await check_holder_tag(pending)
 
 
-async def _try_holder_tag(pending: PendingSend, hsm: HsmResource, tag: str) -> Held:
-    ctx = pending.ctx
-    if hsm.provisioning_state.lower() != "succeeded":
-        why = f"the target is {hsm.provisioning_state} and not yet marked as this host's"
-        return Held(why, ctx.now_ms + _AGAIN_MS)
-    found = holder_of(hsm, tag)
-    why = f"the holder tag of {hsm.name} is {found!r}; this host took over and sets it"
-    # This note is the intent. The change is safe to repeat: the tag has one value per take-over.
-    pending.root.append(R.NOTE, {"for": f"{ctx.run} {ctx.step}", "holder": ctx.holder, "why": why})
-    pending.root.before_mark = settings_of(hsm)
-    patch = {"tags": {**hsm.tags, tag: ctx.holder}}
-    try:
-        await ctx.cloud.hsms.start_update(hsm.resource_group, hsm.name, patch)
-    except UnknownOutcome as error:
-        return Held(error.message, ctx.now_ms + _AGAIN_MS)
-    except AzureError as error:
-        if not error.transient:
-            error.hint = command(
-                "The HSM needs a tag before this host may change it. Ask someone with permission"
-                " to set it: az keyvault update-hsm --hsm-name {} -g {} --set {}   Then: drengine"
-                " resume {}",
-                *(hsm.name, hsm.resource_group, f"tags.{tag}={ctx.holder}", ctx.root),
-            )
-            raise
-        return Held(error.message, ctx.now_ms + _AGAIN_MS)
-    return Held(why, ctx.now_ms + pending.quiet_ms)
+async def _read_state_before(
+    active_run: RunContext, step_id: str, action: Action, reads: CachedReads
+) -> JsonObject:
+    """Return the state that the action's probe compares with after a lost response.
+
+    If that takes new reads, a request that can't be repeated reads the target HSM again.
+    """
+    cached_count = reads.answers
+    before = await action.before(replace(active_run.step_context(step_id), cloud=reads))
+    if reads.answers > cached_count and not active_run.is_repeatable(step_id):
+        reads.forget("get")
+    return before
 
 
-def advise_on_permission(action: Action, ctx: StepContext, error: DrError) -> str:
+def is_still_cleared(active_run: RunContext, step_id: str) -> bool:
+    """Whether a step is still cleared to start; its group may have restarted during a read."""
+    return active_run.chain.state.steps[step_id].status is StepStatus.CLEARED
+
+
+def why_blocked(active_run: RunContext, step: Step) -> str:
+    """Return why a step must not send now, such as a pause or an invalid gate; empty if it may.
+
+    The signals in the inboxes are recorded first, so that the latest ones count.
+    """
+    read_inboxes(active_run)
+    state = active_run.chain.state
+    if active_run.stop.is_set():
+        return "this process is asked to end"
+    if why := why_not_sending(state, cleans_up=step.clean_up):
+        return f"the run is {why}"
+    invalid_gate = first_invalid_gate(
+        step, active_run.runbook, state, active_run.env.clock.now_ms()
+    )
+    if invalid_gate is not None:
+        return invalid_gate.why
+    if active_run.parent is not None:
+        return active_run.parent.why_halted()
+    return ""
+
+
+# A request that failed
+
+
+def _may_have_taken_effect(exchange: Exchange) -> bool:
+    """Whether a request was sent and not clearly refused; only a 4xx except 408 is a refusal."""
+    if not exchange.sent:
+        return False
+    is_refused = exchange.status in _CLIENT_ERRORS and exchange.status != _REQUEST_TIMEOUT
+    return not is_refused
+
+
+def _refusal_hint(action: Action, ctx: StepContext, error: DrError) -> str:
     """Return the hint for a refused request, with the missing permission if that is the cause.
 
-    The command is only that of the refused step, so people can't get ahead of the runbook's order.
+    The hint offers only this step's command, so people can't get ahead of the runbook's order.
     """
-    refused = _REFUSED.search(error.message) if isinstance(error, AzureError) else None
-    if refused is None or refused[1].endswith("/read"):
+    if not isinstance(error, AzureError):
+        return error.hint
+    match = _MISSING_PERMISSION.search(error.message)
+    if match is None:
+        return error.hint
+    permission = match[1]
+    if permission.endswith("/read"):
         return error.hint  # no one else can read in the run's place
-    role = role_allowing(refused[1])
-    permission = f"{refused[1]} (role {role})" if role else refused[1]
+    if role := role_allowing(permission):
+        permission = f"{permission} (role {role})"
     lines = [f"The operator lacks the permission {permission}.", error.hint]
     if action.spec.may_be_delegated:
         lines.append(str(recorded_command(action.manual(ctx), f"{FOR_SOMEONE_WITH} {permission}")))
     return "\n".join(filter(None, lines))
+
+
+# The journal copy (`--copy-to`)
+
+
+async def wait_for_copy(active_run: RunContext, step_id: str) -> None:
+    """Wait until the journal copy is up to date, and record a note if that takes long.
+
+    Raises:
+        JournalError: the copy cannot be kept up to date.
+    """
+    try:
+        await active_run.env.copied(active_run.chain.state, _COPY_INTENT_SECONDS)
+    except NotCopied:
+        folder = str(active_run.env.copies_to)
+        why = (
+            f"the journal is not copied to {folder} yet; the step waits for that,"
+            f" {_COPY_OUTAGE_SECONDS / 60:.0f} minutes at most"
+        )
+        record_step(active_run, RecordType.NOTE, step_id, {"why": why, WAITS_FOR_COPY: folder})
+        await active_run.env.copied(active_run.chain.state, _COPY_OUTAGE_SECONDS)
+
+
+async def _is_copied_in_time(active_run: RunContext, step_id: str) -> bool:
+    """Wait for the journal copy, and return whether the step may go on to send.
+
+    It may not if the run has ended meanwhile, or if the wait has made its checks outdated. In the
+    second case it fails with a transient error, so that it is checked again.
+
+    Raises:
+        JournalError: the copy cannot be kept up to date.
+    """
+    began_ms = active_run.env.clock.mono_ms()
+    try:
+        await wait_for_copy(active_run, step_id)
+    except NotCopied:
+        if not active_run.chain.state.status.is_over:
+            raise
+    if active_run.chain.state.status.is_over:  # it was cancelled meanwhile
+        return False
+    if active_run.env.clock.mono_ms() - began_ms <= REUSE_READS_MS:
+        return True
+    hint = command("drengine resume {}", root_of(active_run.chain.run))
+    too_late = NotCopied("the copy of the journal came late; the step is checked again", hint=hint)
+    _record_not_sent(active_run, step_id, RecordType.STEP_FAILED, too_late, transient=True)
+    return False
+
+
+async def copy_intent(active_run: RunContext, step_id: str, refusal_type: RecordType) -> bool:
+    """Wait until the intent is in the journal copy, and return whether the request may be sent.
+
+    If the copy is late, the step starts again and then waits longer for the copy.
+
+    Parameters:
+        refusal_type: the record that says that nothing was sent after this intent.
+
+    Raises:
+        JournalError: the copy has failed permanently.
+    """
+    try:
+        await active_run.env.copied(active_run.chain.state, _COPY_INTENT_SECONDS)
+    except NotCopied as error:
+        _record_not_sent(active_run, step_id, refusal_type, error, transient=True)
+        return False
+    except JournalError as error:
+        _record_not_sent(active_run, step_id, refusal_type, error, transient=False)
+        raise
+    except asyncio.CancelledError:
+        hint = command("drengine resume {}", root_of(active_run.chain.run))
+        interruption = NotCopied("this process was asked to end", hint=hint)
+        _record_not_sent(active_run, step_id, refusal_type, interruption, transient=False)
+        raise
+    return True
+
+
+def _record_not_sent(
+    active_run: RunContext, step_id: str, kind: RecordType, cause: DrError, *, transient: bool
+) -> None:
+    """Record that no request was sent because of the copy; if `transient`, the step is retried."""
+    error = error_body(cause, active_run.chain.run)
+    error["message"] = f"nothing was sent: {cause.message}"
+    if transient:
+        error |= {"transient": True, "patience_ms": round(1000 * _COPY_OUTAGE_SECONDS)}
+    record_step(active_run, kind, step_id, {"error": error})

@@ -22,7 +22,7 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.status.recoveries import recovery_of
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.chain import ENGINE, append, draft
-from drengine.engine.request_gate import confirms_operator
+from drengine.engine.core.scope import confirms_operator
 from drengine.errors import DrError, InputFileError, UsageError
 from drengine.journal.store import JournalStore
 from drengine.kit.call import Call, Stage, caller_folder, sign_unverified_call

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from drengine.app.status.next_commands import rejected_file
 from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.view import RunView
-from drengine.engine.request_gate import confirms_operator
+from drengine.engine.core.scope import confirms_operator
 from drengine.model.ids import RunId
 from drengine.model.known_inputs import domain_digest
 from drengine.model.plan import Plan

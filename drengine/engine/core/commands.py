@@ -51,6 +51,11 @@ class RunChild:
     name: str
 
 
+def child_key(step_id: str, name: str) -> str:
+    """Return the key by which a `DriverSession` knows one child run of a step."""
+    return f"{step_id}/{name}"
+
+
 class StopReason(StrEnum):
     """Why the driver of a run stops."""
 
@@ -90,8 +95,8 @@ class DriverSession:
     """What only the current process knows, because it is not in the journal.
 
     Attributes:
-        busy: the steps and children (`step/name`) that have a task in progress.
-        parked: the children that stopped in this session without ending, and their stop reasons.
+        busy: the steps, and the children by `child_key`, that have a task in progress.
+        parked: the children that stopped in this process without ending, and their stop reasons.
         parked_for: what each parked child is waiting for, if it waits.
         denied: parked children that failed only because of a missing permission or a resource lock.
         failed_before: children that had failed when this process opened the run; they go last.

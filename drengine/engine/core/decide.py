@@ -1,5 +1,7 @@
 """Decide what a run does next from its state.
 
+`decide` asks one function for each step; `_DECIDE_BY_STATUS` chooses it by the step's status.
+
 If the response to a request is lost, the effect may still appear late. It counts as absent only
 after a quiet period and a second check. An action that must not be repeated then waits for a
 person.
@@ -7,7 +9,7 @@ person.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -19,44 +21,52 @@ from drengine.engine.core.commands import (
     RunChild,
     StepCommand,
     StopReason,
+    child_key,
 )
-from drengine.engine.core.optional_commands import abandon
+from drengine.engine.core.optional_commands import abandon_record
 from drengine.engine.core.retry import (
     SERVER_ERROR_MS,
     error_body,
-    how_to_resolve,
     next_attempt_ms,
     next_step,
     outage_of,
+    resolve_hint,
     waited_ms,
 )
 from drengine.engine.core.rollback import (
-    IN_FLIGHT,
+    IN_FLIGHT_STATUSES,
+    clean_up_rejection,
     decide_after_clean_up,
     decide_undo,
-    end_early,
     may_clean_up,
     must_end_early,
-    why_rejected,
+    start_clean_up,
 )
 from drengine.engine.core.scope import (
-    count_of,
-    expected_of,
+    delivery_expectations,
+    evaluate_count,
+    evaluate_text,
     first_invalid_gate,
     items_of,
     scope_of,
-    text_of,
     why_compromised,
     why_not_sending,
 )
 from drengine.errors import DrError, Waiting
-from drengine.model.canonical import Json, JsonObject
+from drengine.model.canonical import Json
 from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.ids import root_of
 from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.run import ENDS_RUN, LEFT_OUT, Effect, RunState, RunStatus, StepState
-from drengine.model.run import StepStatus as S
+from drengine.model.records import RecordType
+from drengine.model.run import (
+    ENDS_RUN,
+    LEFT_OUT,
+    Effect,
+    RunState,
+    RunStatus,
+    StepState,
+    StepStatus,
+)
 from drengine.model.runbook import Runbook, Step, StepKind, leading
 from drengine.runbook.expressions import evaluate
 from drengine.shell import command
@@ -71,10 +81,21 @@ After that it counts as a server error, which may be transient: a service that i
 responds to every request with one.
 """
 
+_FINAL_STOP_REASONS: Final = {
+    RunStatus.CANCELLED: StopReason.CANCELLED,
+    RunStatus.FINISHED: StopReason.DONE,
+    RunStatus.ROLLED_BACK: StopReason.ROLLED_BACK,
+}
+
 
 @dataclass(frozen=True, slots=True)
-class _Case:
-    """Everything that a decision about one step may depend on."""
+class _RunSnapshot:
+    """Everything that a decision about one step may depend on.
+
+    Attributes:
+        scope: the names that the runbook's expressions can use.
+        cleans_up: whether the decision is about a clean-up step during a rollback.
+    """
 
     runbook: Runbook
     part: PlanPart
@@ -87,77 +108,68 @@ class _Case:
 
     @property
     def rolls_back(self) -> bool:
+        """Whether a rollback was requested, and the run was not cancelled since."""
         return self.state.rolling_back and self.state.status is not RunStatus.CANCELLED
+
+    @property
+    def may_begin(self) -> bool:
+        """Whether anything new may start; operations in progress are polled even if not."""
+        if self.session.stopping or self.session.halted:
+            return False
+        return not why_not_sending(self.state, cleans_up=self.cleans_up)
+
+    @property
+    def why_held(self) -> str:
+        """Why a checked step goes back to pending; empty if it does not.
+
+        What was checked before a pause may have changed after it, so it is checked again.
+        """
+        if self.session.halted:
+            return self.session.halted
+        if why_not_sending(self.state, cleans_up=self.cleans_up) == "paused":
+            return "the run is paused"
+        return ""
 
     def spec(self, step: Step) -> ActionSpec:
         return self.specs[step.action]
 
-    def needs_done(self, step: Step) -> bool:
-        """Whether a step's needs are done; a skipped need counts once its own needs are done.
+    def are_needs_done(self, step: Step) -> bool:
+        """Whether the steps that a step needs are done.
 
-        So skipping a step early does not bypass the gates before it. In a rollback, a clean-up step
-        waits only for other clean-up steps.
+        In a rollback, a clean-up step waits only for other clean-up steps and requests in flight.
         """
         if self.cleans_up:
             return may_clean_up(self.runbook, step, self.state)
-        return all(self._is_past(self.runbook.step(need)) for need in step.needs)
+        for need in step.needs:
+            status = self.state.steps[need].status
+            if not status.is_done:
+                return False
+            # A skipped step counts only once its own needs are done. Otherwise, skipping it early
+            # would bypass the gates before it.
+            if status is StepStatus.SKIPPED and not self.are_needs_done(self.runbook.step(need)):
+                return False
+        return True
 
-    def _is_past(self, step: Step) -> bool:
-        status = self.state.steps[step.id].status
-        return status.is_done and (status is not S.SKIPPED or self.needs_done(step))
-
-    def waited_ms(self, since_ms: int) -> int:
-        """Return how long this process has waited for something that began at `since_ms`."""
-        return waited_ms(since_ms, self.state.opened_ms, self.now_ms)
-
-    def is_timed_out(self, st: StepState, since_ms: int, limit_ms: int) -> bool:
+    def is_timed_out(self, step_state: StepState, since_ms: int, limit_ms: int) -> bool:
         """Whether a check that ended after the time limit still had no result.
 
         Time can pass without a check, because the machine slept or was too busy. So the service is
         asked once more before the step times out.
         """
-        checked_ms = waited_ms(since_ms, self.state.opened_ms, st.recorded_ms)
-        return min(checked_ms, self.waited_ms(since_ms)) > limit_ms
-
-    @property
-    def may_begin(self) -> bool:
-        """Whether anything new may start; operations in progress are polled even if not."""
-        state, session = self.state, self.session
-        held = bool(why_not_sending(state, cleans_up=self.cleans_up))
-        return not (held or session.stopping or session.halted)
-
-    @property
-    def held(self) -> str:
-        """Why a checked step goes back to pending; empty if it does not.
-
-        What was checked before a pause may have changed after it, so it is checked again.
-        """
-        is_paused = why_not_sending(self.state, cleans_up=self.cleans_up) == "paused"
-        return self.session.halted or ("the run is paused" if is_paused else "")
+        until_last_check_ms = waited_ms(since_ms, self.state.opened_ms, step_state.recorded_ms)
+        until_now_ms = waited_ms(since_ms, self.state.opened_ms, self.now_ms)
+        return min(until_last_check_ms, until_now_ms) > limit_ms
 
 
 @dataclass(frozen=True, slots=True)
-class _Next:
+class _StepDecision:
     """The decision about one step: commands to perform now, or a time to decide again."""
 
     commands: tuple[Append | StepCommand | RunChild, ...] = ()
     wake_at_ms: int | None = None
 
 
-_NOTHING = _Next()
-
-
-def _do(do: Do, step: Step) -> _Next:
-    return _Next((StepCommand(do, step.id),))
-
-
-def _record(step: Step, record: R, **body: Any) -> _Next:
-    return _Next((Append(step.id, record, {"step": step.id, **body}),))
-
-
-def _fail(step: Step, **error: Any) -> _Next:
-    error = {"kind": "StepFailed", "exit_code": 4, **error}
-    return _record(step, R.STEP_FAILED, error=error)
+_NOTHING: Final = _StepDecision()
 
 
 def decide(
@@ -172,71 +184,101 @@ def decide(
     if state.status in (RunStatus.FINISHED, RunStatus.ROLLED_BACK):
         return Decision(stop_reason=stop_reason_of(state.status))
     if state.cut_off and must_end_early(state):
-        return end_early("a process ended in the middle of its work")
-    if why := why_rejected(state):
-        return end_early(why)
-    case = _Case(runbook, part, specs, state, session, now_ms, scope_of(state, part))
-    following = [_next_of(case, step) for step in runbook.steps if step.id not in session.busy]
-    commands = [command for each in following for command in each.commands]
-    wakes = [each.wake_at_ms for each in following if each.wake_at_ms is not None]
-    if session.stopping:  # start no reads: the service may take arbitrarily long
-        appends = [each for each in commands if isinstance(each, Append)]
-        if len(appends) < len(commands):
-            wakes.append(now_ms)
-        commands = list(appends)
-    wake = min(wakes, default=None)
-    if commands or session.busy or (wake is not None and not session.stopping):
-        return Decision(tuple(commands), wake)
-    if case.rolls_back and state.clean_up:
-        return decide_after_clean_up(runbook, specs, state, session, _reasons(case))
-    if case.rolls_back and not session.parked:
-        if (waits := _why_not_undoing(case)) is not None:
-            return Decision(stop_reason=waits, reasons=_reasons(case))
+        return start_clean_up("a process ended in the middle of its work")
+    if why := clean_up_rejection(state):
+        return start_clean_up(why)
+
+    run = _RunSnapshot(runbook, part, specs, state, session, now_ms, scope_of(state, part))
+    commands: list[Append | StepCommand | RunChild] = []
+    wake_times_ms: list[int] = []
+    for step in runbook.steps:
+        if step.id in session.busy:
+            continue
+        step_decision = _decide_step(run, step)
+        if step_decision.wake_at_ms is not None:
+            wake_times_ms.append(step_decision.wake_at_ms)
+        for next_command in step_decision.commands:
+            if session.stopping and not isinstance(next_command, Append):
+                # The service may take arbitrarily long, so this is left to the next process.
+                wake_times_ms.append(now_ms)
+            else:
+                commands.append(next_command)
+    wake_at_ms = min(wake_times_ms, default=None)
+    waits_for_time = wake_at_ms is not None and not session.stopping
+    if commands or session.busy or waits_for_time:
+        return Decision(tuple(commands), wake_at_ms)
+
+    # No step has anything to do.
+    if run.rolls_back and state.clean_up:
+        return decide_after_clean_up(runbook, specs, state, session, _blocking_reasons(run))
+    if run.rolls_back and not session.parked:
+        stop_reason = _why_not_undoing(run)
+        if stop_reason is not None:
+            return Decision(stop_reason=stop_reason, reasons=_blocking_reasons(run))
         return decide_undo(runbook, specs, state, session, now_ms)
-    return replace(_stop(case), wake_at_ms=wake)
+    return replace(_stop_or_clean_up(run), wake_at_ms=wake_at_ms)
 
 
-def _next_of(case: _Case, step: Step) -> _Next:
-    st = case.state.steps[step.id]
-    left_ms = case.session.time_left_ms.get(step.id) if case.may_begin else None
-    if left_ms is not None and (end := abandon(case.runbook, step, st, case.now_ms + left_ms)):
-        return _Next((end,))
-    if not case.rolls_back:
-        return _STATES[st.status](case, step, st)
-    if step.id in case.state.clean_up:
-        return _STATES[st.status](replace(case, cleans_up=True), step, st)
-    return _IN_ROLLBACK[st.status](case, step, st)
+def _decide_step(run: _RunSnapshot, step: Step) -> _StepDecision:
+    """Decide what a step does next, if no task is working on it."""
+    step_state = run.state.steps[step.id]
+    time_left_ms = run.session.time_left_ms.get(step.id)  # only an optional command has one
+    if time_left_ms is not None and run.may_begin:
+        last_record = abandon_record(run.runbook, step, step_state, run.now_ms + time_left_ms)
+        if last_record is not None:
+            return _StepDecision((last_record,))
+    if not run.rolls_back:
+        return _DECIDE_BY_STATUS[step_state.status](run, step, step_state)
+    if step.id in run.state.clean_up:
+        return _DECIDE_BY_STATUS[step_state.status](replace(run, cleans_up=True), step, step_state)
+    return _DECIDE_IN_ROLLBACK[step_state.status](run, step, step_state)
 
 
-def _stop(case: _Case) -> Decision:
-    stop_reason, reasons = _stop_reason(case), _reasons(case)
-    if stop_reason in (
-        StopReason.FAILED,
-        StopReason.REFUSED,
-        StopReason.UNKNOWN,
-    ) and must_end_early(case.state):
-        return end_early("; ".join(reasons))
-    return Decision(stop_reason=stop_reason, reasons=reasons)
+def _do(do: Do, step: Step) -> _StepDecision:
+    return _StepDecision((StepCommand(do, step.id),))
 
 
-def _pending(case: _Case, step: Step, st: StepState) -> _Next:
-    if not case.may_begin or not case.needs_done(step):
+def _do_when_due(run: _RunSnapshot, do: Do, step: Step, step_state: StepState) -> _StepDecision:
+    """Perform a command now, or wait for the time that the step's last record names."""
+    if step_state.not_before_ms > run.now_ms:
+        return _StepDecision(wake_at_ms=step_state.not_before_ms)
+    return _do(do, step)
+
+
+def _record(step: Step, kind: RecordType, /, **body: Any) -> _StepDecision:
+    return _StepDecision((Append(step.id, kind, {"step": step.id, **body}),))
+
+
+def _fail(step: Step, **error: Any) -> _StepDecision:
+    return _record(
+        step, RecordType.STEP_FAILED, error={"kind": "StepFailed", "exit_code": 4, **error}
+    )
+
+
+# One function for each status of a step, in the order of its lifecycle
+
+
+def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Begin or skip a step once its needs are done."""
+    if not run.may_begin or not run.are_needs_done(step):
         return _NOTHING
-    if st.status is S.PENDING and st.not_before_ms > case.now_ms:
-        return _Next(wake_at_ms=st.not_before_ms)
-    if not (case.cleans_up or st.is_in_flight) and (reason := _why_run_ends(case.state)):
-        return _record(step, R.STEP_SKIPPED, reason=reason)
-    if step.clean_up_until and not case.cleans_up:
+    if step_state.status is StepStatus.PENDING and step_state.not_before_ms > run.now_ms:
+        return _StepDecision(wake_at_ms=step_state.not_before_ms)
+    if not run.cleans_up and not step_state.is_in_flight:
+        reason = _why_run_ends(run.state)
+        if reason:
+            return _record(step, RecordType.STEP_SKIPPED, reason=reason)
+    if step.clean_up_until and not run.cleans_up:
         reason = f"not needed: the run continued with {step.clean_up_until}"
-        return _record(step, R.STEP_SKIPPED, reason=reason)
+        return _record(step, RecordType.STEP_SKIPPED, reason=reason)
     try:
-        if step.when is not None and not evaluate(step.when, case.scope):
+        if step.when is not None and not evaluate(step.when, run.scope):
             condition = step.when.removeprefix("${").removesuffix("}")
             reason = f"not needed: the runbook has this step only if {condition}"
-            return _record(step, R.STEP_SKIPPED, reason=reason)
-        return _begin(case, step, st)
+            return _record(step, RecordType.STEP_SKIPPED, reason=reason)
+        return _begin_step(run, step, step_state)
     except DrError as error:
-        return _record(step, R.STEP_FAILED, error=error_body(error, case.state.run))
+        return _record(step, RecordType.STEP_FAILED, error=error_body(error, run.state.run))
 
 
 def _why_run_ends(state: RunState) -> str:
@@ -244,369 +286,505 @@ def _why_run_ends(state: RunState) -> str:
 
     No later step may begin, even if the cause is gone: the skipped step may have been its guard.
     """
-    skipped = (st for st in state.steps.values() if st.status is S.SKIPPED)
-    return next((str(st.outputs[ENDS_RUN]) for st in skipped if ENDS_RUN in st.outputs), "")
+    for step_state in state.steps.values():
+        if step_state.status is StepStatus.SKIPPED and ENDS_RUN in step_state.outputs:
+            return str(step_state.outputs[ENDS_RUN])
+    return ""
 
 
-def _begin(case: _Case, step: Step, st: StepState) -> _Next:
+def _begin_step(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Ask for a gate's approval or for a delivery's file, or begin a step of another kind."""
     if step.kind is StepKind.GATE:
         return _do(Do.REQUEST_GATE, step)
     if step.kind is StepKind.DELIVERY and step.delivery is not None:
         return _record(
             step,
-            R.DELIVERY_REQUESTED,
+            RecordType.DELIVERY_REQUESTED,
             kind=step.delivery.kind,
-            ask=text_of(step.delivery.ask, case.scope),
-            expects=expected_of(step.delivery, case.scope),
-            generation=st.generation,
+            ask=evaluate_text(step.delivery.ask, run.scope),
+            expects=delivery_expectations(step.delivery, run.scope),
+            generation=step_state.generation,
         )
-    return _record(step, R.STEP_BEGUN, attempt=st.attempt + 1, generation=st.generation)
+    return _record(
+        step,
+        RecordType.STEP_BEGUN,
+        attempt=step_state.attempt + 1,
+        generation=step_state.generation,
+    )
 
 
-def _stuck(case: _Case, step: Step, st: StepState) -> _Next:
-    at = next_attempt_ms(step.retry, st)
-    if at is None and step.optional and case.may_begin and st.effect is not Effect.IN_FLIGHT:
-        why = (st.error or {}).get("message", "it was refused")
-        return _record(step, R.STEP_SKIPPED, reason=f"the run continues without it: {why}")
-    if at is None or not case.may_begin or not case.needs_done(step):
+def _decide_probing(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Probe for the step's effect, and fail the step if no probe has a result in time."""
+    if not run.may_begin:
         return _NOTHING
-    if at > case.now_ms and not st.reopened:
-        return _Next(wake_at_ms=at)
-    return _pending(case, step, st)
+    if step.kind is StepKind.RUNBOOK or run.spec(step).repeat is Repeat.READ:
+        return _do(Do.CHECK, step)  # the step has no effect of its own to probe for
+    if run.is_timed_out(step_state, step_state.entered_ms, run.spec(step).timeout_ms):
+        return _fail(
+            step,
+            code="DR-S004",
+            message="Could not determine whether the step took effect:"
+            f" {step_state.detail or 'no check said why'}. This process sent no request",
+            hint=command("drengine resume {}   # checks again", root_of(run.state.run)),
+        )
+    return _do_when_due(run, Do.PROBE, step, step_state)
 
 
-def _checking(case: _Case, step: Step, st: StepState) -> _Next:
-    if case.held:
-        return _record(step, R.STEP_HELD, why=case.held)
-    if not case.may_begin:
+def _decide_checking(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Check the step's guards, unless too many of its requests in a row were lost."""
+    if run.why_held:
+        return _record(step, RecordType.STEP_HELD, why=run.why_held)
+    if not run.may_begin:
         return _NOTHING
-    if st.lost_sends >= max(step.retry.attempts, _MAX_LOST_SENDS):
+    if step_state.lost_sends >= max(step.retry.attempts, _MAX_LOST_SENDS):
         return _fail(
             step,
             code="DR-S001",
-            message=f"{case.spec(step).title}: sent {st.lost_sends} times, each time without an"
-            f" effect; the last time: {st.lost_why}",
-            hint=next_step(case.state.run),
+            message=f"{run.spec(step).title}: sent {step_state.lost_sends} times,"
+            f" each time without an effect; the last time: {step_state.lost_why}",
+            hint=next_step(run.state.run),
             transient=True,
             patience_ms=SERVER_ERROR_MS,
         )
     return _do(Do.CHECK, step)
 
 
-def _probing(case: _Case, step: Step, st: StepState) -> _Next:
-    if not case.may_begin:
-        return _NOTHING
-    if step.kind is StepKind.RUNBOOK or case.spec(step).repeat is Repeat.READ:
-        return _do(Do.CHECK, step)
-    if case.is_timed_out(st, st.entered_ms, case.spec(step).timeout_ms):
-        return _fail(
-            step,
-            code="DR-S004",
-            message="Could not determine whether the step took effect:"
-            f" {st.detail or 'no check said why'}. This process sent no request",
-            hint=command("drengine resume {}   # checks again", root_of(case.state.run)),
-        )
-    if st.not_before_ms > case.now_ms:
-        return _Next(wake_at_ms=st.not_before_ms)
-    return _do(Do.PROBE, step)
-
-
-def _cleared(case: _Case, step: Step, st: StepState) -> _Next:
-    del st
-    if case.held:
-        return _record(step, R.STEP_HELD, why=case.held)
-    if not case.may_begin:
+def _decide_cleared(run: _RunSnapshot, step: Step, _step_state: StepState) -> _StepDecision:
+    """Start the work of a step whose guards have passed."""
+    if run.why_held:
+        return _record(step, RecordType.STEP_HELD, why=run.why_held)
+    if not run.may_begin:
         return _NOTHING
     if step.kind is StepKind.RUNBOOK:
         return _do(Do.FAN_OUT, step)
-    reads = case.spec(step).repeat is Repeat.READ
-    return _do(Do.OBSERVE if reads else Do.SEND, step)
+    if run.spec(step).repeat is Repeat.READ:
+        return _do(Do.OBSERVE, step)
+    return _do(Do.SEND, step)
 
 
-def _sending(case: _Case, step: Step, st: StepState) -> _Next:
-    # The step is not busy, so the process that sent the request is gone, and the response with it.
-    del case, st
-    return _record(step, R.ANSWER_LOST, why="the process ended before an answer was recorded")
+def _decide_sending(_run: _RunSnapshot, step: Step, _step_state: StepState) -> _StepDecision:
+    """Record the response as lost: no task waits for it, so the process that sent is gone."""
+    return _record(
+        step, RecordType.ANSWER_LOST, why="the process ended before an answer was recorded"
+    )
 
 
-def _in_doubt(case: _Case, step: Step, st: StepState) -> _Next:
-    spec = case.spec(step)
-    if st.looks >= CHECKS_NEEDED:
+def _decide_in_doubt(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Reconcile a step after a lost response: probe, allow a new request, or ask a person.
+
+    A probe that finds the effect ends the doubt by itself. `looks` counts the probes that found
+    nothing after the quiet period.
+    """
+    spec = run.spec(step)
+    if step_state.looks >= CHECKS_NEEDED:
         if spec.repeat is Repeat.NEVER:
-            return _unknown(case, step, st)
+            return _record_unknown_outcome(run, step, step_state)
         why = "absent after the quiet period, twice"
-        return _record(step, R.DOUBT_CLEARED, looks=st.looks, why=why)
-    since = st.entered_ms if st.in_doubt_since_ms is None else st.in_doubt_since_ms
-    if case.is_timed_out(st, since, spec.timeout_ms):
-        return _unknown(case, step, st)
+        return _record(step, RecordType.DOUBT_CLEARED, looks=step_state.looks, why=why)
+    since_ms = step_state.in_doubt_since_ms
+    if since_ms is None:
+        since_ms = step_state.entered_ms
+    if run.is_timed_out(step_state, since_ms, spec.timeout_ms):
+        return _record_unknown_outcome(run, step, step_state)
     # The first probe is early, because finding the effect settles the doubt at once. Not finding it
     # counts only after the quiet period (`engine/send`).
-    at = st.not_before_ms
-    return _do(Do.PROBE, step) if at <= case.now_ms else _Next(wake_at_ms=at)
+    return _do_when_due(run, Do.PROBE, step, step_state)
 
 
-def _unknown(case: _Case, step: Step, st: StepState) -> _Next:
-    sent = f"was sent {st.sends} times" if st.sends > 1 else "was sent"
-    happened = f"the request {sent}" if st.sends else "someone else may have begun it"
-    checked = f"{st.looks} checks did not show it" if st.looks else "no check could show it"
+def _record_unknown_outcome(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    if step_state.sends > 1:
+        history = f"the request was sent {step_state.sends} times"
+    elif step_state.sends:
+        history = "the request was sent"
+    else:
+        history = "someone else may have begun it"
+    if step_state.looks:
+        checks = f"{step_state.looks} checks did not show it"
+    else:
+        checks = "no check could show it"
     message = (
-        f"{case.spec(step).title}: {happened}, its result is not known ({st.detail}), and"
-        f" {checked}. It is not sent again."
+        f"{run.spec(step).title}: {history}, its result is not known ({step_state.detail}), and"
+        f" {checks}. It is not sent again."
     )
     error = {
         "kind": "UnknownOutcome",
         "code": "DR-O001",
         "message": message,
-        "hint": how_to_resolve(case.state.run, step.id),
+        "hint": resolve_hint(run.state.run, step.id),
         "exit_code": 12,
     }
-    return _record(step, R.OUTCOME_UNKNOWN, intent_at=st.intent_at_ms, looks=st.looks, error=error)
+    return _record(
+        step,
+        RecordType.OUTCOME_UNKNOWN,
+        intent_at=step_state.intent_at_ms,
+        looks=step_state.looks,
+        error=error,
+    )
 
 
-def _running(case: _Case, step: Step, st: StepState) -> _Next:
-    limit = step.timeout_ms or case.spec(step).timeout_ms
-    if case.is_timed_out(st, st.entered_ms, limit):
-        last = f" (last check: {st.detail})" if st.detail else ""
+def _decide_running(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Poll the step's operation until it ends or times out."""
+    limit_ms = step.timeout_ms or run.spec(step).timeout_ms
+    if run.is_timed_out(step_state, step_state.entered_ms, limit_ms):
+        last_check = f" (last check: {step_state.detail})" if step_state.detail else ""
         return _fail(
             step,
             code="DR-S002",
-            message=f"after {limit // 1000} s the operation was not seen to end{last}",
+            message=f"after {limit_ms // 1000} s the operation was not seen to end{last_check}",
             hint=command(
                 "drengine resume {}   # later: it follows the operation, nothing is sent again",
-                root_of(case.state.run),
+                root_of(run.state.run),
             ),
         )
-    if st.not_before_ms > case.now_ms:
-        return _Next(wake_at_ms=st.not_before_ms)
-    return _do(Do.POLL, step)
+    return _do_when_due(run, Do.POLL, step, step_state)
 
 
-def _verifying(case: _Case, step: Step, st: StepState) -> _Next:
-    if st.not_before_ms > case.now_ms:
-        return _Next(wake_at_ms=st.not_before_ms)
-    return _do(Do.VERIFY, step)
+def _decide_verifying(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    return _do_when_due(run, Do.VERIFY, step, step_state)
 
 
-def _awaiting_approval(case: _Case, step: Step, st: StepState) -> _Next:
-    if why := why_compromised(st, case.state):
-        return _record(step, R.GATE_VOIDED, why=why)
-    if step.gate is None or st.gate is None or not st.gate.suffices(step.gate.approvals):
+def _decide_awaiting_approval(
+    run: _RunSnapshot, step: Step, step_state: StepState
+) -> _StepDecision:
+    """Pass a gate that has enough approvals; ask again if one was signed with a revoked key."""
+    if why := why_compromised(step_state, run.state):
+        return _record(step, RecordType.GATE_VOIDED, why=why)
+    gate = step_state.gate
+    if step.gate is None or gate is None or not gate.suffices(step.gate.approvals):
         return _NOTHING
-    return _record(step, R.STEP_SUCCEEDED, outputs={"approvers": list(st.gate.approvers)})
+    return _record(step, RecordType.STEP_SUCCEEDED, outputs={"approvers": list(gate.approvers)})
 
 
-def _fanning_out(case: _Case, step: Step, st: StepState) -> _Next:
-    items = items_of(step, case.scope)
-    names = [str(item["name"]) for item in items]
-    finished = [n for n in names if n in st.children and st.children[n].status.is_over]
-    active = [n for n in names if f"{step.id}/{n}" in case.session.busy]
-    parked = [n for n in names if f"{step.id}/{n}" in case.session.parked]
-    stop_reasons = {n: case.session.parked[f"{step.id}/{n}"] for n in parked}
-    # A child that a guard refused has sent nothing, and the problem concerns only that child.
-    harmless = (StopReason.WAITING, StopReason.PAUSED, StopReason.REFUSED)
+def _decide_stuck(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Retry a failed or refused step when that is due; skip an optional one with no retry left."""
+    retry_at_ms = next_attempt_ms(step.retry, step_state)
+    if retry_at_ms is None:
+        if step.optional and run.may_begin and step_state.effect is not Effect.IN_FLIGHT:
+            why = (step_state.error or {}).get("message", "it was refused")
+            return _record(
+                step, RecordType.STEP_SKIPPED, reason=f"the run continues without it: {why}"
+            )
+        return _NOTHING
+    if not run.may_begin or not run.are_needs_done(step):
+        return _NOTHING
+    if retry_at_ms > run.now_ms and not step_state.reopened:
+        return _StepDecision(wake_at_ms=retry_at_ms)
+    return _decide_pending(run, step, step_state)
+
+
+def _decide_nothing(_run: _RunSnapshot, _step: Step, _step_state: StepState) -> _StepDecision:
+    """Leave a step alone: it is done, waits for a person, or must not continue in a rollback."""
+    return _NOTHING
+
+
+# Fan-outs. A child is known by the name of its item.
+
+
+def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
+    """Start the next child runs of a fan-out, or end it when all of them have ended."""
+    items = items_of(step, run.scope)
+    names = [str(fan_out_item["name"]) for fan_out_item in items]
+    ended = [
+        name
+        for name in names
+        if name in step_state.children and step_state.children[name].status.is_over
+    ]
+    running = _children_in(run.session.busy, step, names)
+    parked = _children_in(run.session.parked, step, names)
     # Whoever resumed the run knew of the children started earlier; these block no others again.
-    old = {n for n, child in st.children.items() if child.began_ms < case.state.opened_ms}
-    denied = {n for n in parked if f"{step.id}/{n}" in case.session.denied}
-    failed = [n for n in parked if stop_reasons[n] not in harmless and n not in old | denied]
-    most = 1 if step.foreach is None else count_of(step.foreach.stop_after_failures, case.scope)
-    stops = len(failed) >= most  # children that a person abandoned don't count
-    if len(finished) == len(names):
-        return _fanned_out(case, step, st, names)
-    if not case.may_begin:
+    started_earlier = {
+        name for name, child in step_state.children.items() if child.began_ms < run.state.opened_ms
+    }
+    newly_parked = [name for name in parked if name not in started_earlier]
+    has_too_many_failures = _has_too_many_failures(run, step, newly_parked)
+    if len(ended) == len(names):
+        return _end_fan_out(run, step, step_state, names)
+    if not run.may_begin:
         return _NOTHING
-    # A child with `first: true` blocks no others once it has stopped, or after a resume.
-    holds = {*leading(items)} - {*finished, *parked, *old}
-    wave = leading(items) if holds else names
-    if step.foreach is not None:
-        abandoned = unfinished(st)
-        canaries = [n for n in names if n not in abandoned][: step.foreach.canary]
-        if any(n not in finished for n in canaries):
-            wave = canaries
-    waiting = [n for n in wave if n not in finished and n not in active and n not in parked]
-    waiting.sort(key=lambda n: f"{step.id}/{n}" in case.session.failed_before)
-    if stops:  # start no new child; those that have started run to their end
-        waiting = [n for n in waiting if n in st.children]
-    if not (waiting or active):
+
+    # Canaries go first, and must finish. Children with `first: true` go next, but block no others
+    # once they have stopped, or after a resume.
+    canaries = _canaries(step, step_state, names)
+    leaders = leading(items)
+    if any(name not in ended for name in canaries):
+        wave = canaries
+    elif set(leaders) - {*ended, *parked, *started_earlier}:
+        wave = leaders
+    else:
+        wave = names
+
+    unavailable = {*ended, *running, *parked}
+    startable = [name for name in wave if name not in unavailable]
+    startable.sort(key=lambda name: child_key(step.id, name) in run.session.failed_before)
+    if has_too_many_failures:  # start no new child; those that have started run to their end
+        startable = [name for name in startable if name in step_state.children]
+    if not startable and not running:
         return _NOTHING
-    if (invalid := first_invalid_gate(step, case.runbook, case.state, case.now_ms)) is not None:
-        body = {"step": invalid.gate, "why": invalid.why}
-        is_approved = case.state.steps[invalid.gate].status is S.SUCCEEDED
-        return _Next((Append(invalid.gate, R.GATE_VOIDED, body),)) if is_approved else _NOTHING
-    return _Next(tuple(RunChild(step.id, n) for n in waiting[: _free_slots(case, step, active)]))
+
+    invalid_gate = first_invalid_gate(step, run.runbook, run.state, run.now_ms)
+    if invalid_gate is None:
+        return _start_children(run, step, startable, len(running))
+    if run.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED:
+        return _record(
+            run.runbook.step(invalid_gate.gate), RecordType.GATE_VOIDED, why=invalid_gate.why
+        )
+    return _NOTHING  # the gate is already asking again
 
 
-def unfinished(st: StepState) -> list[str]:
-    """Return the abandoned children: they were cancelled or rolled back instead of finishing."""
+def _children_in(keys: Container[str], step: Step, names: list[str]) -> list[str]:
+    """Return the names of a step's children whose `child_key` is in `keys`."""
+    return [name for name in names if child_key(step.id, name) in keys]
+
+
+def _has_too_many_failures(run: _RunSnapshot, step: Step, parked: list[str]) -> bool:
+    """Whether so many of the parked children have failed that no new child may start.
+
+    Children that a person abandoned don't count.
+    """
+    failures = 0
+    for name in parked:
+        key = child_key(step.id, name)
+        stop_reason = run.session.parked[key]
+        if stop_reason in (StopReason.WAITING, StopReason.PAUSED):
+            continue
+        if stop_reason is StopReason.REFUSED:
+            continue  # a guard refused it: it has sent nothing, and only this child is concerned
+        if key in run.session.denied:
+            continue  # a missing permission or a lock says nothing about the other resources
+        failures += 1
+    if step.foreach is None:
+        return failures >= 1
+    return failures >= evaluate_count(step.foreach.stop_after_failures, run.scope)
+
+
+def _canaries(step: Step, step_state: StepState, names: list[str]) -> list[str]:
+    """Return the children that must finish before others start; an abandoned one is replaced."""
+    if step.foreach is None:
+        return []
+    abandoned = _abandoned_children(step_state)
+    candidates = [name for name in names if name not in abandoned]
+    return candidates[: step.foreach.canary]
+
+
+def _abandoned_children(step_state: StepState) -> list[str]:
+    """Return the children that were cancelled or rolled back instead of finishing."""
     return [
         name
-        for name, child in st.children.items()
+        for name, child in step_state.children.items()
         if child.status.is_over and child.status is not RunStatus.FINISHED
     ]
 
 
-def _fanned_out(case: _Case, step: Step, st: StepState, names: list[str]) -> _Next:
-    abandoned = unfinished(st)
-    if len(abandoned) < len(names) or not names:
-        outputs: JsonObject = {"children": [str(st.children[n].run) for n in names]}
-        if abandoned:
-            outputs = {**outputs, LEFT_OUT: abandoned}
-        return _record(step, R.ANSWER_DONE, outputs=outputs)
-    lost = [f"{name} was {st.children[name].status}" for name in abandoned]
-    return _fail(
-        step,
-        code="DR-S006",
-        message=f"no child run finished: {', '.join(lost)}",
-        hint=command(
-            "Finish the step manually, then: drengine skip {} {} --reason TEXT   # or mark-done"
-            " with evidence",
-            case.state.run,
-            step.id,
-        ),
-    )
+def _start_children(
+    run: _RunSnapshot, step: Step, names: list[str], running_count: int
+) -> _StepDecision:
+    """Start as many of the named children as the step's `parallel` limit allows."""
+    limit = 1 if step.foreach is None else evaluate_count(step.foreach.parallel, run.scope)
+    free_slots = max(limit - running_count, 0)
+    return _StepDecision(tuple(RunChild(step.id, name) for name in names[:free_slots]))
 
 
-def _stuck_in_rollback(case: _Case, step: Step, st: StepState) -> _Next:
-    """In a rollback, find out a request's outcome before undoing anything; once per reopening."""
-    del case
-    if st.effect is not Effect.IN_FLIGHT or not (st.reopened or st.status is S.PROBING):
+def _end_fan_out(
+    run: _RunSnapshot, step: Step, step_state: StepState, names: list[str]
+) -> _StepDecision:
+    """End a fan-out whose children have all ended. It fails only if all of them were abandoned."""
+    abandoned = _abandoned_children(step_state)
+    if names and len(abandoned) >= len(names):
+        endings = [f"{name} was {step_state.children[name].status}" for name in abandoned]
+        return _fail(
+            step,
+            code="DR-S006",
+            message=f"no child run finished: {', '.join(endings)}",
+            hint=command(
+                "Finish the step manually, then: drengine skip {} {} --reason TEXT   # or mark-done"
+                " with evidence",
+                run.state.run,
+                step.id,
+            ),
+        )
+    outputs = {"children": [str(step_state.children[name].run) for name in names]}
+    if abandoned:
+        outputs[LEFT_OUT] = abandoned
+    return _record(step, RecordType.ANSWER_DONE, outputs=outputs)
+
+
+# What a rollback waits for before `core/rollback` undoes anything
+
+
+def _decide_stuck_in_rollback(
+    _run: _RunSnapshot, step: Step, step_state: StepState
+) -> _StepDecision:
+    """Find out the outcome of a step's request that may still be in progress.
+
+    A failed or refused step gets one such attempt each time that it is reopened.
+    """
+    if step_state.effect is not Effect.IN_FLIGHT:
         return _NOTHING
-    return _record(step, R.DOUBT_RAISED, why="it was sent, and a rollback must know its result")
-
-
-def _why_not_undoing(case: _Case) -> StopReason | None:
-    """Return why a rollback must not undo anything yet, None if it may."""
-    steps = case.state.steps.values()
-    if any(st.status is S.UNKNOWN and st.effect is Effect.IN_FLIGHT for st in steps):
-        return StopReason.UNKNOWN
-    in_flight = any(st.status in IN_FLIGHT or st.is_in_flight for st in steps)
-    children = (child for st in steps for child in st.children.values())
-    if not in_flight and all(child.status.is_over for child in children):
-        return None
-    if case.session.stopping:
-        return StopReason.INTERRUPTED
-    return (
-        StopReason.PAUSED if case.state.paused or case.session.parent_stopped else StopReason.FAILED
-    )
-
-
-def _children_in_rollback(case: _Case, step: Step, st: StepState) -> _Next:
-    """In a rollback, drive the open children, so that they roll themselves back."""
-    if case.state.paused or case.session.stopping:
-        return _NOTHING
-    names = [name for name, child in st.children.items() if not child.status.is_over]
-    active = [n for n in names if f"{step.id}/{n}" in case.session.busy]
-    waiting = [n for n in names if n not in active and f"{step.id}/{n}" not in case.session.parked]
-    return _Next(tuple(RunChild(step.id, n) for n in waiting[: _free_slots(case, step, active)]))
-
-
-def _free_slots(case: _Case, step: Step, active: list[str]) -> int:
-    """Return how many more children of a step may be driven now."""
-    most = 1 if step.foreach is None else count_of(step.foreach.parallel, case.scope)
-    return max(most - len(active), 0)
-
-
-def _nothing(case: _Case, step: Step, st: StepState) -> _Next:
-    del case, step, st
+    if step_state.reopened or step_state.status is StepStatus.PROBING:
+        return _record(
+            step, RecordType.DOUBT_RAISED, why="it was sent, and a rollback must know its result"
+        )
     return _NOTHING
 
 
-_STATES: Final = {
-    S.PENDING: _pending,
-    S.CHECKING: _checking,
-    S.PROBING: _probing,
-    S.CLEARED: _cleared,
-    S.SENDING: _sending,
-    S.IN_DOUBT: _in_doubt,
-    S.RUNNING: _running,
-    S.VERIFYING: _verifying,
-    S.AWAITING_APPROVAL: _awaiting_approval,
-    S.AWAITING_DELIVERY: _nothing,
-    S.FANNING_OUT: _fanning_out,
-    S.SUCCEEDED: _nothing,
-    S.SKIPPED: _nothing,
-    S.FAILED: _stuck,
-    S.REFUSED: _stuck,
-    S.UNKNOWN: _nothing,
-}
+def _decide_fan_out_in_rollback(
+    run: _RunSnapshot, step: Step, step_state: StepState
+) -> _StepDecision:
+    """Drive the children that have not ended, so that they roll themselves back."""
+    if run.state.paused or run.session.stopping:
+        return _NOTHING
+    names = [name for name, child in step_state.children.items() if not child.status.is_over]
+    running = _children_in(run.session.busy, step, names)
+    parked = _children_in(run.session.parked, step, names)
+    startable = [name for name in names if name not in running and name not in parked]
+    return _start_children(run, step, startable, len(running))
 
 
-_IN_ROLLBACK: Final = {
-    **dict.fromkeys(S, _nothing),
-    **{status: _STATES[status] for status in IN_FLIGHT},
-    **dict.fromkeys((S.FAILED, S.REFUSED, S.PROBING), _stuck_in_rollback),
-    S.FANNING_OUT: _children_in_rollback,
-}
-"""The handlers during a rollback: start nothing, and follow requests in flight to their end."""
+def _why_not_undoing(run: _RunSnapshot) -> StopReason | None:
+    """Return why a rollback stops before it undoes anything; None if it may start to undo.
 
-_ENDS: Final = {
-    RunStatus.CANCELLED: StopReason.CANCELLED,
-    RunStatus.FINISHED: StopReason.DONE,
-    RunStatus.ROLLED_BACK: StopReason.ROLLED_BACK,
-}
-
-
-def stop_reason_of(ended: RunStatus) -> StopReason:
-    """Return the stop reason of a run that is over."""
-    return _ENDS[ended]
-
-
-def _stop_reason(case: _Case) -> StopReason:
-    steps = case.state.steps.values()
-    parked = set(case.session.parked.values())
-    if case.state.status is RunStatus.CANCELLED:
-        return StopReason.CANCELLED
-    if all(step.status.is_done for step in steps) and not case.state.rolling_back:
-        return StopReason.DONE
-    if any(step.status is S.UNKNOWN for step in steps) or StopReason.UNKNOWN in parked:
-        return StopReason.UNKNOWN
-    if case.state.paused or case.session.parent_stopped:
+    It may when no request can still take effect, and all child runs have ended.
+    """
+    steps = run.state.steps.values()
+    for step_state in steps:
+        if step_state.status is StepStatus.UNKNOWN and step_state.effect is Effect.IN_FLIGHT:
+            return StopReason.UNKNOWN
+    has_open_request = any(
+        step_state.status in IN_FLIGHT_STATUSES or step_state.is_in_flight for step_state in steps
+    )
+    children = (child for step_state in steps for child in step_state.children.values())
+    if not has_open_request and all(child.status.is_over for child in children):
+        return None
+    if run.session.stopping:
+        return StopReason.INTERRUPTED
+    if run.state.paused or run.session.parent_stopped:
         return StopReason.PAUSED
-    if _needs_a_new_start(case, parked):
+    return StopReason.FAILED
+
+
+_DECIDE_BY_STATUS: Final = {
+    StepStatus.PENDING: _decide_pending,
+    StepStatus.PROBING: _decide_probing,
+    StepStatus.CHECKING: _decide_checking,
+    StepStatus.CLEARED: _decide_cleared,
+    StepStatus.SENDING: _decide_sending,
+    StepStatus.IN_DOUBT: _decide_in_doubt,
+    StepStatus.RUNNING: _decide_running,
+    StepStatus.VERIFYING: _decide_verifying,
+    StepStatus.AWAITING_APPROVAL: _decide_awaiting_approval,
+    StepStatus.AWAITING_DELIVERY: _decide_nothing,
+    StepStatus.FANNING_OUT: _decide_fanning_out,
+    StepStatus.SUCCEEDED: _decide_nothing,
+    StepStatus.SKIPPED: _decide_nothing,
+    StepStatus.FAILED: _decide_stuck,
+    StepStatus.REFUSED: _decide_stuck,
+    StepStatus.UNKNOWN: _decide_nothing,
+}
+
+_DECIDE_IN_ROLLBACK: Final = {
+    **dict.fromkeys(StepStatus, _decide_nothing),
+    **{status: _DECIDE_BY_STATUS[status] for status in IN_FLIGHT_STATUSES},
+    **dict.fromkeys(
+        (StepStatus.FAILED, StepStatus.REFUSED, StepStatus.PROBING), _decide_stuck_in_rollback
+    ),
+    StepStatus.FANNING_OUT: _decide_fan_out_in_rollback,
+}
+"""During a rollback: start nothing, and follow requests in flight to their end."""
+
+
+# Why a run stops
+
+
+def stop_reason_of(status: RunStatus) -> StopReason:
+    """Return the stop reason of a run that has ended with this status."""
+    return _FINAL_STOP_REASONS[status]
+
+
+def _stop_or_clean_up(run: _RunSnapshot) -> Decision:
+    """Stop the run, or start its clean-up if it is stuck and must not leave anything behind."""
+    stop_reason = _stop_reason(run)
+    reasons = _blocking_reasons(run)
+    is_stuck = stop_reason in (StopReason.FAILED, StopReason.REFUSED, StopReason.UNKNOWN)
+    if is_stuck and must_end_early(run.state):
+        return start_clean_up("; ".join(reasons))
+    return Decision(stop_reason=stop_reason, reasons=reasons)
+
+
+def _stop_reason(run: _RunSnapshot) -> StopReason:
+    """Return why a run with nothing to do stops. Parked children count like its own steps."""
+    steps = run.state.steps.values()
+    statuses = {step_state.status for step_state in steps}
+    child_reasons = set(run.session.parked.values())
+    if run.state.status is RunStatus.CANCELLED:
+        return StopReason.CANCELLED
+    if all(status.is_done for status in statuses) and not run.state.rolling_back:
+        return StopReason.DONE
+    if StepStatus.UNKNOWN in statuses or StopReason.UNKNOWN in child_reasons:
+        return StopReason.UNKNOWN
+    if run.state.paused or run.session.parent_stopped:
+        return StopReason.PAUSED
+    if _only_lacks_secrets(run, child_reasons):
         return StopReason.NEEDS
-    # A step that would be tried again has not failed when its process is asked to end.
-    ended = [st.status for st in steps if not (case.session.stopping and outage_of(st))]
-    for status, stop_reason in ((S.FAILED, StopReason.FAILED), (S.REFUSED, StopReason.REFUSED)):
-        if stop_reason in parked or status in ended:
-            return stop_reason
-    if case.session.stopping or StopReason.INTERRUPTED in parked:
+    if run.session.stopping:
+        # A step that would be tried again has not failed when its process is asked to end.
+        statuses = {step_state.status for step_state in steps if not outage_of(step_state)}
+    if StepStatus.FAILED in statuses or StopReason.FAILED in child_reasons:
+        return StopReason.FAILED
+    if StepStatus.REFUSED in statuses or StopReason.REFUSED in child_reasons:
+        return StopReason.REFUSED
+    if run.session.stopping or StopReason.INTERRUPTED in child_reasons:
         return StopReason.INTERRUPTED
     return StopReason.WAITING
 
 
-def _needs_a_new_start(case: _Case, parked: set[StopReason]) -> bool:
-    """Whether every failed step only lacks a secret, which only a new process can be given."""
-    failed = [step for step in case.state.steps.values() if step.status is S.FAILED]
-    if StopReason.FAILED in parked:
+def _only_lacks_secrets(run: _RunSnapshot, child_reasons: set[StopReason]) -> bool:
+    """Whether something has failed, and only for a secret that a new process must be given."""
+    if StopReason.FAILED in child_reasons:
         return False
-    waits = [(step.error or {}).get("exit_code") == Waiting.exit_code for step in failed]
-    return all(waits) and (bool(waits) or StopReason.NEEDS in parked)
+    errors = [
+        step_state.error or {}
+        for step_state in run.state.steps.values()
+        if step_state.status is StepStatus.FAILED
+    ]
+    if not errors:
+        return StopReason.NEEDS in child_reasons
+    return all(error.get("exit_code") == Waiting.exit_code for error in errors)
 
 
-def _reasons(case: _Case) -> tuple[str, ...]:
-    out = []
-    for step in case.runbook.steps:
-        st = case.state.steps[step.id]
-        if st.status.is_stuck:
-            owner = f" (owner: {name})" if (name := case.runbook.owner_of(step.id)) else ""
-            why = f"{step.id}: {(st.error or {}).get('message', st.status)}{owner}"
-            out.append(" ".join(why.splitlines()))  # a command's output must not imitate our lines
-        elif case.rolls_back and st.status in (S.AWAITING_APPROVAL, S.AWAITING_DELIVERY):
-            continue  # a rollback waits for no one
-        elif st.status is S.AWAITING_APPROVAL and step.gate and st.gate:
-            have, needed = len(st.gate.approvers), st.gate.approvals_needed(step.gate.approvals)
-            out.append(f"{step.id}: {have} of {needed} approvals")
-        elif st.status is S.AWAITING_DELIVERY and step.delivery:
-            so_far = f"{st.progress}; " if st.progress else ""
-            out.append(f"{step.id}: {so_far}{st.ask or step.delivery.kind}")
-        elif st.status is S.FANNING_OUT:
-            out.extend(f"{step.id}/{n}: {st.children[n].status}" for n in unfinished(st))
-    if case.session.halted:
-        out.append(case.session.halted)
-    for name, stop_reason in case.session.parked.items():
-        above, _, item = name.partition("/")
-        where = above if item == above else name  # as the child run itself is named
-        waits_for = case.session.parked_for.get(name, ())
-        out.extend(
-            [f"{where}/{each}" for each in waits_for] or [f"{name}: child run is {stop_reason}"]
-        )
-    return tuple(out)
+def _blocking_reasons(run: _RunSnapshot) -> tuple[str, ...]:
+    """Return one line for each step or child run that blocks the run."""
+    lines = []
+    for step in run.runbook.steps:
+        lines += _step_reasons(run, step)
+    if run.session.halted:
+        lines.append(run.session.halted)
+    for key, stop_reason in run.session.parked.items():
+        step_id, _, name = key.partition("/")
+        child_path = step_id if name == step_id else key  # as in the id of the child run
+        if waits_for := run.session.parked_for.get(key, ()):
+            lines += [f"{child_path}/{reason}" for reason in waits_for]
+        else:
+            lines.append(f"{key}: child run is {stop_reason}")
+    return tuple(lines)
+
+
+def _step_reasons(run: _RunSnapshot, step: Step) -> list[str]:
+    """Return the lines that say why a step blocks the run; none if it doesn't."""
+    step_state = run.state.steps[step.id]
+    if step_state.status.is_stuck:
+        line = f"{step.id}: {(step_state.error or {}).get('message', step_state.status)}"
+        if owner := run.runbook.owner_of(step.id):
+            line += f" (owner: {owner})"
+        return [" ".join(line.splitlines())]  # a command's output must not imitate our lines
+    if run.rolls_back and step_state.status.is_waiting:
+        return []  # a rollback waits for no one
+    if step_state.status is StepStatus.AWAITING_APPROVAL and step.gate and step_state.gate:
+        needed = step_state.gate.approvals_needed(step.gate.approvals)
+        return [f"{step.id}: {len(step_state.gate.approvers)} of {needed} approvals"]
+    if step_state.status is StepStatus.AWAITING_DELIVERY and step.delivery:
+        progress = f"{step_state.progress}; " if step_state.progress else ""
+        return [f"{step.id}: {progress}{step_state.ask or step.delivery.kind}"]
+    if step_state.status is StepStatus.FANNING_OUT:
+        abandoned = _abandoned_children(step_state)
+        return [f"{step.id}/{name}: {step_state.children[name].status}" for name in abandoned]
+    return []

@@ -42,66 +42,66 @@ _MEANINGS: Final[Mapping[str, Mapping[str, str]]] = {
     },
 }
 
-_ANY: Final = "any status"
-_MOST_ARROWS: Final = 2
+_ANY_STATUS: Final = "any status"
+_MAX_ARROWS_PER_RECORD: Final = 2
 
 
 def lifecycles() -> JsonObject:
     """Return the statuses and transitions of a `run` and of a `step`."""
-    return {name: _describe(name) for name in _MACHINES}
+    return {machine_name: _describe_machine(machine_name) for machine_name in _MACHINES}
 
 
 def lifecycle_lines() -> Iterator[str]:
     """Yield both lifecycles as text: each status, and the records that lead out of it."""
-    for index, name in enumerate(_MACHINES):
+    for index, machine_name in enumerate(_MACHINES):
         if index:
             yield ""
-        yield f"The statuses of a {name}, and the journal records that change them"
-        exits: dict[str, list[str]] = {status: [] for status in _MEANINGS[name]}
-        for (label, dest), sources in _sources(name).items():
+        yield f"The statuses of a {machine_name}, and the journal records that change them"
+        exits: dict[str, list[str]] = {status: [] for status in _MEANINGS[machine_name]}
+        for (label, dest), sources in _sources_by_transition(machine_name).items():
             for source in sources:
                 exits.setdefault(source, []).append(f"    -> {dest:<18} {label}")
         for source, lines in exits.items():
-            meaning = _MEANINGS[name].get(source)
+            meaning = _MEANINGS[machine_name].get(source)
             yield f"  {source}: {meaning}" if meaning else f"  from {source}"
             yield from lines
 
 
-def mermaid(name: str) -> str:
+def mermaid(machine_name: str) -> str:
     """Return the diagram of the `run` or `step` lifecycle.
 
     To keep it readable, records that keep a status are omitted, and a record with many sources
     gets one arrow, whose label lists the other sources.
     """
-    machine = _MACHINES[name]
+    machine = _MACHINES[machine_name]
     edges: dict[tuple[str, str], list[str]] = {}
-    for (label, dest), found in _sources(name).items():
-        sources = [source for source in found if source != dest]
-        if len(sources) > _MOST_ARROWS:
-            also = f"{label}<br>also from {', '.join(sources[1:])}"
-            edges.setdefault((sources[0], dest), []).append(also)
+    for (label, dest), all_sources in _sources_by_transition(machine_name).items():
+        sources = [source for source in all_sources if source != dest]
+        if len(sources) > _MAX_ARROWS_PER_RECORD:
+            long_label = f"{label}<br>also from {', '.join(sources[1:])}"
+            edges.setdefault((sources[0], dest), []).append(long_label)
         else:
             for source in sources:
                 edges.setdefault((source, dest), []).append(label)
+
+    lines = ["stateDiagram-v2"]
     nodes = dict.fromkeys(node for edge in edges for node in edge)
-    lines = [
-        *(f'state "{node}" as {_node_id(node)}' for node in nodes if " " in node),
-        f"[*] --> {machine.initial}",
-        *(
-            f"{_node_id(source)} --> {_node_id(dest)}: {'<br>'.join(labels)}"
-            for (source, dest), labels in edges.items()
-        ),
-        *(f"{_node_id(node)} --> [*]" for node, state in machine.states.items() if state.final),
-    ]
-    return "\n  ".join(["stateDiagram-v2", *lines]) + "\n"
+    lines += [f'state "{node}" as {_node_id(node)}' for node in nodes if " " in node]
+    lines.append(f"[*] --> {machine.initial}")
+    for (source, dest), labels in edges.items():
+        lines.append(f"{_node_id(source)} --> {_node_id(dest)}: {'<br>'.join(labels)}")
+    for node, state in machine.states.items():
+        if state.final:
+            lines.append(f"{_node_id(node)} --> [*]")
+    return "\n  ".join(lines) + "\n"
 
 
-def _describe(name: str) -> dict[str, Any]:
-    machine = _MACHINES[name]
+def _describe_machine(machine_name: str) -> dict[str, Any]:
+    machine = _MACHINES[machine_name]
     return {
         "initial": machine.initial,
         "statuses": [
-            {"name": status, "meaning": _MEANINGS[name][status], "final": state.final}
+            {"name": status, "meaning": _MEANINGS[machine_name][status], "final": state.final}
             for status, state in machine.states.items()
         ],
         "transitions": [
@@ -111,17 +111,20 @@ def _describe(name: str) -> dict[str, Any]:
     }
 
 
-def _sources(name: str) -> dict[tuple[str, str], list[str]]:
-    """Return (record, destination) -> sources; all statuses, or all but one, are one source."""
-    machine = _MACHINES[name]
+def _sources_by_transition(machine_name: str) -> dict[tuple[str, str], list[str]]:
+    """Return (record, destination) -> the statuses from which that record leads there.
+
+    All statuses, or all but one, are abbreviated as the one source "any status".
+    """
+    machine = _MACHINES[machine_name]
     sources: dict[tuple[str, str], list[str]] = {}
     for trigger, source, dest, condition in transitions_of(machine):
         label = f"{trigger} (if {condition.replace('_', ' ')})" if condition else trigger
         sources.setdefault((label, dest), []).append(source)
-    for key, found in sources.items():
-        others = [status for status in machine.states if status not in found]
-        if len(others) <= 1:
-            sources[key] = [" except ".join([_ANY, *others])]
+    for transition, statuses in sources.items():
+        excluded = [status for status in machine.states if status not in statuses]
+        if len(excluded) <= 1:
+            sources[transition] = [" except ".join([_ANY_STATUS, *excluded])]
     return sources
 
 

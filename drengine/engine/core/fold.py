@@ -2,7 +2,8 @@
 
 Nothing else is used, so every process that reads the records gets the same state.
 
-Compute the state of a step after a record that names it; `fold` does so for the run.
+`core/lifecycle` has the status that a record leads to. Each `_on_` function here returns the other
+fields that one type of record changes.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from drengine.engine.core.lifecycle import (
     FOREIGN_JOURNAL_HINT,
     STEP_RECORD,
     TRIGGERS,
+    UNDO_TRANSITIONS,
     next_run_status,
     next_step_status,
 )
-from drengine.engine.core.rollback import UNDO_ROWS, undone
 from drengine.errors import JournalDamaged
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Operation
@@ -28,8 +29,7 @@ from drengine.model.findings import warnings_of
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
 from drengine.model.kit_version import KIT_VERSION
-from drengine.model.records import Draft, Head, Record
-from drengine.model.records import RecordType as R
+from drengine.model.records import Draft, Head, Record, RecordType
 from drengine.model.run import (
     AbsentBy,
     ChildState,
@@ -45,13 +45,22 @@ from drengine.model.runbook import RunClass
 from drengine.model.unverified import SECOND_PERSON, UnverifiedMark, unverified_operator
 
 Changes = dict[str, Any]
-StepChange = Callable[[StepState, Mapping[str, Any], Record], Changes]
+"""Field of a `RunState` or `StepState` -> its new value."""
+
+Body = Mapping[str, Any]
+RunChange = Callable[[RunState, Body, Record], Changes]
+StepChange = Callable[[StepState, Body, Record], Changes]
 T = TypeVar("T")
 
-NO_FAILURE: Final[Changes] = {
+_MAX_DEVIATIONS: Final = 10
+_MAX_DEVIATION_LENGTH: Final = 200
+
+_BLANK_STEP: Final = StepState("")
+
+_NO_FAILURE: Final[Changes] = {
     "failures": 0,
     "outage_since_ms": None,
-    "outages": StepState("").outages,
+    "outages": _BLANK_STEP.outages,
     "lost_sends": 0,
 }
 
@@ -59,492 +68,11 @@ _OUTAGE_ENDED: Final[Changes] = {"outage_since_ms": None}
 """The service responds again, and the step waits for something else: that time is no outage."""
 
 
-class Renew(Protocol):
+class ApplyChanges(Protocol):
     """Applies changes to a frozen value: to a copy, or in place if no one else holds the value."""
 
     def __call__(self, value: T, changes: Mapping[str, Any], /) -> T:
         """Return the changed value."""
-
-
-def apply_to_step(step: StepState, record: Record, renew: Renew) -> StepState:
-    """Return a step after one record that moves it through its lifecycle."""
-    body: Mapping[str, Any] = record.body
-    status = next_step_status(record.type, step.status, step=step.id, seq=record.seq)
-    changes: dict[str, Any] = {
-        "status": status,
-        "not_before_ms": body.get("not_before", 0),
-        "recorded_ms": record.at_ms,
-    }
-    if status is not step.status:
-        changes["entered_ms"] = record.at_ms
-    if (effect := _EFFECTS.get(record.type)) is not None:
-        changes["effect"] = effect
-    if change := _STEP_CHANGES.get(record.type):
-        changes.update(change(step, body, record))
-    return renew(step, changes)
-
-
-def _first_began(step: StepState, record: Record) -> int:
-    return record.at_ms if step.began_ms is None else step.began_ms
-
-
-def _begun(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        "attempt": body["attempt"],
-        "reopened": False,
-        "error": None,
-        "detail": "",
-        "began_ms": _first_began(step, record),
-    }
-
-
-def _intent(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        "sends": step.sends + 1,
-        "intent_at_ms": record.at_ms,
-        "before": body.get("before", {}),
-        "quiet_from_ms": record.at_ms,
-        "in_doubt_since_ms": None,
-        "looks": 0,
-        "absent_by": AbsentBy.NO_ONE,
-    }
-
-
-def _operation(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del step, record
-    operation = Operation.from_json(body["operation"])
-    return {"operation": operation, "in_doubt_since_ms": None, "polls": 0}
-
-
-def _lost(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        "in_doubt_since_ms": record.at_ms,
-        "quiet_from_ms": step.quiet_from_ms or record.at_ms,
-        "looks": 0,
-        "detail": str(body.get("why", "")),
-        "reopened": False,
-    }
-
-
-def _answer_lost(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    changes = _lost(step, body, record)
-    return {**changes, **_outputs(step, body, record), "lost_why": changes["detail"]}
-
-
-def _doubt_cleared(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del body, record
-    return {"lost_sends": step.lost_sends + 1}
-
-
-def _absent(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del record
-    return {"looks": step.looks + 1, "detail": str(body.get("why", ""))}
-
-
-def _outputs(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    # An outage before a successful operation is over; a later one gets its own time limit.
-    over = step.outages_after({}, 0) if record.type is R.OPERATION_SUCCEEDED else {}
-    return {"outputs": {**step.outputs, **body.get("outputs", {})}, **over}
-
-
-def _part_done(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        **_outputs(step, body, record),
-        "operation": None,
-        "in_doubt_since_ms": None,
-        "last_code": "",
-        **NO_FAILURE,
-    }
-
-
-def _polled(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del record
-    return {
-        "polls": body.get("polls", step.polls),
-        "detail": body.get("detail", ""),
-        "unread_until_ms": body.get("unread_until", 0),
-    }
-
-
-def _failed(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    error = body.get("error") or {}
-    timed = "patience_ms" in error
-    # A step that a resume reopened has used that chance, even if it failed before it started.
-    return {
-        **_outputs(step, body, record),
-        "error": error,
-        # A failed gate can fail again without changing status; the next attempt counts from now.
-        "entered_ms": record.at_ms,
-        "failures": step.failures + (not timed),
-        **step.outages_after(error, record.at_ms),
-        "lost_sends": 0 if timed else step.lost_sends,
-        "last_code": str(error.get("service_code", "")),
-        "reopened": False,
-    }
-
-
-def _unknown(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {**_failed(step, body, record), "unknown_seq": record.seq}
-
-
-def _reported_absent(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del step, body, record
-    return {"absent_by": AbsentBy.PERSON}
-
-
-def _reported_found(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {**_outputs(step, body, record), "effect": _effect_after_report(step)}
-
-
-def _effect_after_report(step: StepState) -> Effect:
-    """Return the effect after a person's report; only reading it back ends a request in flight."""
-    return Effect.IN_FLIGHT if step.effect is Effect.IN_FLIGHT else Effect.TOOK_EFFECT
-
-
-def _answer_refused(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    changes = _failed(step, body, record)
-    return {**changes, "absent_by": AbsentBy.SERVICE, "refused": step.refused + 1}
-
-
-def _succeeded(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        **_outputs(step, body, record),
-        "effect": Effect.TOOK_EFFECT if step.effect is Effect.IN_FLIGHT else step.effect,
-        "ended_ms": record.at_ms,
-        "began_ms": _first_began(step, record),
-        "error": None,
-        "reopened": False,
-        **NO_FAILURE,
-    }
-
-
-def _gate_requested(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    gate = GateState(record.seq, body["digest"], body["facts"], sha256=record.sha256)
-    roles = tuple(str(role) for role in body.get("roles", ()))
-    if operator := unverified_operator(body):
-        needs_second = body.get(SECOND_PERSON) is True
-        gate = replace(gate, unverified_keyid=operator.keyid, needs_second_person=needs_second)
-    return {
-        "gate": replace(gate, roles=roles, warnings=warnings_of(body)),
-        "began_ms": _first_began(step, record),
-        "reopened": False,
-        "error": None,
-    }
-
-
-def _gate_approved(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    gate = step.gate
-    if gate is None or body["request_seq"] != gate.seq or record.actor in gate.approvers:
-        return {}
-    ends = [ms for ms in (gate.expires_ms, body.get("expires")) if ms is not None]
-    approved = replace(
-        gate,
-        approvers=(*gate.approvers, record.actor),
-        signers=gate.signers | {str(body.get("signer", ""))},
-        expires_ms=min(ends, default=None),
-        break_glass=gate.break_glass or body.get("break_glass") is True,
-    )
-    if gate.needs_second_person and gate.roles and body.get("role") not in gate.roles:
-        approved = replace(approved, has_second_person=True)
-    return {"gate": approved}
-
-
-def _marked(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        "effect": _effect_after_report(step),
-        "marked_by": record.actor,
-        "marked_evidence": str(body["evidence"]),
-        "began_ms": _first_began(step, record),
-        "reopened": False,
-    }
-
-
-def _why(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del step, record
-    return {"detail": str(body.get("why", ""))}
-
-
-def _probe_busy(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    # In doubt, this record also stands for a probe that failed.
-    if step.status is StepStatus.IN_DOUBT:
-        return _why(step, body, record)
-    return {**_why(step, body, record), **_OUTAGE_ENDED}
-
-
-def _verify_missed(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del step, record
-    could_read = "could_not_read" not in body.get("evidence", {})
-    return _OUTAGE_ENDED if could_read else {}
-
-
-def _gate_voided(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {**_why(step, body, record), "gate": None, "outputs": {}}
-
-
-def _delivery_requested(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {
-        "ask": str(body.get("ask", "")),
-        "expects": body["expects"],
-        "request_seq": record.seq,
-        "began_ms": _first_began(step, record),
-        "reopened": False,
-    }
-
-
-def _child_started(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    child = ChildState(RunId(body["run"]), body["item"], record.at_ms)
-    return {"children": {**step.children, body["name"]: child}}
-
-
-def _child_finished(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    del record
-    child = replace(
-        step.children[body["name"]],
-        status=RunStatus(body["status"]),
-        head=Head(body["seq"], body["sha256"]),
-    )
-    return {"children": {**step.children, body["name"]: child}}
-
-
-_BLANK: Final = StepState("")
-
-
-def _generation_ended(step: StepState, body: Mapping[str, Any], record: Record) -> Changes:
-    """Reset a step, except for what may have had an effect and when the step first began."""
-    return {
-        **_why(step, body, record),
-        "generation": step.generation + 1,
-        "attempt": 0,
-        **NO_FAILURE,
-        "reopened": False,
-        "intent_at_ms": None,
-        "before": _BLANK.before,
-        "quiet_from_ms": 0,
-        "unknown_seq": -1,
-        "absent_by": AbsentBy.NO_ONE,
-        "in_doubt_since_ms": None,
-        "looks": 0,
-        "ended_ms": None,
-        "outputs": _BLANK.outputs,
-        "operation": None,
-        "polls": 0,
-        "error": None,
-        "last_code": "",
-        "gate": None,
-        "request_seq": -1,
-        "marked_by": "",
-        "marked_evidence": "",
-        "expects": _BLANK.expects,
-        "attested": (),
-        "attested_of": 0,
-        "transcripts": _BLANK.transcripts,
-        "children": _BLANK.children,
-    }
-
-
-_STEP_CHANGES: Final[Mapping[R, StepChange]] = {
-    R.STEP_BEGUN: _begun,
-    R.STEP_SKIPPED: _outputs,
-    R.INTENT: _intent,
-    R.ANSWER_OPERATION: _operation,
-    R.PROBE_IN_PROGRESS: _operation,
-    R.ANSWER_DONE: _outputs,
-    R.PROBE_PRESENT: _outputs,
-    R.OPERATION_SUCCEEDED: _outputs,
-    R.OUTCOME_FOUND: _reported_found,
-    R.PART_DONE: _part_done,
-    R.ANSWER_LOST: _answer_lost,
-    R.DOUBT_CLEARED: _doubt_cleared,
-    R.OPERATION_LOST: _lost,
-    R.DOUBT_RAISED: _lost,
-    R.PROBE_ABSENT: _absent,
-    R.OPERATION_POLLED: _polled,
-    R.ANSWER_REFUSED: _answer_refused,
-    R.OPERATION_FAILED: _failed,
-    R.STEP_FAILED: _failed,
-    R.GUARDS_REFUSED: _failed,
-    R.PROBE_UNDECIDABLE: _failed,
-    R.OUTCOME_UNKNOWN: _unknown,
-    R.OUTCOME_ABSENT: _reported_absent,
-    R.GATE_REJECTED: _failed,
-    R.STEP_SUCCEEDED: _succeeded,
-    R.DELIVERY_ACCEPTED: _succeeded,
-    R.GATE_REQUESTED: _gate_requested,
-    R.GATE_APPROVED: _gate_approved,
-    R.GATE_VOIDED: _gate_voided,
-    R.STEP_HELD: _why,
-    R.STEP_MARKED: _marked,
-    R.STEP_ATTESTED: _succeeded,
-    R.PROBE_BUSY: _probe_busy,
-    R.VERIFY_MISSED: _verify_missed,
-    R.DELIVERY_REQUESTED: _delivery_requested,
-    R.CHILD_STARTED: _child_started,
-    R.CHILD_FINISHED: _child_finished,
-    R.GENERATION_ENDED: _generation_ended,
-}
-
-
-_EFFECTS: Final[Mapping[R, Effect]] = {
-    R.INTENT: Effect.IN_FLIGHT,
-    R.PROBE_IN_PROGRESS: Effect.IN_FLIGHT,
-    R.ANSWER_DONE: Effect.TOOK_EFFECT,
-    R.OPERATION_SUCCEEDED: Effect.TOOK_EFFECT,
-    R.PROBE_PRESENT: Effect.TOOK_EFFECT,
-    R.ANSWER_REFUSED: Effect.NONE,
-    R.OPERATION_FAILED: Effect.NONE,
-    R.OUTCOME_ABSENT: Effect.NONE,
-    R.DOUBT_CLEARED: Effect.NONE,
-    R.PART_DONE: Effect.NONE,
-    R.GENERATION_ENDED: Effect.NONE,
-}
-
-
-_DEVIATIONS: Final = 10
-_QUOTED: Final = 200
-RunChange = Callable[[RunState, Mapping[str, Any], Record], Changes]
-
-
-def _attached(step: StepState, body: Mapping[str, Any]) -> Changes:
-    facts = body.get("facts", {})
-    if body["attached"] == "ceremony_attestation":
-        pair = (str(facts["request"]), str(facts["custodian"]))
-        # The newest ceremony must stay last, so a repeated attestation keeps its old position.
-        attested = step.attested if pair in step.attested else (*step.attested, pair)
-        return {"attested": attested, "attested_of": int(facts["required"])}
-    if body["attached"] == "ceremony_transcript" and facts.get("blob"):
-        return {
-            "transcripts": {
-                **step.transcripts,
-                str(facts["blob"]): _transcript_summary(facts, body),
-            }
-        }
-    return {}
-
-
-def _transcript_summary(facts: Mapping[str, Any], body: Mapping[str, Any]) -> JsonObject:
-    """Return the summary of a ceremony's transcript that an approver of the file is shown."""
-    deviations = [str(text) for text in facts.get("deviations", ())]
-    return {
-        "form": str(facts["form"]),
-        "transcript": str(body.get("sha256", "")),
-        "required": facts.get("required", 0),
-        "custodians": list(facts.get("custodians", ())),
-        "signed": list(facts.get("signed", ())),
-        "deviations": [text[:_QUOTED] for text in deviations[:_DEVIATIONS]],
-        "deviation_count": len(deviations),
-    }
-
-
-def _handed_over(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    del state, record
-    return {"handed_to": str(body["to"])}
-
-
-def _imported(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    del body
-    moves = int(state.holder.partition(".")[0]) + 1
-    return {"handed_to": "", "holder": f"{moves}.{record.sha256[:12]}", "marked_ms": None}
-
-
-def _noted(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    if "begun_by" in body:
-        return {"begun_by": state.begun_by.union(body["begun_by"])}
-    if KIT_VERSION in body:
-        number = int(body[KIT_VERSION]["number"])
-        return {"kit_version": number, "revoked_keys": frozenset(body["revoked_keys"])}
-    if "holder" in body:
-        return {"marked_ms": record.at_ms}
-    step = state.steps.get(str(body.get("step")))
-    if step is None or "attached" not in body:
-        return {}
-    return {"steps": {**state.steps, step.id: replace(step, **_attached(step, body))}}
-
-
-def _opened(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    new = not state.is_left
-    steps = {name: _reopened(step, record.at_ms, new) for name, step in state.steps.items()}
-    return {
-        "steps": steps,
-        "status": next_run_status(record.type, state),
-        "openings": state.openings + 1,
-        "opened_ms": record.at_ms if new else state.opened_ms,
-        "is_left": False,
-        "acts_as": state.acts_as if state.openings else str(body.get("acts_as", "")),
-        "begun_by": state.begun_by.union(body.get("begun_by", ())),
-        "copies_to": str(body.get("copies_to", "")),
-        "cut_off": state.openings > 0 and state.status is RunStatus.RUNNING,
-        "unverified_marks": state.unverified_marks + _marks_in(record, state.holder),
-    }
-
-
-def _marks_in(record: Record, holder: str) -> tuple[UnverifiedMark, ...]:
-    operator = unverified_operator(record.body)
-    return (UnverifiedMark(operator, record.seq, holder),) if operator else ()
-
-
-def _reopened(step: StepState, at_ms: int, is_new: bool) -> StepState:
-    """Return a step after a process has opened the run.
-
-    Failed and refused steps may start again, unless the process only continues for a worker that
-    left the run.
-    """
-    quiet = {"quiet_from_ms": at_ms} if step.effect is not Effect.NONE else {}
-    stuck = step.status in (StepStatus.FAILED, StepStatus.REFUSED)
-    if stuck or step.undo is UndoStatus.REFUSED:
-        reset = {**quiet, "reopened": True, **NO_FAILURE}
-        return changed(step, reset) if is_new else step
-    status = AFTER_OPENING.get(step.status, step.status)
-    if status is step.status and not (step.not_before_ms or quiet or step.looks):
-        return step
-    # The checks of another process were timed by another clock, so they don't count.
-    looks = {"looks": 0} if step.status is StepStatus.IN_DOUBT else {}
-    return changed(step, {**quiet, **looks, "status": status, "not_before_ms": 0})
-
-
-def _status_changed(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    status = next_run_status(record.type, state)
-    finished = record.at_ms if status.is_over else state.finished_ms
-    reasons = tuple(str(reason) for reason in body.get("for", ()))
-    changes = {"status": status, "waiting_for": reasons, "finished_ms": finished}
-    if "until" in body:
-        changes["is_left"] = True
-    return changes
-
-
-def _paused(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {**_status_changed(state, body, record), "paused": True}
-
-
-def _rolls_back(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    """Start a rollback, and reopen stuck steps: nothing is undone while it may be in progress."""
-    steps = {
-        name: changed(step, {"reopened": True})
-        if step.status in (StepStatus.FAILED, StepStatus.REFUSED)
-        else step
-        for name, step in state.steps.items()
-    }
-    changes = _status_changed(state, body, record)
-    return {**changes, "steps": steps, "rolling_back": True, "paused": False}
-
-
-def _continued(state: RunState, body: Mapping[str, Any], record: Record) -> Changes:
-    return {**_status_changed(state, body, record), "paused": False}
-
-
-RUN_CHANGES: Final[Mapping[R, RunChange]] = {
-    R.NOTE: _noted,
-    R.RUN_OPENED: _opened,
-    R.RUN_HANDED_OVER: _handed_over,
-    R.RUN_IMPORTED: _imported,
-    R.RUN_WAITING: _status_changed,
-    R.RUN_STOPPED: _status_changed,
-    R.RUN_PAUSED: _paused,
-    R.RUN_CONTINUED: _continued,
-    R.RUN_CANCELLED: _status_changed,
-    R.RUN_FINISHED: _status_changed,
-    R.RUN_ROLLBACK: _rolls_back,
-    R.RUN_ROLLED_BACK: _status_changed,
-}
 
 
 def fold(records: Iterable[Record]) -> RunState:
@@ -563,10 +91,16 @@ def fold(records: Iterable[Record]) -> RunState:
     return state
 
 
-def fold_one(state: RunState | None, record: Record, renew: Renew = changed) -> RunState:
-    """Return the state after one more record; `state` is None before record 0."""
+def fold_one(
+    state: RunState | None, record: Record, apply_changes: ApplyChanges = changed
+) -> RunState:
+    """Return the state after one more record; `state` is None before record 0.
+
+    Raises:
+        JournalDamaged: as for `fold`.
+    """
     try:
-        return begin(record) if state is None else apply(state, record, renew)
+        return begin(record) if state is None else apply(state, record, apply_changes)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         # The hashes are valid, so the record was written like this: anyone can recompute hashes.
         raise JournalDamaged(
@@ -577,12 +111,17 @@ def fold_one(state: RunState | None, record: Record, renew: Renew = changed) -> 
 
 
 def begin(record: Record) -> RunState:
-    """Return the state after record 0."""
-    if record.type is not R.RUN_CREATED or record.seq != 0:
-        found = f"record {record.seq} is `{record.type}`, expected `run.created`"
-        raise JournalDamaged(found, hint=FOREIGN_JOURNAL_HINT)
+    """Return the state after record 0.
+
+    Raises:
+        JournalDamaged: the record is not record 0, or not `run.created`.
+    """
+    if record.type is not RecordType.RUN_CREATED or record.seq != 0:
+        message = f"record {record.seq} is `{record.type}`, expected `run.created`"
+        raise JournalDamaged(message, hint=FOREIGN_JOURNAL_HINT)
     body = as_first_record(record)
-    # Record 0 is unique to this home, so the same plan started elsewhere has another holder.
+    # Record 0 is unique to this state directory, so the same plan started elsewhere has another
+    # holder.
     holder = f"0.{record.sha256[:12]}"
     return RunState(
         run=record.run,
@@ -590,57 +129,615 @@ def begin(record: Record) -> RunState:
         first_record=body,
         head=Head(record.seq, record.sha256),
         status=RunStatus.RUNNING,
-        steps={step: StepState(step, entered_ms=record.at_ms) for step in body["steps"]},
+        steps={step_id: StepState(step_id, entered_ms=record.at_ms) for step_id in body["steps"]},
         created_ms=record.at_ms,
         holder=holder,
-        unverified_marks=_marks_in(record, holder),
+        unverified_marks=_unverified_marks(record, holder),
     )
 
 
-def apply(state: RunState, record: Record, renew: Renew = changed) -> RunState:
+def apply(state: RunState, record: Record, apply_changes: ApplyChanges = changed) -> RunState:
     """Return the state after one more record.
 
     A step record changes only the step that it names, or the steps of one group. The id of a
     recorded signal is remembered, so that the same signal is not applied again.
+
+    Raises:
+        JournalDamaged: the record names an unknown step, or the lifecycle does not allow it.
     """
-    body: Mapping[str, Any] = record.body
-    changes: dict[str, Any] = {"head": Head(record.seq, record.sha256)}
+    body: Body = record.body
+    changes: Changes = {"head": Head(record.seq, record.sha256)}
     if signal := body.get("signal"):
         changes["signals"] = state.signals | {signal}
     if record.type in TRIGGERS:
-        names = body["steps"] if record.type is R.GENERATION_ENDED else [body["step"]]
-        changes["steps"] = dict(state.steps)
-        for name in names:
-            changes["steps"][name] = apply_to_step(_step(state, name, record), record, renew)
-        if (status := next_run_status(STEP_RECORD, state)) is not state.status:
+        step_ids = body["steps"] if record.type is RecordType.GENERATION_ENDED else [body["step"]]
+        steps = dict(state.steps)
+        for step_id in step_ids:
+            step = _require_step(state, step_id, record)
+            steps[step_id] = _apply_to_step(step, record, apply_changes)
+        changes["steps"] = steps
+        status = next_run_status(STEP_RECORD, state)
+        if status is not state.status:
             changes["status"] = status
-    elif record.type in UNDO_ROWS:
-        step = _step(state, body["step"], record)
-        changes["steps"] = {**state.steps, step.id: undone(step, record)}
-    elif change := RUN_CHANGES.get(record.type):
-        changes.update(change(state, body, record))
-    return renew(state, changes)
+    elif record.type in UNDO_TRANSITIONS:
+        step = _require_step(state, body["step"], record)
+        changes["steps"] = {**state.steps, step.id: apply_undo_record(step, record)}
+    elif on_record := RUN_CHANGES.get(record.type):
+        changes.update(on_record(state, body, record))
+    return apply_changes(state, changes)
 
 
-def preview(state: RunState, written: Draft) -> RunState:
+def preview(state: RunState, draft: Draft) -> RunState:
     """Return the state after a record that is not in the journal yet."""
     record = Record(
         seq=state.head.seq + 1,
         run=state.run,
-        type=written.type,
-        actor=written.actor,
-        body=written.body,
-        at_ms=written.at_ms,
-        mono_ms=written.mono_ms,
-        wall_ms=written.wall_ms,
+        type=draft.type,
+        actor=draft.actor,
+        body=draft.body,
+        at_ms=draft.at_ms,
+        mono_ms=draft.mono_ms,
+        wall_ms=draft.wall_ms,
         prev=state.head.sha256,
         sha256="",
     )
     return apply(state, record)
 
 
-def _step(state: RunState, name: str, record: Record) -> StepState:
-    if name not in state.steps:
-        found = f"record {record.seq} names step {name!r}, which the run has not"
-        raise JournalDamaged(found, hint=FOREIGN_JOURNAL_HINT)
-    return state.steps[name]
+def _require_step(state: RunState, step_id: str, record: Record) -> StepState:
+    if step_id not in state.steps:
+        message = f"record {record.seq} names step {step_id!r}, which the run has not"
+        raise JournalDamaged(message, hint=FOREIGN_JOURNAL_HINT)
+    return state.steps[step_id]
+
+
+def _apply_to_step(step: StepState, record: Record, apply_changes: ApplyChanges) -> StepState:
+    """Return a step after one record that moves it through its lifecycle."""
+    body: Body = record.body
+    status = next_step_status(record.type, step.status, step=step.id, seq=record.seq)
+    changes: Changes = {
+        "status": status,
+        "not_before_ms": body.get("not_before", 0),
+        "recorded_ms": record.at_ms,
+    }
+    if status is not step.status:
+        changes["entered_ms"] = record.at_ms
+    effect = _EFFECTS.get(record.type)
+    if effect is not None:
+        changes["effect"] = effect
+    if on_record := _STEP_CHANGES.get(record.type):
+        changes.update(on_record(step, body, record))
+    return apply_changes(step, changes)
+
+
+# Records about the run
+
+
+def _on_run_opened(state: RunState, body: Body, record: Record) -> Changes:
+    # Continuing a run that a worker left is not a new start.
+    is_new_start = not state.is_left
+    is_first = not state.openings
+    steps = {
+        step_id: _step_after_opening(step, record.at_ms, is_new_start)
+        for step_id, step in state.steps.items()
+    }
+    return {
+        "steps": steps,
+        "status": next_run_status(record.type, state),
+        "openings": state.openings + 1,
+        "opened_ms": record.at_ms if is_new_start else state.opened_ms,
+        "is_left": False,
+        "acts_as": str(body.get("acts_as", "")) if is_first else state.acts_as,
+        "begun_by": state.begun_by.union(body.get("begun_by", ())),
+        "copies_to": str(body.get("copies_to", "")),
+        "cut_off": not is_first and state.status is RunStatus.RUNNING,
+        "unverified_marks": state.unverified_marks + _unverified_marks(record, state.holder),
+    }
+
+
+def _unverified_marks(record: Record, holder: str) -> tuple[UnverifiedMark, ...]:
+    """Return a mark if a record names an unverified operator; else an empty tuple."""
+    operator = unverified_operator(record.body)
+    return (UnverifiedMark(operator, record.seq, holder),) if operator else ()
+
+
+def _step_after_opening(step: StepState, at_ms: int, is_new_start: bool) -> StepState:
+    """Return a step after a process has opened the run.
+
+    Another process had another clock, so its waits and checks don't count, and the quiet period
+    starts again. After a new start, a failed or refused step or undo may be tried again.
+    """
+    changes: Changes = {}
+    if step.effect is not Effect.NONE:
+        changes["quiet_from_ms"] = at_ms
+    if step.status in (StepStatus.FAILED, StepStatus.REFUSED) or step.undo is UndoStatus.REFUSED:
+        if not is_new_start:
+            return step
+        return changed(step, {**changes, "reopened": True, **_NO_FAILURE})
+    status = AFTER_OPENING.get(step.status, step.status)
+    if status is step.status and not (step.not_before_ms or changes or step.looks):
+        return step  # nothing changes
+    if step.status is StepStatus.IN_DOUBT:
+        changes["looks"] = 0
+    return changed(step, {**changes, "status": status, "not_before_ms": 0})
+
+
+def _on_run_status(state: RunState, body: Body, record: Record) -> Changes:
+    status = next_run_status(record.type, state)
+    changes: Changes = {
+        "status": status,
+        "waiting_for": tuple(str(reason) for reason in body.get("for", ())),
+        "finished_ms": record.at_ms if status.is_over else state.finished_ms,
+    }
+    if "until" in body:  # a worker has left the run to the next one
+        changes["is_left"] = True
+    return changes
+
+
+def _on_run_paused(state: RunState, body: Body, record: Record) -> Changes:
+    return {**_on_run_status(state, body, record), "paused": True}
+
+
+def _on_run_continued(state: RunState, body: Body, record: Record) -> Changes:
+    return {**_on_run_status(state, body, record), "paused": False}
+
+
+def _on_run_rollback(state: RunState, body: Body, record: Record) -> Changes:
+    """Start a rollback. Stuck steps are reopened, so that their requests' outcomes are checked."""
+    steps = dict(state.steps)
+    for step_id, step in state.steps.items():
+        if step.status in (StepStatus.FAILED, StepStatus.REFUSED):
+            steps[step_id] = changed(step, {"reopened": True})
+    changes = _on_run_status(state, body, record)
+    return {**changes, "steps": steps, "rolling_back": True, "paused": False}
+
+
+def _on_run_handed_over(_state: RunState, body: Body, _record: Record) -> Changes:
+    return {"handed_to": str(body["to"])}
+
+
+def _on_run_imported(state: RunState, _body: Body, record: Record) -> Changes:
+    moves = int(state.holder.partition(".")[0]) + 1
+    return {"handed_to": "", "holder": f"{moves}.{record.sha256[:12]}", "marked_ms": None}
+
+
+def _on_note(state: RunState, body: Body, record: Record) -> Changes:
+    """Apply a note about starters, a kit version, the holder tag or an attachment."""
+    if "begun_by" in body:
+        return {"begun_by": state.begun_by.union(body["begun_by"])}
+    if KIT_VERSION in body:
+        number = int(body[KIT_VERSION]["number"])
+        return {"kit_version": number, "revoked_keys": frozenset(body["revoked_keys"])}
+    if "holder" in body:
+        return {"marked_ms": record.at_ms}
+    step = state.steps.get(str(body.get("step")))
+    if step is None or "attached" not in body:
+        return {}
+    return {"steps": {**state.steps, step.id: replace(step, **_attachment_changes(step, body))}}
+
+
+def _attachment_changes(step: StepState, body: Body) -> Changes:
+    """Return what a ceremony's attestation or transcript changes in its delivery step."""
+    facts = body.get("facts", {})
+    if body["attached"] == "ceremony_attestation":
+        attestation = (str(facts["request"]), str(facts["custodian"]))
+        attested = step.attested
+        # The newest ceremony must stay last, so a repeated attestation keeps its old position.
+        if attestation not in attested:
+            attested = (*attested, attestation)
+        return {"attested": attested, "attested_of": int(facts["required"])}
+    if body["attached"] == "ceremony_transcript" and facts.get("blob"):
+        summary = _transcript_summary(facts, body)
+        return {"transcripts": {**step.transcripts, str(facts["blob"]): summary}}
+    return {}
+
+
+def _transcript_summary(facts: Mapping[str, Any], body: Body) -> JsonObject:
+    """Return the summary of a ceremony's transcript that an approver of the file is shown."""
+    deviations = [str(text) for text in facts.get("deviations", ())]
+    return {
+        "form": str(facts["form"]),
+        "transcript": str(body.get("sha256", "")),
+        "required": facts.get("required", 0),
+        "custodians": list(facts.get("custodians", ())),
+        "signed": list(facts.get("signed", ())),
+        "deviations": [text[:_MAX_DEVIATION_LENGTH] for text in deviations[:_MAX_DEVIATIONS]],
+        "deviation_count": len(deviations),
+    }
+
+
+RUN_CHANGES: Final[Mapping[RecordType, RunChange]] = {
+    RecordType.NOTE: _on_note,
+    RecordType.RUN_OPENED: _on_run_opened,
+    RecordType.RUN_HANDED_OVER: _on_run_handed_over,
+    RecordType.RUN_IMPORTED: _on_run_imported,
+    RecordType.RUN_WAITING: _on_run_status,
+    RecordType.RUN_STOPPED: _on_run_status,
+    RecordType.RUN_PAUSED: _on_run_paused,
+    RecordType.RUN_CONTINUED: _on_run_continued,
+    RecordType.RUN_CANCELLED: _on_run_status,
+    RecordType.RUN_FINISHED: _on_run_status,
+    RecordType.RUN_ROLLBACK: _on_run_rollback,
+    RecordType.RUN_ROLLED_BACK: _on_run_status,
+}
+
+
+# Records about a step
+
+
+def _first_began_ms(step: StepState, record: Record) -> int:
+    return record.at_ms if step.began_ms is None else step.began_ms
+
+
+def _on_outputs(step: StepState, body: Body, record: Record) -> Changes:
+    """Add a record's outputs to those of the step."""
+    changes: Changes = {"outputs": {**step.outputs, **body.get("outputs", {})}}
+    if record.type is RecordType.OPERATION_SUCCEEDED:
+        # An outage before a successful operation is over; a later one gets its own time limit.
+        changes.update(step.outages_after({}, 0))
+    return changes
+
+
+def _on_detail(_step: StepState, body: Body, _record: Record) -> Changes:
+    """Keep a record's `why` as the step's detail."""
+    return {"detail": str(body.get("why", ""))}
+
+
+def _on_step_begun(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        "attempt": body["attempt"],
+        "reopened": False,
+        "error": None,
+        "detail": "",
+        "began_ms": _first_began_ms(step, record),
+    }
+
+
+def _on_probe_absent(step: StepState, body: Body, _record: Record) -> Changes:
+    return {"looks": step.looks + 1, "detail": str(body.get("why", ""))}
+
+
+def _on_probe_busy(step: StepState, body: Body, record: Record) -> Changes:
+    if step.status is StepStatus.IN_DOUBT:
+        return _on_detail(step, body, record)  # here it may also stand for a probe that failed
+    return {**_on_detail(step, body, record), **_OUTAGE_ENDED}
+
+
+def _on_intent(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        "sends": step.sends + 1,
+        "intent_at_ms": record.at_ms,
+        "before": body.get("before", {}),
+        "quiet_from_ms": record.at_ms,
+        "in_doubt_since_ms": None,
+        "looks": 0,
+        "absent_by": AbsentBy.NO_ONE,
+    }
+
+
+def _on_answer_refused(step: StepState, body: Body, record: Record) -> Changes:
+    changes = _on_failure(step, body, record)
+    return {**changes, "absent_by": AbsentBy.SERVICE, "refused": step.refused + 1}
+
+
+def _on_answer_lost(step: StepState, body: Body, record: Record) -> Changes:
+    changes = _on_doubt(step, body, record)
+    return {**changes, **_on_outputs(step, body, record), "lost_why": changes["detail"]}
+
+
+def _on_doubt(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        "in_doubt_since_ms": record.at_ms,
+        "quiet_from_ms": step.quiet_from_ms or record.at_ms,
+        "looks": 0,
+        "detail": str(body.get("why", "")),
+        "reopened": False,
+    }
+
+
+def _on_doubt_cleared(step: StepState, _body: Body, _record: Record) -> Changes:
+    return {"lost_sends": step.lost_sends + 1}
+
+
+def _on_outcome_unknown(step: StepState, body: Body, record: Record) -> Changes:
+    return {**_on_failure(step, body, record), "unknown_seq": record.seq}
+
+
+def _on_outcome_absent(_step: StepState, _body: Body, _record: Record) -> Changes:
+    return {"absent_by": AbsentBy.PERSON}
+
+
+def _on_outcome_found(step: StepState, body: Body, record: Record) -> Changes:
+    return {**_on_outputs(step, body, record), "effect": _effect_after_report(step)}
+
+
+def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        "effect": _effect_after_report(step),
+        "marked_by": record.actor,
+        "marked_evidence": str(body["evidence"]),
+        "began_ms": _first_began_ms(step, record),
+        "reopened": False,
+    }
+
+
+def _effect_after_report(step: StepState) -> Effect:
+    """Return the effect after a person's report; only reading it back ends a request in flight."""
+    return Effect.IN_FLIGHT if step.effect is Effect.IN_FLIGHT else Effect.TOOK_EFFECT
+
+
+def _on_operation(_step: StepState, body: Body, _record: Record) -> Changes:
+    operation = Operation.from_json(body["operation"])
+    return {"operation": operation, "in_doubt_since_ms": None, "polls": 0}
+
+
+def _on_operation_polled(step: StepState, body: Body, _record: Record) -> Changes:
+    return {
+        "polls": body.get("polls", step.polls),
+        "detail": body.get("detail", ""),
+        "unread_until_ms": body.get("unread_until", 0),
+    }
+
+
+def _on_verify_missed(_step: StepState, body: Body, _record: Record) -> Changes:
+    could_read = "could_not_read" not in body.get("evidence", {})
+    return _OUTAGE_ENDED if could_read else {}
+
+
+def _on_part_done(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        **_on_outputs(step, body, record),
+        "operation": None,
+        "in_doubt_since_ms": None,
+        "last_code": "",
+        **_NO_FAILURE,
+    }
+
+
+def _on_success(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        **_on_outputs(step, body, record),
+        "effect": Effect.TOOK_EFFECT if step.effect is Effect.IN_FLIGHT else step.effect,
+        "ended_ms": record.at_ms,
+        "began_ms": _first_began_ms(step, record),
+        "error": None,
+        "reopened": False,
+        **_NO_FAILURE,
+    }
+
+
+def _on_failure(step: StepState, body: Body, record: Record) -> Changes:
+    """Count a failure, unless it is an outage, which is retried for a limited time instead."""
+    error = body.get("error") or {}
+    is_outage = "patience_ms" in error
+    return {
+        **_on_outputs(step, body, record),
+        "error": error,
+        # A failed gate can fail again without changing status; the next attempt counts from now.
+        "entered_ms": record.at_ms,
+        "failures": step.failures if is_outage else step.failures + 1,
+        **step.outages_after(error, record.at_ms),
+        "lost_sends": 0 if is_outage else step.lost_sends,
+        "last_code": str(error.get("service_code", "")),
+        # A step that a resume reopened has used that chance, even if it failed before it started.
+        "reopened": False,
+    }
+
+
+def _on_gate_requested(step: StepState, body: Body, record: Record) -> Changes:
+    gate = GateState(record.seq, body["digest"], body["facts"], sha256=record.sha256)
+    roles = tuple(str(role) for role in body.get("roles", ()))
+    if operator := unverified_operator(body):
+        needs_second = body.get(SECOND_PERSON) is True
+        gate = replace(gate, unverified_keyid=operator.keyid, needs_second_person=needs_second)
+    return {
+        "gate": replace(gate, roles=roles, warnings=warnings_of(body)),
+        "began_ms": _first_began_ms(step, record),
+        "reopened": False,
+        "error": None,
+    }
+
+
+def _on_gate_approved(step: StepState, body: Body, record: Record) -> Changes:
+    """Add an approval, unless it is for another request or that person has already approved."""
+    gate = step.gate
+    if gate is None or body["request_seq"] != gate.seq or record.actor in gate.approvers:
+        return {}
+    expiries_ms = [at_ms for at_ms in (gate.expires_ms, body.get("expires")) if at_ms is not None]
+    approved = replace(
+        gate,
+        approvers=(*gate.approvers, record.actor),
+        signers=gate.signers | {str(body.get("signer", ""))},
+        expires_ms=min(expiries_ms, default=None),
+        break_glass=gate.break_glass or body.get("break_glass") is True,
+    )
+    if gate.needs_second_person and gate.roles and body.get("role") not in gate.roles:
+        approved = replace(approved, has_second_person=True)
+    return {"gate": approved}
+
+
+def _on_gate_voided(step: StepState, body: Body, record: Record) -> Changes:
+    return {**_on_detail(step, body, record), "gate": None, "outputs": {}}
+
+
+def _on_delivery_requested(step: StepState, body: Body, record: Record) -> Changes:
+    return {
+        "ask": str(body.get("ask", "")),
+        "expects": body["expects"],
+        "request_seq": record.seq,
+        "began_ms": _first_began_ms(step, record),
+        "reopened": False,
+    }
+
+
+def _on_child_started(step: StepState, body: Body, record: Record) -> Changes:
+    child = ChildState(RunId(body["run"]), body["item"], record.at_ms)
+    return {"children": {**step.children, body["name"]: child}}
+
+
+def _on_child_finished(step: StepState, body: Body, _record: Record) -> Changes:
+    child = replace(
+        step.children[body["name"]],
+        status=RunStatus(body["status"]),
+        head=Head(body["seq"], body["sha256"]),
+    )
+    return {"children": {**step.children, body["name"]: child}}
+
+
+def _on_generation_ended(step: StepState, body: Body, record: Record) -> Changes:
+    """Reset a step, except for the counts of its requests and the time when it first began."""
+    return {
+        **_on_detail(step, body, record),
+        "generation": step.generation + 1,
+        "attempt": 0,
+        **_NO_FAILURE,
+        "reopened": False,
+        "intent_at_ms": None,
+        "before": _BLANK_STEP.before,
+        "quiet_from_ms": 0,
+        "unknown_seq": -1,
+        "absent_by": AbsentBy.NO_ONE,
+        "in_doubt_since_ms": None,
+        "looks": 0,
+        "ended_ms": None,
+        "outputs": _BLANK_STEP.outputs,
+        "operation": None,
+        "polls": 0,
+        "error": None,
+        "last_code": "",
+        "gate": None,
+        "request_seq": -1,
+        "marked_by": "",
+        "marked_evidence": "",
+        "expects": _BLANK_STEP.expects,
+        "attested": (),
+        "attested_of": 0,
+        "transcripts": _BLANK_STEP.transcripts,
+        "children": _BLANK_STEP.children,
+    }
+
+
+_STEP_CHANGES: Final[Mapping[RecordType, StepChange]] = {
+    RecordType.STEP_BEGUN: _on_step_begun,
+    RecordType.STEP_SKIPPED: _on_outputs,
+    RecordType.STEP_HELD: _on_detail,
+    RecordType.PROBE_ABSENT: _on_probe_absent,
+    RecordType.PROBE_PRESENT: _on_outputs,
+    RecordType.PROBE_IN_PROGRESS: _on_operation,
+    RecordType.PROBE_BUSY: _on_probe_busy,
+    RecordType.PROBE_UNDECIDABLE: _on_failure,
+    RecordType.GUARDS_REFUSED: _on_failure,
+    RecordType.INTENT: _on_intent,
+    RecordType.ANSWER_OPERATION: _on_operation,
+    RecordType.ANSWER_DONE: _on_outputs,
+    RecordType.ANSWER_REFUSED: _on_answer_refused,
+    RecordType.ANSWER_LOST: _on_answer_lost,
+    RecordType.DOUBT_RAISED: _on_doubt,
+    RecordType.DOUBT_CLEARED: _on_doubt_cleared,
+    RecordType.OUTCOME_UNKNOWN: _on_outcome_unknown,
+    RecordType.OUTCOME_ABSENT: _on_outcome_absent,
+    RecordType.OUTCOME_FOUND: _on_outcome_found,
+    RecordType.STEP_MARKED: _on_step_marked,
+    RecordType.STEP_ATTESTED: _on_success,
+    RecordType.OPERATION_POLLED: _on_operation_polled,
+    RecordType.OPERATION_SUCCEEDED: _on_outputs,
+    RecordType.OPERATION_FAILED: _on_failure,
+    RecordType.OPERATION_LOST: _on_doubt,
+    RecordType.VERIFY_MISSED: _on_verify_missed,
+    RecordType.PART_DONE: _on_part_done,
+    RecordType.STEP_SUCCEEDED: _on_success,
+    RecordType.STEP_FAILED: _on_failure,
+    RecordType.GATE_REQUESTED: _on_gate_requested,
+    RecordType.GATE_APPROVED: _on_gate_approved,
+    RecordType.GATE_REJECTED: _on_failure,
+    RecordType.GATE_VOIDED: _on_gate_voided,
+    RecordType.DELIVERY_REQUESTED: _on_delivery_requested,
+    RecordType.DELIVERY_ACCEPTED: _on_success,
+    RecordType.CHILD_STARTED: _on_child_started,
+    RecordType.CHILD_FINISHED: _on_child_finished,
+    RecordType.GENERATION_ENDED: _on_generation_ended,
+}
+
+_EFFECTS: Final[Mapping[RecordType, Effect]] = {
+    RecordType.INTENT: Effect.IN_FLIGHT,
+    RecordType.PROBE_IN_PROGRESS: Effect.IN_FLIGHT,
+    RecordType.ANSWER_DONE: Effect.TOOK_EFFECT,
+    RecordType.OPERATION_SUCCEEDED: Effect.TOOK_EFFECT,
+    RecordType.PROBE_PRESENT: Effect.TOOK_EFFECT,
+    RecordType.ANSWER_REFUSED: Effect.NONE,
+    RecordType.OPERATION_FAILED: Effect.NONE,
+    RecordType.OUTCOME_ABSENT: Effect.NONE,
+    RecordType.DOUBT_CLEARED: Effect.NONE,
+    RecordType.PART_DONE: Effect.NONE,
+    RecordType.GENERATION_ENDED: Effect.NONE,
+}
+"""Record type -> what is then known about the step's last request."""
+
+
+# Records about the undo of a step
+
+
+def apply_undo_record(step: StepState, record: Record) -> StepState:
+    """Return a step after one record of a rollback.
+
+    Raises:
+        JournalDamaged: the record is not allowed in the status of the step's undo.
+    """
+    sources, status = UNDO_TRANSITIONS[record.type]
+    if step.undo not in sources:
+        raise JournalDamaged(
+            f"record {record.seq}: `{record.type}` for step {step.id!r}, whose undo is"
+            f" {str(step.undo) or 'not begun'!r}",
+            hint=FOREIGN_JOURNAL_HINT,
+        )
+    body: Body = record.body
+    if body.get("running"):
+        status = UndoStatus.RUNNING
+    elif status is UndoStatus.RUNNING and not body.get("operation"):
+        status = UndoStatus.CHECKING  # there is no operation to poll
+
+    changes: Changes = {
+        "undo": status,
+        "not_before_ms": body.get("not_before", 0),
+        "error": body.get("error"),
+        "detail": str(body.get("why", "")),
+        "undo_checks": _undo_checks(step, record),
+        "reopened": False,
+    }
+    if record.type is RecordType.UNDO_INTENT:
+        changes["undo_operation"] = None
+        changes["undo_sends"] = step.undo_sends + 1
+    elif body.get("operation"):
+        changes["undo_operation"] = Operation.from_json(body["operation"])
+    if record.type is RecordType.UNDO_REFUSED:
+        changes["undo_sends"] = 0
+        changes["entered_ms"] = record.at_ms
+    return replace(step, **changes, **_undo_failure_changes(step, record))
+
+
+def _undo_checks(step: StepState, record: Record) -> int:
+    """Return how many checks found the effect still there, not counting polls or failed reads."""
+    if record.type is not RecordType.UNDO_POLLED:
+        return 0
+    if "running" in record.body or "unread" in record.body:
+        return step.undo_checks
+    return step.undo_checks + 1
+
+
+def _undo_failure_changes(step: StepState, record: Record) -> Changes:
+    """Count and time the failures of an undo; the step's earlier failures don't count."""
+    failures = step.failures
+    outage_fields: Changes = {}
+    if step.undo is UndoStatus.NONE:
+        failures = 0
+        outage_fields = {"outage_since_ms": None, "outages": {}}
+    error = record.body.get("error") or {}
+    if "unread" in record.body:
+        error = {**error, "patience_ms": 0}  # a failed read is timed like an outage
+    is_outage = "patience_ms" in error
+    # A new attempt doesn't end an outage.
+    if is_outage or record.type is not RecordType.UNDO_INTENT:
+        outage_fields = replace(step, **outage_fields).outages_after({**error}, record.at_ms)
+    if error and not is_outage:
+        failures += 1
+    return {"failures": failures, **outage_fields}

@@ -19,6 +19,7 @@ from drengine.errors import JournalDamaged
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus
 from drengine.model.run import StepStatus as S
+from drengine.model.run import UndoStatus as U
 
 STEP_RECORD: Final = "any step record"
 """The trigger of `RUN` that stands for every record type in `TRIGGERS`."""
@@ -42,7 +43,7 @@ class Transition(NamedTuple):
     condition: str
 
 
-def _machine(
+def _build_machine(
     initial: StrEnum,
     *rows: tuple[str, Iterable[str], str] | tuple[str, Iterable[str], str, str],
     final: Iterable[StrEnum] = (),
@@ -62,18 +63,19 @@ def _machine(
 
 def transitions_of(machine: Machine) -> list[Transition]:
     """List a machine's transitions. Of those with one trigger and source, the first match wins."""
-    return [
-        Transition(trigger, source, str(each.dest), "".join(str(c.func) for c in each.conditions))
-        for trigger, event in machine.events.items()
-        for source, alternatives in event.transitions.items()
-        for each in alternatives
-    ]
+    transitions = []
+    for trigger, event in machine.events.items():
+        for source, alternatives in event.transitions.items():
+            for alternative in alternatives:
+                flag = "".join(str(condition.func) for condition in alternative.conditions)
+                transitions.append(Transition(trigger, source, str(alternative.dest), flag))
+    return transitions
 
 
 _STUCK = (S.FAILED, S.REFUSED)
 _GROUP_MAY_END = tuple(status for status in S if status is not S.SENDING)
 
-STEP: Final = _machine(
+STEP: Final = _build_machine(
     S.PENDING,
     # probe first, then check the guards: an effect that already exists needs no guard
     (R.STEP_BEGUN, (S.PENDING, *_STUCK), S.PROBING),
@@ -134,7 +136,7 @@ STEP: Final = _machine(
 
 _RESUMABLE = (RunStatus.RUNNING, RunStatus.WAITING, RunStatus.STOPPED)
 
-RUN: Final = _machine(
+RUN: Final = _build_machine(
     RunStatus.RUNNING,
     # a pause and a rollback outlast both a failure and a new process
     (R.RUN_OPENED, _RESUMABLE, RunStatus.PAUSED, "paused"),
@@ -161,19 +163,34 @@ person's request is allowed is decided before it is recorded, in `engine/core/si
 """
 
 STEP_TABLE: Final[Mapping[tuple[R, S], S]] = {
-    (R(each.trigger), S(each.source)): S(each.dest)
-    for each in transitions_of(STEP)
-    if each.trigger != R.RUN_OPENED
+    (R(transition.trigger), S(transition.source)): S(transition.dest)
+    for transition in transitions_of(STEP)
+    if transition.trigger != R.RUN_OPENED
 }
 """(record type, status) -> next status. The fold looks up every step record here."""
 
 AFTER_OPENING: Final[Mapping[S, S]] = {
-    S(each.source): S(each.dest) for each in transitions_of(STEP) if each.trigger == R.RUN_OPENED
+    S(transition.source): S(transition.dest)
+    for transition in transitions_of(STEP)
+    if transition.trigger == R.RUN_OPENED
 }
 """The step statuses that change when a process opens the run."""
 
 TRIGGERS: Final[frozenset[R]] = frozenset(trigger for trigger, _ in STEP_TABLE)
 """The record types that name a step and move it through its lifecycle."""
+
+UNDO_TRANSITIONS: Final[Mapping[R, tuple[tuple[U, ...], U]]] = {
+    R.UNDO_INTENT: ((U.NONE, U.REFUSED, U.CHECKING), U.SENDING),
+    R.UNDO_ANSWERED: ((U.SENDING,), U.RUNNING),
+    R.UNDO_POLLED: ((U.SENDING, U.RUNNING, U.CHECKING), U.CHECKING),
+    R.UNDO_DONE: ((U.NONE, U.SENDING, U.CHECKING, U.RUNNING), U.DONE),
+    R.UNDO_KEPT: ((U.NONE, U.REFUSED, U.CHECKING), U.KEPT),
+    R.UNDO_REFUSED: ((U.NONE, U.REFUSED, U.SENDING, U.RUNNING, U.CHECKING), U.REFUSED),
+}
+"""Record type -> the statuses of a step's undo that allow it, and the status that it leads to.
+
+The fold chooses between `RUNNING` and `CHECKING` by whether the record has an operation to poll.
+"""
 
 
 def next_step_status(trigger: R, status: S, *, step: str, seq: int) -> S:
@@ -193,8 +210,8 @@ def next_step_status(trigger: R, status: S, *, step: str, seq: int) -> S:
 
 
 def next_run_status(trigger: str, state: RunState) -> RunStatus:
-    """Return a run's status after a record."""
-    for each in RUN.events[trigger].transitions.get(state.status, ()):
-        if all(getattr(state, str(condition.func)) for condition in each.conditions):
-            return RunStatus(str(each.dest))
+    """Return a run's status after a record; its current status if no transition applies."""
+    for transition in RUN.events[trigger].transitions.get(state.status, ()):
+        if all(getattr(state, str(condition.func)) for condition in transition.conditions):
+            return RunStatus(str(transition.dest))
     return state.status

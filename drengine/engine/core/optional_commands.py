@@ -12,41 +12,75 @@ from drengine.engine.core.commands import Append
 from drengine.engine.core.retry import next_attempt_ms
 from drengine.errors import StepFailed, UnknownOutcome
 from drengine.model.catalogue import COMMANDS, READ_COMMAND
-from drengine.model.records import RecordType as R
-from drengine.model.run import WORK_LEFT, Effect, StepState
-from drengine.model.run import StepStatus as S
+from drengine.model.records import RecordType
+from drengine.model.run import WORK_LEFT, Effect, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
 from drengine.text import one_line
 
-_AFTER_RESUME_MS: Final = 10_000
+_MIN_TIME_AFTER_RESUME_MS: Final = 10_000
 """The least time that a resumed step gets, so that its check can still show that it is done."""
 
 _HINT: Final = "It is left as a manual task."
-_REASON_END: Final = 120
+_CAUSE_END_LENGTH: Final = 120
 """How much of each end of a long error is in the manual task; commands print the cause last."""
 
 
-def time_allowed_ms(step: Step, st: StepState, timeout_ms: int, now_ms: int) -> int:
-    """Return how long this process may spend on a step that an earlier process began."""
-    if st.began_ms is None or not (st.sends or step.action == READ_COMMAND):
+def time_allowed_ms(step: Step, step_state: StepState, timeout_ms: int, now_ms: int) -> int:
+    """Return how long this process may spend on a step that has begun before.
+
+    The time since the step first began counts, unless its changing command was never started.
+    """
+    if step_state.began_ms is None:
         return timeout_ms
-    return min(timeout_ms, max(st.began_ms + timeout_ms - now_ms, _AFTER_RESUME_MS))
+    if not step_state.sends and step.action != READ_COMMAND:
+        return timeout_ms
+    left_ms = step_state.began_ms + timeout_ms - now_ms
+    return min(timeout_ms, max(left_ms, _MIN_TIME_AFTER_RESUME_MS))
 
 
-def abandon(runbook: Runbook, step: Step, st: StepState, deadline_ms: int) -> Append | None:
-    """Return the next record that ends an optional command; None while it may still succeed."""
-    if st.status.is_stuck:
-        has_run = st.sends > st.refused or (st.sends and st.reopened) or st.status is S.UNKNOWN
-        at_ms = None if has_run else next_attempt_ms(step.retry, st)
-        return _skip(runbook, step, st) if at_ms is None or at_ms >= deadline_ms else None
-    is_late = st.not_before_ms >= deadline_ms
-    if st.status is S.IN_DOUBT and (is_late or st.looks):
-        unknown = UnknownOutcome(st.lost_why or st.detail, hint=_HINT)
-        return Append(step.id, R.OUTCOME_UNKNOWN, {"step": step.id, "error": unknown.to_json()})
-    if st.status in (S.PROBING, S.VERIFYING) and is_late:
-        failed = StepFailed("its result was not confirmed within the step's timeout", hint=_HINT)
-        return Append(step.id, R.STEP_FAILED, {"step": step.id, "error": failed.to_json()})
+def abandon_record(
+    runbook: Runbook, step: Step, step_state: StepState, deadline_ms: int
+) -> Append | None:
+    """Return the next record that ends an optional command; None while it may still succeed.
+
+    A step in progress first gets a record that makes it stuck, and is skipped at the next call.
+    """
+    if step_state.status.is_stuck:
+        if _may_have_run(step_state):
+            return _skip_record(runbook, step, step_state)
+        retry_at_ms = next_attempt_ms(step.retry, step_state)
+        if retry_at_ms is None or retry_at_ms >= deadline_ms:
+            return _skip_record(runbook, step, step_state)
+        return None
+    is_next_check_late = step_state.not_before_ms >= deadline_ms
+    if step_state.status is StepStatus.IN_DOUBT and (is_next_check_late or step_state.looks):
+        unknown = UnknownOutcome(step_state.lost_why or step_state.detail, hint=_HINT)
+        return Append(
+            step.id, RecordType.OUTCOME_UNKNOWN, {"step": step.id, "error": unknown.to_json()}
+        )
+    if step_state.status in (StepStatus.PROBING, StepStatus.VERIFYING) and is_next_check_late:
+        failure = StepFailed("its result was not confirmed within the step's timeout", hint=_HINT)
+        return Append(
+            step.id, RecordType.STEP_FAILED, {"step": step.id, "error": failure.to_json()}
+        )
     return None
+
+
+def _may_have_run(step_state: StepState) -> bool:
+    """Whether a stuck step's command counts as having run, so that it must not run again."""
+    if step_state.status is StepStatus.UNKNOWN:
+        return True
+    if step_state.sends > step_state.refused:
+        return True
+    return step_state.sends > 0 and step_state.reopened
+
+
+def _skip_record(runbook: Runbook, step: Step, step_state: StepState) -> Append:
+    outputs = manual_task_outputs(runbook, step, step_state)
+    reason = f"the run continues without it: {_format_cause(step_state)}"
+    return Append(
+        step.id, RecordType.STEP_SKIPPED, {"step": step.id, "reason": reason, "outputs": outputs}
+    )
 
 
 def is_own_action(runbook: Runbook, step: Step) -> bool:
@@ -54,25 +88,25 @@ def is_own_action(runbook: Runbook, step: Step) -> bool:
     return step.action in COMMANDS or bool(step.action and step.id in runbook.added)
 
 
-def _cause(st: StepState) -> str:
-    why = one_line(str((st.error or {}).get("message", "it was refused")))
-    if len(why) > 2 * _REASON_END:
-        why = f"{why[:_REASON_END]}…{why[-_REASON_END:]}"
-    return why
-
-
-def task_outputs(runbook: Runbook, step: Step, st: StepState) -> dict[str, list[str]]:
+def manual_task_outputs(
+    runbook: Runbook, step: Step, step_state: StepState
+) -> dict[str, list[str]]:
     """Return the outputs that leave a failed step as a manual task for its owner."""
-    what = f'"{step.title}" (step {step.id})' if step.title else f"step {step.id}"
-    if step.action != READ_COMMAND and (st.status is S.UNKNOWN or st.effect is not Effect.NONE):
-        task = f"check whether {what} took effect, and do it manually if not"
+    label = f'"{step.title}" (step {step.id})' if step.title else f"step {step.id}"
+    may_have_effect = (
+        step_state.status is StepStatus.UNKNOWN or step_state.effect is not Effect.NONE
+    )
+    if may_have_effect and step.action != READ_COMMAND:
+        task = f"check whether {label} took effect, and do it manually if not"
     else:
-        task = f"do {what} manually"
+        task = f"do {label} manually"
     owner = runbook.owner_of(step.id) or "Operator"
-    return {WORK_LEFT: [one_line(f"{owner}: {task}. Cause: {_cause(st)}")]}
+    return {WORK_LEFT: [one_line(f"{owner}: {task}. Cause: {_format_cause(step_state)}")]}
 
 
-def _skip(runbook: Runbook, step: Step, st: StepState) -> Append:
-    outputs = task_outputs(runbook, step, st)
-    reason = f"the run continues without it: {_cause(st)}"
-    return Append(step.id, R.STEP_SKIPPED, {"step": step.id, "reason": reason, "outputs": outputs})
+def _format_cause(step_state: StepState) -> str:
+    """Return a step's error on one line, without the middle if it is long."""
+    message = one_line(str((step_state.error or {}).get("message", "it was refused")))
+    if len(message) > 2 * _CAUSE_END_LENGTH:
+        return f"{message[:_CAUSE_END_LENGTH]}…{message[-_CAUSE_END_LENGTH:]}"
+    return message

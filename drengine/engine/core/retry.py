@@ -20,11 +20,16 @@ from drengine.shell import command
 FIRST_CHECK_MS: Final = 1_000
 """The delay before an operation's first poll; the shortest recorded ones take about a second."""
 
-SHORTEST_WAIT_MS: Final = 2_000
-LATE_WAIT_MS: Final = 10_000
-_TOO_MANY_REQUESTS: Final = 429
-_PART_OF_AGE: Final = 50
+_SHORTEST_WAIT_MS: Final = 2_000
+_USUAL_WAIT_MS: Final = 10_000
+_AGE_DIVISOR: Final = 50
 """The end of an operation is noticed late by at most 2 % of its duration."""
+
+_FORBIDDEN: Final = 403
+_REQUEST_TIMEOUT: Final = 408
+_CONFLICT: Final = 409
+_TOO_MANY_REQUESTS: Final = 429
+_FIRST_SERVER_ERROR: Final = 500
 
 MAX_RETRY_AFTER_MS: Final = 3_600_000
 """The longest delay before a retry, whatever the error asks for.
@@ -34,25 +39,29 @@ too recent is old enough after 30.
 """
 
 
-def poll_delay_ms(age_ms: int, later_ms: int, asked_ms: int | None = None) -> int:
+def poll_delay_ms(age_ms: int, longest_ms: int, retry_after_ms: int | None = None) -> int:
     """Return how long to wait before the next poll or check.
 
     Parameters:
         age_ms: how long ago the operation began; the delay grows with it.
-        later_ms: the upper limit of the delay; a limit below ten seconds counts as ten.
-        asked_ms: the service's `Retry-After`, which is always honored.
+        longest_ms: the upper limit of the delay; a limit below ten seconds counts as ten.
+        retry_after_ms: the service's `Retry-After`, which is always honored.
     """
-    if asked_ms:
-        return asked_ms
-    return max(SHORTEST_WAIT_MS, min(age_ms // _PART_OF_AGE, max(LATE_WAIT_MS, later_ms)))
+    if retry_after_ms:
+        return retry_after_ms
+    limit_ms = max(_USUAL_WAIT_MS, longest_ms)
+    return max(_SHORTEST_WAIT_MS, min(age_ms // _AGE_DIVISOR, limit_ms))
 
 
 def status_after_failed_poll(error: DrError) -> OperationStatus:
     """Return the status to assume after a poll failed with a transient error: still running."""
-    asked = error.retry_after_seconds if isinstance(error, AzureError) else None
-    # A throttling service gets more time than it asks for, since each poll also adds a record.
-    is_busy = isinstance(error, AzureError) and error.status == _TOO_MANY_REQUESTS
-    wait_ms = max(round(1000 * (asked or 0)), LATE_WAIT_MS) if asked or is_busy else None
+    wait_ms = None
+    if isinstance(error, AzureError):
+        # A throttling service gets more time than it asks for, since each poll also adds a record.
+        if error.retry_after_seconds:
+            wait_ms = max(round(1000 * error.retry_after_seconds), _USUAL_WAIT_MS)
+        elif error.status == _TOO_MANY_REQUESTS:
+            wait_ms = _USUAL_WAIT_MS
     return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 
@@ -62,7 +71,9 @@ def waited_ms(since_ms: int, opened_ms: int, now_ms: int) -> int:
     What began in another process counts from when this one opened the run. So does a time in the
     future: it means that the clock has been set back since.
     """
-    return now_ms - (since_ms if opened_ms < since_ms <= now_ms else opened_ms)
+    if opened_ms < since_ms <= now_ms:
+        return now_ms - since_ms
+    return now_ms - opened_ms
 
 
 def quiet_until_ms(step: StepState, quiet_ms: int) -> int:
@@ -73,8 +84,9 @@ def quiet_until_ms(step: StepState, quiet_ms: int) -> int:
 def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
     """Return when a failed step is retried; None if only a person can reopen it.
 
-    Only a transient failure that had no effect is retried automatically. The delay doubles each
-    time, between the two limits of the retry policy.
+    Only a transient failure that had no effect is retried automatically. An outage is retried every
+    ten seconds until its time limit. For other failures the delay doubles each time, between the
+    two limits of the retry policy.
     """
     if step.reopened:
         return step.entered_ms
@@ -82,16 +94,16 @@ def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
     if "patience_ms" in error:
         if outage_of(step) is None:
             return None
-        wait = LATE_WAIT_MS
-    elif not error.get("transient") or step.failures >= policy.attempts:
-        return None
+        wait_ms = _USUAL_WAIT_MS
+    elif error.get("transient") and step.failures < policy.attempts:
+        doublings = max(step.failures - 1, 0)
+        wait_ms = min(policy.first_wait_ms * (1 << doublings), policy.max_wait_ms)
     else:
-        wait = policy.first_wait_ms * (1 << max(step.failures - 1, 0))
-        wait = min(wait, policy.max_wait_ms)
-    asked = error.get("retry_after_ms")
-    if isinstance(asked, int):
-        wait = max(wait, min(asked, MAX_RETRY_AFTER_MS))
-    return step.entered_ms + wait
+        return None
+    retry_after_ms = error.get("retry_after_ms")
+    if isinstance(retry_after_ms, int):
+        wait_ms = max(wait_ms, min(retry_after_ms, MAX_RETRY_AFTER_MS))
+    return step.entered_ms + wait_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,14 +121,17 @@ class StepOutage:
 
 
 def outage_of(step: StepState) -> StepOutage | None:
-    """Return the outage that a failed step or undo is waiting out; None if a person is needed."""
+    """Return the outage that a failed step or undo is waiting out.
+
+    The result is None if its failure is no outage, or if the outage's time limit is over.
+    """
     error = step.error or {}
-    patience = error.get("patience_ms")
-    failed = step.status is StepStatus.FAILED or step.undo is UndoStatus.REFUSED
-    if not failed or not isinstance(patience, int):
+    patience_ms = error.get("patience_ms")
+    has_failed = step.status is StepStatus.FAILED or step.undo is UndoStatus.REFUSED
+    if not has_failed or not isinstance(patience_ms, int):
         return None
     since_ms = step.entered_ms if step.outage_since_ms is None else step.outage_since_ms
-    left_ms = patience - step.outages.get(step.outage_cause, 0)
+    left_ms = patience_ms - step.outages.get(step.outage_cause, 0)
     if left_ms <= 0:
         return None
     return StepOutage(str(error.get("message", "")), since_ms, step.entered_ms + left_ms)
@@ -194,19 +209,24 @@ TRANSIENT_CODES: Final = frozenset(
 )
 """Error codes of a failed operation that may succeed when it is started again."""
 
+_DENIAL_CODES: Final = frozenset(
+    {"AuthorizationFailed", "ScopeLocked", "ReadOnlyDisabledSubscription"}
+)
+"""Errors that concern one resource or subscription, and say nothing about the others."""
+
 
 def next_step(run: RunId, advice: str = "") -> str:
     """Return the advice, or else the general hint for any failure."""
     return advice or command("Remove the cause, then: drengine resume {}", root_of(run))
 
 
-def advice_of(run: RunId, findings: Findings) -> str:
+def findings_hint(run: RunId, findings: Findings) -> str:
     """Return the advice of the blocking findings, or else the general hint for any failure."""
-    said = (finding.advice for finding in findings if not finding.holds)
-    return next_step(run, " ".join(filter(None, said)))
+    advice = (finding.advice for finding in findings if not finding.holds)
+    return next_step(run, " ".join(filter(None, advice)))
 
 
-def how_to_resolve(run: RunId, step: str) -> str:
+def resolve_hint(run: RunId, step: str) -> str:
     """Return the hint for a request whose outcome is unknown."""
     return command(
         "Check in Azure, then: drengine resolve {} {} --reason TEXT   # and --found or --absent",
@@ -215,15 +235,7 @@ def how_to_resolve(run: RunId, step: str) -> str:
     )
 
 
-_BUSY: Final = (409, 429)
-"""HTTP statuses with which a transient error means a conflict with other requests."""
-
-_TIMED_OUT: Final = 408
-_FORBIDDEN: Final = 403
-_FIRST_SERVER_ERROR: Final = 500
-
-
-def patience_of(code: str, status: int = 0, *, transient: bool = False) -> dict[str, int]:
+def patience_field(code: str, status: int = 0, *, transient: bool = False) -> dict[str, int]:
     """Return the error's `patience_ms` field; empty if its retries are counted instead.
 
     Some failures end only when another operation finishes, a new role has propagated or the network
@@ -232,21 +244,23 @@ def patience_of(code: str, status: int = 0, *, transient: bool = False) -> dict[
     Parameters:
         transient: whether the service's adapter classifies the failure as transient.
     """
-    known = PATIENCE_MS.get(code)
-    if known is None and transient:
-        if status in _BUSY:
-            known = OTHER_OPERATION_MS
-        elif not status:
-            known = UNREACHABLE_MS
-        elif status == _TIMED_OUT or status >= _FIRST_SERVER_ERROR:
-            known = SERVER_ERROR_MS
-    return {} if known is None else {"patience_ms": known}
+    if code in PATIENCE_MS:
+        return {"patience_ms": PATIENCE_MS[code]}
+    if not transient:
+        return {}
+    if status in (_CONFLICT, _TOO_MANY_REQUESTS):
+        return {"patience_ms": OTHER_OPERATION_MS}
+    if not status:  # there was no response
+        return {"patience_ms": UNREACHABLE_MS}
+    if status == _REQUEST_TIMEOUT or status >= _FIRST_SERVER_ERROR:
+        return {"patience_ms": SERVER_ERROR_MS}
+    return {}
 
 
 def new_role_patience(
     error: DrError, step: StepState, changed_ms: int | None, now_ms: int
 ) -> dict[str, Any]:
-    """Return how long a 403 is retried because this run has just changed a role.
+    """Return the fields that retry a 403 because this run has just changed a role; else nothing.
 
     Any other 403 is final: waiting does not grant a role. That includes Resource Manager's, because
     no step changes the operator's Azure roles.
@@ -256,7 +270,9 @@ def new_role_patience(
     """
     if not isinstance(error, NotAuthorized) or error.status != _FORBIDDEN:
         return {}
-    if error.service_code in _DENIED or is_by_policy(error.message) or changed_ms is None:
+    if error.service_code in _DENIAL_CODES or is_by_policy(error.message):
+        return {}
+    if changed_ms is None:
         return {}
     until_ms = changed_ms + NEW_ROLE_MS
     if now_ms >= until_ms:
@@ -273,7 +289,7 @@ def error_body(error: DrError, run: RunId) -> dict[str, Any]:
     body: dict[str, Any] = {**error.to_json(), "hint": next_step(run, error.hint)}
     if isinstance(error, AzureError):
         body["transient"] = error.transient or error.service_code in TRANSIENT_CODES
-        body |= patience_of(error.service_code, error.status, transient=error.transient)
+        body |= patience_field(error.service_code, error.status, transient=error.transient)
         if error.patience_seconds is not None:
             body["patience_ms"] = int(error.patience_seconds * 1000)
         body["status"] = error.status
@@ -283,11 +299,7 @@ def error_body(error: DrError, run: RunId) -> dict[str, Any]:
     return body
 
 
-_DENIED: Final = frozenset({"AuthorizationFailed", "ScopeLocked", "ReadOnlyDisabledSubscription"})
-"""Errors that concern one resource or subscription, and say nothing about the others."""
-
-
 def is_denied(state: RunState) -> bool:
     """Whether a run failed only because it is not permitted to change its resource."""
-    failed = [step for step in state.steps.values() if step.status is StepStatus.FAILED]
-    return bool(failed) and all(step.last_code in _DENIED for step in failed)
+    failed_steps = [step for step in state.steps.values() if step.status is StepStatus.FAILED]
+    return bool(failed_steps) and all(step.last_code in _DENIAL_CODES for step in failed_steps)

@@ -10,6 +10,7 @@ from drengine.model.known_inputs import domain_digest, given_object
 from drengine.model.plan import PlanPart
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Delivery, Runbook, Step
+from drengine.model.unverified import TWO_PEOPLE
 from drengine.runbook.expressions import evaluate, resolve
 
 
@@ -31,26 +32,40 @@ def items_of(step: Step, scope: dict[str, Json]) -> list[dict[str, Json]]:
     if step.foreach is None:
         return [{"name": step.id}]
     if step.foreach.found_by:  # a step that was skipped has no output, and has found nothing
-        finder, output = step.foreach.found_by
-        outputs = given_object(given_object(given_object(scope, "steps"), finder), "outputs")
-        items = outputs.get(output)
+        finder_id, output_name = step.foreach.found_by
+        finder = given_object(given_object(scope, "steps"), finder_id)
+        items = given_object(finder, "outputs").get(output_name)
     else:
         items = evaluate(step.foreach.items, scope)
     if not isinstance(items, (list, tuple)):
         return []
-    return [dict(item) for item in items if isinstance(item, dict)]
+    return [dict(fan_out_item) for fan_out_item in items if isinstance(fan_out_item, dict)]
 
 
-def text_of(text: str, scope: dict[str, Json]) -> str:
-    """Return the text of a question with its expressions evaluated."""
-    found = evaluate(text, scope)
-    return found if isinstance(found, str) else canonical(found).decode()
+def evaluate_text(text: str, scope: dict[str, Json]) -> str:
+    """Return a text with its expressions evaluated; a result of another type is written as JSON."""
+    evaluated = evaluate(text, scope)
+    return evaluated if isinstance(evaluated, str) else canonical(evaluated).decode()
 
 
-def count_of(count: int | str, scope: dict[str, Json]) -> int:
+def evaluate_count(count: int | str, scope: dict[str, Json]) -> int:
     """Return a runbook's number, which may be given as an expression; at least 1."""
-    found = evaluate(count, scope) if isinstance(count, str) else count
-    return max(found, 1) if isinstance(found, int) else 1
+    number = evaluate(count, scope) if isinstance(count, str) else count
+    return max(number, 1) if isinstance(number, int) else 1
+
+
+def delivery_expectations(delivery: Delivery, scope: dict[str, Json]) -> Json:
+    """Return what a delivered file must match.
+
+    Runbooks name the security domain by the digest of `sd_file`, which may be only its description.
+    That digest is replaced by the digest of the domain itself.
+    """
+    expects: Any = resolve(dict(delivery.expects), scope)
+    inputs = given_object(scope, "inputs")
+    plan = given_object(scope, "plan")
+    if "domain" in expects and expects["domain"] == given_object(inputs, "sd_file").get("sha256"):
+        return {**expects, "domain": domain_digest(inputs, plan)}
+    return dict(expects)
 
 
 def is_irreversible(step: Step, scope: dict[str, Json]) -> bool:
@@ -76,12 +91,12 @@ class InvalidGate:
     """A gate that is no longer valid, and why.
 
     Attributes:
-        is_new: it was decided again while its facts were being read; the new decision is valid.
+        was_decided_again: whether a new, valid decision arrived while its facts were being read.
     """
 
     gate: str
     why: str
-    is_new: bool = False
+    was_decided_again: bool = False
 
 
 def first_invalid_gate(
@@ -93,23 +108,23 @@ def first_invalid_gate(
     gate that was skipped by its `when` needs no approval.
     """
     for gate in gates_of(step, runbook):
-        st = state.steps[gate.id]
-        if st.status is StepStatus.SKIPPED:
+        step_state = state.steps[gate.id]
+        if step_state.status is StepStatus.SKIPPED:
             continue
-        if st.gate is None or st.status is not StepStatus.SUCCEEDED:
+        if step_state.gate is None or step_state.status is not StepStatus.SUCCEEDED:
             return InvalidGate(gate.id, f"{gate.id} is no longer approved")
-        if st.gate.expires_ms is not None and now_ms > st.gate.expires_ms:
+        if step_state.gate.expires_ms is not None and now_ms > step_state.gate.expires_ms:
             return InvalidGate(gate.id, f"the approval of {gate.id} has expired")
-        if why := why_compromised(st, state):
+        if why := why_compromised(step_state, state):
             return InvalidGate(gate.id, why)
     return None
 
 
-def why_compromised(gate: StepState, state: RunState) -> str:
+def why_compromised(step_state: StepState, state: RunState) -> str:
     """Return why a gate must ask again after owners have revoked a key; empty if it needn't."""
-    if gate.gate is None or gate.gate.signers.isdisjoint(state.revoked_keys):
+    if step_state.gate is None or step_state.gate.signers.isdisjoint(state.revoked_keys):
         return ""
-    return f"{gate.id} was approved with a key that has since been revoked as compromised"
+    return f"{step_state.id} was approved with a key that has since been revoked as compromised"
 
 
 def gates_of(step: Step, runbook: Runbook) -> tuple[Step, ...]:
@@ -117,13 +132,13 @@ def gates_of(step: Step, runbook: Runbook) -> tuple[Step, ...]:
     return tuple(need for need in map(runbook.step, step.needs) if need.gate is not None)
 
 
-def expected_of(delivery: Delivery, scope: dict[str, Json]) -> Json:
-    """Return what a delivery must match.
+def confirms_operator(step_state: StepState, keyid: str) -> bool:
+    """Return whether a step is a gate that two people have passed for an unverified operator.
 
-    Runbooks name the security domain by the digest of `sd_file`, which may be only its description.
+    Parameters:
+        keyid: the operator's key; empty for a person without a key.
     """
-    expects: Any = resolve(dict(delivery.expects), scope)
-    inputs, plan = given_object(scope, "inputs"), given_object(scope, "plan")
-    if "domain" in expects and expects["domain"] == given_object(inputs, "sd_file").get("sha256"):
-        return {**expects, "domain": domain_digest(inputs, plan)}
-    return dict(expects)
+    gate = step_state.gate
+    if gate is None or step_state.status is not StepStatus.SUCCEEDED:
+        return False
+    return gate.unverified_keyid == keyid and gate.suffices(TWO_PEOPLE)

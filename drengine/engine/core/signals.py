@@ -1,8 +1,8 @@
 """Decide whether a run accepts a signal: an approval, a file, a pause or another request.
 
 The engine calls `judge` when it reads a signal, and `app/decisions` calls it before sending one, so
-both get the same result. `_decision` has the rules for approvals and rejections; their signatures
-are checked in `engine/inbox`. Signals already in the journal are never judged again.
+both get the same result. `_judge_decision` has the rules for approvals and rejections; their
+signatures are checked in `engine/inbox`. Signals already in the journal are never judged again.
 """
 
 from __future__ import annotations
@@ -13,19 +13,47 @@ from enum import StrEnum, auto
 from typing import Any, Final
 
 from drengine.engine.core.fold import preview
-from drengine.engine.core.optional_commands import is_own_action, task_outputs
+from drengine.engine.core.optional_commands import is_own_action, manual_task_outputs
 from drengine.engine.core.rollback import rejection_rolls_back
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Findings
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED, TIMES
-from drengine.model.records import Draft, Signal
-from drengine.model.records import RecordType as R
-from drengine.model.run import REJECTED, Effect, RunState, StepState
-from drengine.model.run import StepStatus as S
+from drengine.model.records import Draft, RecordType, Signal
+from drengine.model.run import REJECTED, Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.shell import command
+
+NOTES: Final = ("note", "incident")
+"""Signals that decide nothing: they are accepted after a run has ended, and need no driver."""
+
+TRANSCRIPT: Final = "ceremony_transcript"
+"""The kind of attachment that shows how a restore blob was made."""
+
+_RUN_SIGNALS: Final[Mapping[str, RecordType]] = {
+    "cancel": RecordType.RUN_CANCELLED,
+    "pause": RecordType.RUN_PAUSED,
+    "continue": RecordType.RUN_CONTINUED,
+    "rollback": RecordType.RUN_ROLLBACK,
+}
+
+_ACCEPTED_IN_ROLLBACK: Final = ("resolve", "withdraw")
+"""The signals to a step that are still accepted during a rollback."""
+
+_HUMAN_STEPS: Final = (StepKind.GATE, StepKind.DELIVERY)
+_IDLE_STATUSES: Final = (StepStatus.PENDING, StepStatus.FAILED, StepStatus.REFUSED)
+_STOPPABLE_STATUSES: Final = (
+    StepStatus.PENDING,
+    StepStatus.PROBING,
+    StepStatus.CHECKING,
+    StepStatus.CLEARED,
+    StepStatus.FAILED,
+    StepStatus.REFUSED,
+)
+"""The statuses in which a step checks its gates again before it sends anything."""
+
+_MAX_NAMES_LENGTH: Final = 200
 
 
 class Reason(StrEnum):
@@ -45,9 +73,9 @@ class Accepted:
         before: records that the engine appends first.
     """
 
-    type: R
+    type: RecordType
     body: JsonObject
-    before: tuple[tuple[R, JsonObject], ...] = ()
+    before: tuple[tuple[RecordType, JsonObject], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +97,7 @@ class Checked:
     """The result of checking the signature or the file that came with a signal.
 
     Attributes:
-        refusal: why it is not accepted; empty if it is.
+        refusal: why the signature or file is not accepted; empty if it is.
         record: the fields to add to the signal's record.
         parent_rolls_back: whether a parent run is being rolled back.
     """
@@ -81,41 +109,42 @@ class Checked:
 
 
 Judgement = Accepted | Ignored
-_NOTHING_FOUND: Final = Checked()
-NOTES: Final = ("note", "incident")
-"""Signals that decide nothing: they are accepted after a run has ended, and need no driver."""
+_NO_OBJECTION: Final = Checked()
 
 
 @dataclass(frozen=True, slots=True)
-class _Case:
-    """A signal to one step; `step` is None if the runbook cannot be read."""
+class _StepSignal:
+    """A signal to one step; `runbook` and `step` are None if the runbook cannot be read."""
 
     signal: Signal
     state: RunState
     runbook: Runbook | None
     step: Step | None
-    st: StepState
+    step_state: StepState
 
-    def in_status(self, *expected: S) -> Ignored:
-        """Return why the signal does not apply to the step, by its kind or its current status."""
-        kind, name = self.step.kind if self.step else None, self.st.id
-        if kind in _HUMAN_STEPS and S.PENDING in expected:
-            return Ignored(_people_only(name).why)
-        if kind and S.AWAITING_APPROVAL in expected and kind is not StepKind.GATE:
-            return Ignored(f"step {name} is not a gate: it can't be approved or rejected")
-        if kind is StepKind.GATE and S.AWAITING_DELIVERY in expected:
-            return Ignored(f"step {name} is a gate: it takes an approval, not a delivery")
-        listed = " or ".join(f"'{status}'" for status in expected)
-        return Ignored(
-            f"step {self.st.id} is '{self.st.status}'; this is possible only if it is {listed}"
-        )
+    def accept(
+        self, kind: RecordType, /, *before: tuple[RecordType, JsonObject], **body: object
+    ) -> Accepted:
+        """Accept the signal as a record about the step, which follows the records in `before`."""
+        return Accepted(kind, {"step": self.step_state.id, **body}, before)
 
-    def accepted(self, kind: R, *before: tuple[R, JsonObject], **body: object) -> Accepted:
-        return Accepted(kind, {"step": self.st.id, **body}, before)
+    def ignore_for_status(self, *expected: StepStatus) -> Ignored:
+        """Ignore the signal because the step is not in an expected status, or never can be."""
+        kind = self.step.kind if self.step else None
+        step_id = self.step_state.id
+        if kind in _HUMAN_STEPS and StepStatus.PENDING in expected:
+            return Ignored(_why_only_people(step_id))
+        if kind and StepStatus.AWAITING_APPROVAL in expected and kind is not StepKind.GATE:
+            return Ignored(f"step {step_id} is not a gate: it can't be approved or rejected")
+        if kind is StepKind.GATE and StepStatus.AWAITING_DELIVERY in expected:
+            return Ignored(f"step {step_id} is a gate: it takes an approval, not a delivery")
+        allowed = " or ".join(f"'{status}'" for status in expected)
+        status = self.step_state.status
+        return Ignored(f"step {step_id} is '{status}'; this is possible only if it is {allowed}")
 
 
 def judge(
-    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked = _NOTHING_FOUND
+    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked = _NO_OBJECTION
 ) -> Judgement:
     """Return the record that a signal becomes, or why the run ignores it.
 
@@ -123,73 +152,20 @@ def judge(
         runbook: None if this version cannot parse it; the command line still judges signals then.
         checked: what `engine/inbox` found in the files and signatures.
     """
-    said = signal.body
     if state.status.is_over and signal.kind not in NOTES:
         return Ignored(f"run {state.run} is {state.status}")
-    is_drill = state.run_class is RunClass.DRILL and state.first_record["cloud"]["lab"] is True
-    if signal.actor.startswith("simulated:") and not is_drill:
+    is_lab_drill = state.run_class is RunClass.DRILL and state.first_record["cloud"]["lab"] is True
+    if signal.actor.startswith("simulated:") and not is_lab_drill:
         why = f"{signal.actor} is simulated by drills; this is not a drill in a lab"
         return Ignored(why, Reason.NOT_ALLOWED)
     if signal.kind == "note":
-        return _note(signal, checked)
+        return _judge_note(signal, checked)
     if signal.kind == "incident":
-        named = {name: str(said.get(name, "")) for name in (*TIMES, "why")}
-        return Accepted(R.NOTE, {name: text for name, text in named.items() if text})
+        texts = {name: str(signal.body.get(name, "")) for name in (*TIMES, "why")}
+        return Accepted(RecordType.NOTE, {name: text for name, text in texts.items() if text})
     if signal.kind in _RUN_SIGNALS:
-        # A run that has to clean up is rolled back instead of cancelled.
-        kind = "rollback" if signal.kind == "cancel" and state.must_clean_up else signal.kind
-        ignored = _unchanged(kind, state)
-        return ignored or Accepted(_RUN_SIGNALS[kind], {"reason": said.get("reason", "")})
-    return _judge_step(signal, state, runbook, checked)
-
-
-def _note(signal: Signal, checked: Checked) -> Judgement:
-    """Accept a person's note in any state of the run, because it decides nothing."""
-    if checked.refusal:
-        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
-    said = signal.body
-    if "envelope" in said and "envelope" not in checked.record:
-        return Ignored("its signature was not checked", Reason.NOT_ALLOWED)
-    # Earlier versions read this record, too: they show a note's `why`, and seal its attachment.
-    body = {"why": str(said.get("text", "")), NOTED: signal.at_ms, **checked.record}
-    if "sha256" in said:
-        body |= {
-            "attached": "note",
-            **{name: said.get(name) for name in ("sha256", "size", "file")},
-        }
-    return Accepted(R.NOTE, body)
-
-
-def _judge_step(
-    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked
-) -> Judgement:
-    name, rule = str(signal.body.get("step")), _STEP_SIGNALS.get(signal.kind)
-    st = state.steps.get(name)
-    if rule is None:
-        return Ignored(f"{signal.kind!r} is not a kind of signal that this version knows")
-    if st is None:
-        return Ignored(f"run {state.run} has no step '{name}'")
-    if signal.kind in ("skip", "mark") and name in state.clean_up:
-        return Ignored(
-            f"{name} cleans up: it can't be skipped or marked as done",
-            Reason.NOT_ALLOWED,
-            command("drengine resume {}   # reads back what was done manually", root_of(state.run)),
-        )
-    if signal.kind not in _IN_ROLLBACK and (state.rolling_back or checked.parent_rolls_back):
-        return Ignored(f"run {root_of(state.run)} is being rolled back: nothing new is begun")
-    step = next((each for each in runbook.steps if each.id == st.id), None) if runbook else None
-    judgement = rule(_Case(signal, state, runbook, step, st))
-    if isinstance(judgement, Ignored) and judgement.reason is not Reason.NO_CHANGE:
-        return judgement
-    if checked.refusal:
-        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
-    if isinstance(judgement, Ignored):
-        return judgement
-    return Accepted(judgement.type, {**judgement.body, **checked.record}, judgement.before)
-
-
-_IN_ROLLBACK: Final = ("resolve", "withdraw")
-"""The signals to a step that are still accepted during a rollback."""
+        return _judge_run_signal(signal, state)
+    return _judge_step_signal(signal, state, runbook, checked)
 
 
 def after(state: RunState, runbook: Runbook | None, signal: Signal, checked: Checked) -> RunState:
@@ -211,15 +187,26 @@ def in_reading_order(signals: Sequence[Signal]) -> list[Signal]:
     return sorted(signals, key=lambda signal: signal.kind != "attach")
 
 
-_RUN_SIGNALS: Final[Mapping[str, R]] = {
-    "cancel": R.RUN_CANCELLED,
-    "pause": R.RUN_PAUSED,
-    "continue": R.RUN_CONTINUED,
-    "rollback": R.RUN_ROLLBACK,
-}
+def _judge_note(signal: Signal, checked: Checked) -> Judgement:
+    """Accept a person's note in any state of the run, because it decides nothing."""
+    if checked.refusal:
+        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
+    note = signal.body
+    if "envelope" in note and "envelope" not in checked.record:
+        return Ignored("its signature was not checked", Reason.NOT_ALLOWED)
+    # Earlier versions read this record, too: they show a note's `why`, and seal its attachment.
+    body = {"why": str(note.get("text", "")), NOTED: signal.at_ms, **checked.record}
+    if "sha256" in note:
+        body["attached"] = "note"
+        body |= {name: note.get(name) for name in ("sha256", "size", "file")}
+    return Accepted(RecordType.NOTE, body)
 
 
-def _unchanged(kind: str, state: RunState) -> Ignored | None:
+def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
+    """Judge a request to cancel, pause, continue or roll back a run."""
+    kind = signal.kind
+    if kind == "cancel" and state.must_clean_up:
+        kind = "rollback"  # a cancel would leave behind what the run has created
     if kind == "pause" and state.paused:
         return Ignored(f"{state.run} is paused already", Reason.NO_CHANGE)
     if kind == "continue" and not state.paused:
@@ -232,47 +219,88 @@ def _unchanged(kind: str, state: RunState) -> Ignored | None:
         )
     if kind == "rollback" and state.rolling_back:
         return Ignored(f"a rollback of {state.run} was asked for already", Reason.NO_CHANGE)
-    return None
+    return Accepted(_RUN_SIGNALS[kind], {"reason": signal.body.get("reason", "")})
 
 
-def _decision(case: _Case) -> Judgement:
-    """Check an approval or a rejection against what the gate currently asks."""
-    gate, signal, said = case.st.gate, case.signal, case.signal.body
-    if case.st.status is not S.AWAITING_APPROVAL or gate is None:
-        return case.in_status(S.AWAITING_APPROVAL)
-    if (said.get("request_seq"), said.get("digest")) != (gate.seq, gate.digest):
+def _judge_step_signal(
+    signal: Signal, state: RunState, runbook: Runbook | None, checked: Checked
+) -> Judgement:
+    """Judge a signal that names a step, by the rules for its kind and then by `checked`."""
+    step_id = str(signal.body.get("step"))
+    step_state = state.steps.get(step_id)
+    judge_kind = _JUDGES.get(signal.kind)
+    if judge_kind is None:
+        return Ignored(f"{signal.kind!r} is not a kind of signal that this version knows")
+    if step_state is None:
+        return Ignored(f"run {state.run} has no step '{step_id}'")
+    if signal.kind in ("skip", "mark") and step_id in state.clean_up:
         return Ignored(
-            f"it decides on another request than record {gate.seq}, which gate {case.st.id} asks"
-            " now",
+            f"{step_id} cleans up: it can't be skipped or marked as done",
+            Reason.NOT_ALLOWED,
+            command("drengine resume {}   # reads back what was done manually", root_of(state.run)),
+        )
+    rolls_back = state.rolling_back or checked.parent_rolls_back
+    if rolls_back and signal.kind not in _ACCEPTED_IN_ROLLBACK:
+        return Ignored(f"run {root_of(state.run)} is being rolled back: nothing new is begun")
+
+    steps = runbook.steps if runbook else ()
+    step = next((step for step in steps if step.id == step_state.id), None)
+    judgement = judge_kind(_StepSignal(signal, state, runbook, step, step_state))
+    if isinstance(judgement, Ignored) and judgement.reason is not Reason.NO_CHANGE:
+        return judgement
+    if checked.refusal:  # a bad signature or file is reported even if nothing would change
+        return Ignored(checked.refusal, Reason.NOT_ALLOWED, findings=checked.findings)
+    if isinstance(judgement, Ignored):
+        return judgement
+    return Accepted(judgement.type, {**judgement.body, **checked.record}, judgement.before)
+
+
+# Gates
+
+
+def _judge_decision(incoming: _StepSignal) -> Judgement:
+    """Check an approval or a rejection against what the gate currently asks."""
+    signal = incoming.signal
+    decision = signal.body
+    step_id = incoming.step_state.id
+    gate = incoming.step_state.gate
+    is_approval = signal.kind == "approve"
+    if incoming.step_state.status is not StepStatus.AWAITING_APPROVAL or gate is None:
+        return incoming.ignore_for_status(StepStatus.AWAITING_APPROVAL)
+    if (decision.get("request_seq"), decision.get("digest")) != (gate.seq, gate.digest):
+        return Ignored(
+            f"it decides on another request than record {gate.seq}, which gate {step_id} asks now",
             Reason.NOT_ALLOWED,
         )
-    breaks_glass = said.get("break_glass") is True
-    roles = () if signal.kind == "approve" and gate.takes_any_role else gate.roles
-    glass = allows_break_glass(case.step)
-    if refusal := check_role_and_reason(case.st.id, roles, said, glass=glass):
+    roles = () if is_approval and gate.takes_any_role else gate.roles
+    refusal = check_role_and_reason(
+        step_id, roles, decision, glass=allows_break_glass(incoming.step)
+    )
+    if refusal is not None:
         return refusal
-    if signal.kind == "approve" and signal.actor in gate.approvers:
-        return Ignored(f"{signal.actor} approved gate {case.st.id} already", Reason.NO_CHANGE)
+    if is_approval and signal.actor in gate.approvers:
+        return Ignored(f"{signal.actor} approved gate {step_id} already", Reason.NO_CHANGE)
+
     body: dict[str, Any] = {
         "request_seq": gate.seq,
         "digest": gate.digest,
-        "reason": said.get("reason", ""),
-        "role": said.get("role", ""),
+        "reason": decision.get("reason", ""),
+        "role": decision.get("role", ""),
         "sent_at": signal.at_ms,
     }
-    if breaks_glass:
+    if decision.get("break_glass") is True:
         body["break_glass"] = True
-    if signal.kind == "approve":
-        return case.accepted(R.GATE_APPROVED, **body)
+    if is_approval:
+        return incoming.accept(RecordType.GATE_APPROVED, **body)
+
+    if rejection_rolls_back(incoming.state):
+        hint = "Unless the run is paused, it deletes what was made meanwhile, and ends"
+    else:
+        hint = command("drengine resume {}   # asks again", root_of(signal.run))
     why = body["reason"] or "no reason given"
-    body["error"] = GuardError(
-        f"gate {case.st.id} was rejected by {signal.actor}: {why}",
-        hint="Unless the run is paused, it deletes what was made meanwhile, and ends"
-        if rejection_rolls_back(case.state)
-        else command("drengine resume {}   # asks again", root_of(signal.run)),
-        code=REJECTED,
-    ).to_json()
-    return case.accepted(R.GATE_REJECTED, **body)
+    message = f"gate {step_id} was rejected by {signal.actor}: {why}"
+    body["error"] = GuardError(message, hint=hint, code=REJECTED).to_json()
+    return incoming.accept(RecordType.GATE_REJECTED, **body)
 
 
 def allows_break_glass(step: Step | None) -> bool:
@@ -281,20 +309,25 @@ def allows_break_glass(step: Step | None) -> bool:
 
 
 def check_role_and_reason(
-    gate: str, roles: Sequence[str], said: Mapping[str, Any], *, glass: bool
+    gate: str, roles: Sequence[str], decision: Mapping[str, Any], *, glass: bool
 ) -> Ignored | None:
     """Return why a decision lacks the role or the reason that a gate requires; else None.
 
+    A break-glass decision needs a reason instead of a role.
+
     Parameters:
-        said: `role`, `reason` and `break_glass` of the decision.
+        roles: the decision needs one of these; empty if it needs no role.
+        decision: its `role`, `reason` and `break_glass`.
         glass: whether the runbook allows break-glass at this gate.
     """
-    role, reason = str(said.get("role", "")), str(said.get("reason", ""))
-    if said.get("break_glass") is True:
+    if decision.get("break_glass") is True:
         if not glass:
             why = f"break-glass: the runbook does not allow it at gate {gate}"
             return Ignored(why, Reason.NOT_ALLOWED)
-        return None if reason.strip() else Ignored("break-glass needs a reason", Reason.NOT_ALLOWED)
+        if not str(decision.get("reason", "")).strip():
+            return Ignored("break-glass needs a reason", Reason.NOT_ALLOWED)
+        return None
+    role = str(decision.get("role", ""))
     if not roles or role in roles:
         return None
     return Ignored(
@@ -304,213 +337,254 @@ def check_role_and_reason(
     )
 
 
-def _withdrawal(case: _Case) -> Judgement:
-    """Withdraw an approval, unless a request that depends on it has already been sent."""
-    gate, actor, step = case.st.gate, case.signal.actor, case.st.id
+def _judge_withdrawal(incoming: _StepSignal) -> Judgement:
+    """Withdraw a person's own approval, unless a request that depends on it was already sent."""
+    step_state = incoming.step_state
+    run = incoming.state.run
+    actor = incoming.signal.actor
+    gate = step_state.gate
     if gate is None or not gate.approvers:
-        return Ignored(f"gate {step} has no approval to take back")
-    if case.st.status not in (S.AWAITING_APPROVAL, S.SUCCEEDED):
-        return case.in_status(S.AWAITING_APPROVAL, S.SUCCEEDED)
+        return Ignored(f"gate {step_state.id} has no approval to take back")
+    if step_state.status not in (StepStatus.AWAITING_APPROVAL, StepStatus.SUCCEEDED):
+        return incoming.ignore_for_status(StepStatus.AWAITING_APPROVAL, StepStatus.SUCCEEDED)
     if actor not in gate.approvers:
         return Ignored(
-            f"{actor} did not approve what gate {step} asks now,"
+            f"{actor} did not approve what gate {step_state.id} asks now,"
             f" {', '.join(gate.approvers)[:_MAX_NAMES_LENGTH]} did",
             Reason.NOT_ALLOWED,
             "You can only withdraw your own approval. Use the same --as NAME as when you approved.",
         )
-    if used := _steps_using(case.runbook, step, case.state):
+    if begun := _steps_using_approval(incoming.runbook, step_state.id, incoming.state):
         return Ignored(
-            f"too late: {', '.join(used)} of {case.state.run} has begun with that approval",
-            hint=command("drengine pause {}   # then nothing new is sent", root_of(case.state.run)),
+            f"too late: {', '.join(begun)} of {run} has begun with that approval",
+            hint=command("drengine pause {}   # then nothing new is sent", root_of(run)),
         )
-    reason = case.signal.body.get("reason", "")
+    reason = incoming.signal.body.get("reason", "")
     why = f"withdrawn by {actor}: {reason or 'no reason given'}"
-    return case.accepted(R.GATE_VOIDED, why=why)
+    return incoming.accept(RecordType.GATE_VOIDED, why=why)
 
 
-TRANSCRIPT: Final = "ceremony_transcript"
-"""The kind of attachment that shows how a restore blob was made."""
-
-_MAX_NAMES_LENGTH: Final = 200
-_UNSENT: Final = (S.PENDING, S.PROBING, S.CHECKING, S.CLEARED, S.FAILED, S.REFUSED)
-
-
-def _steps_using(runbook: Runbook | None, gate: str, state: RunState) -> list[str]:
-    """Return the steps after a gate that have begun to use its approval."""
-    # A shipped gate approves the shipped steps, so a ticket after it doesn't use the approval.
-    added = runbook.added if runbook and gate not in runbook.added else ()
-    return [
-        step.id
-        for step in (runbook.steps if runbook else ())
-        if gate in step.needs and state.steps[step.id].status not in _stoppable_statuses(step)
-        if step.id not in added or step.irreversible or step.runbook
-    ]
-
-
-def _stoppable_statuses(step: Step) -> tuple[S, ...]:
-    # A fan-out can still be stopped: each child checks its parents' gates before it sends.
-    return (*_UNSENT, S.FANNING_OUT) if step.kind is StepKind.RUNBOOK else _UNSENT
+def _steps_using_approval(runbook: Runbook | None, gate_id: str, state: RunState) -> list[str]:
+    """Return the steps directly after a gate that have begun to use its approval."""
+    if runbook is None:
+        return []
+    is_shipped_gate = gate_id not in runbook.added
+    step_ids = []
+    for step in runbook.steps:
+        if gate_id not in step.needs:
+            continue
+        status = state.steps[step.id].status
+        if status in _STOPPABLE_STATUSES:
+            continue
+        if status is StepStatus.FANNING_OUT and step.kind is StepKind.RUNBOOK:
+            continue  # each child checks its parents' gates before it sends
+        is_minor_addition = step.id in runbook.added and not step.irreversible and not step.runbook
+        if is_shipped_gate and is_minor_addition:
+            continue  # a shipped gate approves the shipped steps, not a ticket added after it
+        step_ids.append(step.id)
+    return step_ids
 
 
-def _delivery(case: _Case) -> Judgement:
+# Deliveries
+
+
+def _judge_delivery(incoming: _StepSignal) -> Judgement:
     """Accept the requested file, or a replacement for it as long as no step uses the first."""
-    st, sha256 = case.st, case.signal.body.get("sha256")
-    body = {"outputs": {"sha256": sha256}}
-    if st.status is S.AWAITING_DELIVERY:
-        return case.accepted(R.DELIVERY_ACCEPTED, **body)
-    if st.status is S.SUCCEEDED and st.outputs.get("sha256") == sha256:
-        return Ignored(f"this file is delivered for step {st.id} already (SHA-256 {sha256})")
-    why = f"{case.signal.actor} delivered another file in the place of {st.outputs.get('sha256')}"
-    return _reopen_delivery(case, R.DELIVERY_ACCEPTED, why, **body)
-
-
-def _reopen_delivery(case: _Case, kind: R, why: str, **body: object) -> Judgement:
-    """Reopen a finished delivery and the gates after it, unless a step uses its file."""
-    st, step = case.st, case.step
-    if st.status is not S.SUCCEEDED or case.runbook is None or step is None or not step.delivery:
-        return case.in_status(S.AWAITING_DELIVERY)
-    gates, users = _gates_and_users(case.runbook, st.id, case.state)
-    if users:
+    step_state = incoming.step_state
+    sha256 = incoming.signal.body.get("sha256")
+    outputs = {"sha256": sha256}
+    if step_state.status is StepStatus.AWAITING_DELIVERY:
+        return incoming.accept(RecordType.DELIVERY_ACCEPTED, outputs=outputs)
+    earlier_sha256 = step_state.outputs.get("sha256")
+    if step_state.status is StepStatus.SUCCEEDED and earlier_sha256 == sha256:
         return Ignored(
-            f"the file for step {st.id} is delivered, and in use by: {', '.join(users)}",
-            hint=command(
-                "drengine approval withdraw {} {} --reason TEXT   # then deliver another; refused"
-                " if it was sent already",
-                case.state.run,
-                users[0],
-            ),
+            f"this file is delivered for step {step_state.id} already (SHA-256 {sha256})"
         )
-    ended = {"steps": [st.id, *gates], "group": step.group, "why": why}
-    asked = {
-        "step": st.id,
-        "kind": step.delivery.kind,
-        "ask": st.ask,
-        "expects": st.expects,
-        "generation": st.generation + 1,
-    }
-    asked_again = ((R.GENERATION_ENDED, ended), (R.DELIVERY_REQUESTED, asked))
-    return case.accepted(kind, *asked_again, **body)
+    why = f"{incoming.signal.actor} delivered another file in the place of {earlier_sha256}"
+    return _reopen_delivery(incoming, RecordType.DELIVERY_ACCEPTED, why, outputs=outputs)
 
 
-def _gates_and_users(runbook: Runbook, step: str, state: RunState) -> tuple[list[str], list[str]]:
-    """Return the open gates after a delivery, and the steps that already use its file.
-
-    An approved gate counts as a user, because people have decided on that file.
-    """
-    gates: list[str] = []
-    users: list[str] = []
-    for later in (each for each in runbook.steps if step in each.needs):
-        st = state.steps[later.id]
-        is_unused = st.status in (S.SKIPPED, S.REFUSED) and st.effect is Effect.NONE
-        if is_unused or (later.gate is not None and st.status is not S.SUCCEEDED):
-            more, begun = _gates_and_users(runbook, later.id, state)
-            gates += more if is_unused else [later.id, *more]
-            users += begun
-        elif st.status is not S.PENDING or st.effect is not Effect.NONE:
-            users.append(later.id)
-    return gates, users
-
-
-def _attachment(case: _Case) -> Judgement:
+def _judge_attachment(incoming: _StepSignal) -> Judgement:
     """Record a document that is attached to a delivery.
 
     A transcript that arrives after the file reopens the delivery, because the gate must show it.
     """
-    st, said = case.st, case.signal.body
-    if st.status is S.AWAITING_DELIVERY:
-        return case.accepted(R.NOTE, sha256=said.get("sha256"))
-    if said.get("kind") != TRANSCRIPT or "exchange" not in st.expects:
-        return case.in_status(S.AWAITING_DELIVERY)
-    if any(made["transcript"] == said.get("sha256") for made in st.transcripts.values()):
-        return Ignored(f"this transcript is attached to step {st.id} already")
-    why = f"{case.signal.actor} attached a transcript after the file was delivered"
-    return _reopen_delivery(case, R.NOTE, why, sha256=said.get("sha256"))
+    step_state = incoming.step_state
+    attachment = incoming.signal.body
+    sha256 = attachment.get("sha256")
+    if step_state.status is StepStatus.AWAITING_DELIVERY:
+        return incoming.accept(RecordType.NOTE, sha256=sha256)
+    if attachment.get("kind") != TRANSCRIPT or "exchange" not in step_state.expects:
+        return incoming.ignore_for_status(StepStatus.AWAITING_DELIVERY)
+    if any(summary["transcript"] == sha256 for summary in step_state.transcripts.values()):
+        return Ignored(f"this transcript is attached to step {step_state.id} already")
+    why = f"{incoming.signal.actor} attached a transcript after the file was delivered"
+    return _reopen_delivery(incoming, RecordType.NOTE, why, sha256=sha256)
 
 
-def _resolution(case: _Case) -> Judgement:
-    st, said = case.st, case.signal.body
-    if st.status is not S.UNKNOWN:
-        return case.in_status(S.UNKNOWN)
-    if said.get("unknown_seq", st.unknown_seq) != st.unknown_seq:
+def _reopen_delivery(
+    incoming: _StepSignal, kind: RecordType, why: str, **body: object
+) -> Judgement:
+    """Reopen a finished delivery and the gates after it, unless a step uses its file.
+
+    The signal is then accepted as a record of type `kind`.
+    """
+    step_state = incoming.step_state
+    step = incoming.step
+    if step_state.status is not StepStatus.SUCCEEDED:
+        return incoming.ignore_for_status(StepStatus.AWAITING_DELIVERY)
+    if incoming.runbook is None or step is None or not step.delivery:
+        return incoming.ignore_for_status(StepStatus.AWAITING_DELIVERY)
+    open_gates, using_steps = _steps_after_delivery(incoming.runbook, step_state.id, incoming.state)
+    if using_steps:
         return Ignored(
-            f"it speaks of the request before record {said['unknown_seq']}; the one whose outcome"
-            f" is unknown now is that before record {st.unknown_seq}"
+            f"the file for step {step_state.id} is delivered,"
+            f" and in use by: {', '.join(using_steps)}",
+            hint=command(
+                "drengine approval withdraw {} {} --reason TEXT   # then deliver another; refused"
+                " if it was sent already",
+                incoming.state.run,
+                using_steps[0],
+            ),
         )
-    reason = said.get("reason", "")
-    if said.get("found"):
-        return case.accepted(R.OUTCOME_FOUND, reason=reason, outputs=said.get("outputs", {}))
-    return case.accepted(R.OUTCOME_ABSENT, reason=reason)
+    restart = {"steps": [step_state.id, *open_gates], "group": step.group, "why": why}
+    new_request = {
+        "step": step_state.id,
+        "kind": step.delivery.kind,
+        "ask": step_state.ask,
+        "expects": step_state.expects,
+        "generation": step_state.generation + 1,
+    }
+    before = ((RecordType.GENERATION_ENDED, restart), (RecordType.DELIVERY_REQUESTED, new_request))
+    return incoming.accept(kind, *before, **body)
 
 
-def _skip(case: _Case) -> Judgement:
-    """Skip a step, unless it is a gate or a delivery, or its request may still take effect."""
-    st, root = case.st, root_of(case.state.run)
-    if st.status not in _IDLE:
-        return case.in_status(*_IDLE)
-    if case.step is not None and case.step.kind in _HUMAN_STEPS:
-        return _people_only(st.id)
-    if st.effect is Effect.IN_FLIGHT:
+def _steps_after_delivery(
+    runbook: Runbook, step_id: str, state: RunState
+) -> tuple[list[str], list[str]]:
+    """Return the open gates after a delivery, and the steps that already use its file.
+
+    The search continues past open gates, and past steps that were skipped or refused without an
+    effect. An approved gate uses the file, because people have decided on it.
+    """
+    open_gates: list[str] = []
+    using_steps: list[str] = []
+    for dependent in runbook.steps:
+        if step_id not in dependent.needs:
+            continue
+        step_state = state.steps[dependent.id]
+        has_no_effect = step_state.effect is Effect.NONE
+        status = step_state.status
+        was_passed_over = has_no_effect and status in (StepStatus.SKIPPED, StepStatus.REFUSED)
+        is_open_gate = dependent.gate is not None and status is not StepStatus.SUCCEEDED
+        has_not_begun = has_no_effect and status is StepStatus.PENDING
+        if is_open_gate and not was_passed_over:
+            open_gates.append(dependent.id)
+        if is_open_gate or was_passed_over:
+            later_gates, later_steps = _steps_after_delivery(runbook, dependent.id, state)
+            open_gates += later_gates
+            using_steps += later_steps
+        elif not has_not_begun:
+            using_steps.append(dependent.id)
+    return open_gates, using_steps
+
+
+# Steps that a person resolves, skips or does manually
+
+
+def _judge_resolution(incoming: _StepSignal) -> Judgement:
+    """Accept a person's report of whether a request with an unknown outcome took effect."""
+    step_state = incoming.step_state
+    report = incoming.signal.body
+    if step_state.status is not StepStatus.UNKNOWN:
+        return incoming.ignore_for_status(StepStatus.UNKNOWN)
+    if report.get("unknown_seq", step_state.unknown_seq) != step_state.unknown_seq:
         return Ignored(
-            f"the request of {st.id} may still be running: its result is not known",
+            f"it speaks of the request before record {report['unknown_seq']}; the one whose outcome"
+            f" is unknown now is that before record {step_state.unknown_seq}"
+        )
+    reason = report.get("reason", "")
+    if report.get("found"):
+        return incoming.accept(
+            RecordType.OUTCOME_FOUND, reason=reason, outputs=report.get("outputs", {})
+        )
+    return incoming.accept(RecordType.OUTCOME_ABSENT, reason=reason)
+
+
+def _judge_skip(incoming: _StepSignal) -> Judgement:
+    """Skip an idle step, unless it is a gate or delivery, or has an open request or child run."""
+    step_state = incoming.step_state
+    step = incoming.step
+    runbook = incoming.runbook
+    if step_state.status not in _IDLE_STATUSES:
+        return incoming.ignore_for_status(*_IDLE_STATUSES)
+    if step is not None and step.kind in _HUMAN_STEPS:
+        return Ignored(_why_only_people(step_state.id), Reason.ATTEMPT)
+    if step_state.effect is Effect.IN_FLIGHT:
+        root = root_of(incoming.state.run)
+        return Ignored(
+            f"the request of {step_state.id} may still be running: its result is not known",
             Reason.NOT_ALLOWED,
             command("drengine resume {}   # checks again and follows it", root),
         )
-    if still := [child.run for child in st.children.values() if not child.status.is_over]:
+    open_runs = [child.run for child in step_state.children.values() if not child.status.is_over]
+    if open_runs:
         return Ignored(
-            f"the child runs of {st.id} are still open: {', '.join(still)}",
+            f"the child runs of {step_state.id} are still open: {', '.join(open_runs)}",
             Reason.NOT_ALLOWED,
-            command("drengine cancel {} --reason TEXT   # each of them, then skip again", still[0]),
+            command(
+                "drengine cancel {} --reason TEXT   # each of them, then skip again", open_runs[0]
+            ),
         )
     body: dict[str, object] = {
-        "reason": case.signal.body.get("reason", ""),
-        "by": case.signal.actor,
+        "reason": incoming.signal.body.get("reason", ""),
+        "by": incoming.signal.actor,
     }
-    if case.runbook and case.step and st.error and is_own_action(case.runbook, case.step):
-        body["outputs"] = task_outputs(case.runbook, case.step, st)
-    return case.accepted(R.STEP_SKIPPED, **body)
+    if runbook and step and step_state.error and is_own_action(runbook, step):
+        body["outputs"] = manual_task_outputs(runbook, step, step_state)
+    return incoming.accept(RecordType.STEP_SKIPPED, **body)
 
 
-_IDLE: Final = (S.PENDING, S.FAILED, S.REFUSED)
-_HUMAN_STEPS: Final = (StepKind.GATE, StepKind.DELIVERY)
-
-
-def _people_only(step: str) -> Ignored:
-    why = f"{step} is a decision or a delivery, which can be neither skipped nor done manually"
-    return Ignored(why, Reason.ATTEMPT)
-
-
-def _mark(case: _Case) -> Judgement:
+def _judge_mark_done(incoming: _StepSignal) -> Judgement:
     """Accept a report that a step was done manually.
 
-    The engine then reads the result back. If that fails, a second person can confirm the report.
+    The engine then reads the result back. If that fails, a second person can confirm the report by
+    submitting the same evidence.
     """
-    st, said, actor = case.st, case.signal.body, case.signal.actor
-    if st.status not in (*_IDLE, S.UNKNOWN):
-        ignored = case.in_status(*_IDLE, S.UNKNOWN)
-        return replace(ignored, hint=_skipped_hint(case)) if st.status is S.SKIPPED else ignored
-    if case.step is not None and case.step.kind in _HUMAN_STEPS:
-        return _people_only(st.id)
-    body = {"evidence": str(said.get("evidence")), "reason": said.get("reason", "")}
-    is_second = st.marked_by not in ("", actor) and st.marked_evidence == body["evidence"]
-    if is_second and st.status is not S.PENDING:
-        return case.accepted(R.STEP_ATTESTED, **body, first=st.marked_by)
-    return case.accepted(R.STEP_MARKED, **body)
+    step_state = incoming.step_state
+    report = incoming.signal.body
+    if step_state.status not in (*_IDLE_STATUSES, StepStatus.UNKNOWN):
+        ignored = incoming.ignore_for_status(*_IDLE_STATUSES, StepStatus.UNKNOWN)
+        if step_state.status is not StepStatus.SKIPPED:
+            return ignored
+        hint = command(
+            "drengine status {}   # what was skipped stays so;"
+            " a step after it can be marked as done",
+            root_of(incoming.state.run),
+        )
+        return replace(ignored, hint=hint)
+    if incoming.step is not None and incoming.step.kind in _HUMAN_STEPS:
+        return Ignored(_why_only_people(step_state.id), Reason.ATTEMPT)
+    body = {"evidence": str(report.get("evidence")), "reason": report.get("reason", "")}
+    is_second_person = step_state.marked_by not in ("", incoming.signal.actor)
+    has_same_evidence = step_state.marked_evidence == body["evidence"]
+    if is_second_person and has_same_evidence and step_state.status is not StepStatus.PENDING:
+        return incoming.accept(RecordType.STEP_ATTESTED, **body, first=step_state.marked_by)
+    return incoming.accept(RecordType.STEP_MARKED, **body)
 
 
-def _skipped_hint(case: _Case) -> str:
-    return command(
-        "drengine status {}   # what was skipped stays so; a step after it can be marked as done",
-        root_of(case.state.run),
-    )
+def _why_only_people(step_id: str) -> str:
+    return f"{step_id} is a decision or a delivery, which can be neither skipped nor done manually"
 
 
-_STEP_SIGNALS: Final[Mapping[str, Callable[[_Case], Judgement]]] = {
-    "approve": _decision,
-    "reject": _decision,
-    "withdraw": _withdrawal,
-    "deliver": _delivery,
-    "attach": _attachment,
-    "resolve": _resolution,
-    "skip": _skip,
-    "mark": _mark,
+_JUDGES: Final[Mapping[str, Callable[[_StepSignal], Judgement]]] = {
+    "approve": _judge_decision,
+    "reject": _judge_decision,
+    "withdraw": _judge_withdrawal,
+    "deliver": _judge_delivery,
+    "attach": _judge_attachment,
+    "resolve": _judge_resolution,
+    "skip": _judge_skip,
+    "mark": _judge_mark_done,
 }
+"""Kind of signal to a step -> the function that judges it."""

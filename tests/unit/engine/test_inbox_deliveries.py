@@ -229,9 +229,9 @@ def test_a_gate_does_not_show_what_was_read_of_a_file_that_was_replaced_meanwhil
 
     async def observe(*_):
         gated.deliver(1)
-        return {}, None
+        return {}
 
-    monkeypatch.setattr(request_gate, "observe", observe)
+    monkeypatch.setattr(request_gate, "read_step_facts", observe)
     monkeypatch.setattr(context, "CachedReads", lambda _: None)
     world = replace(gated.world, collect=lambda: nullcontext([]))
     active = context.RunContext(

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.engine.core.decide import _STATES
+from drengine.engine.core.decide import _DECIDE_BY_STATUS
 from drengine.engine.core.fold import RUN_CHANGES, preview
 from drengine.engine.core.lifecycle import (
     AFTER_OPENING,
@@ -18,11 +18,11 @@ from drengine.engine.core.lifecycle import (
     STEP_RECORD,
     STEP_TABLE,
     TRIGGERS,
+    UNDO_TRANSITIONS,
     next_run_status,
     next_step_status,
     transitions_of,
 )
-from drengine.engine.core.rollback import UNDO_ROWS
 from drengine.errors import JournalDamaged
 from drengine.model.ids import RunId
 from drengine.model.records import Draft, Head
@@ -42,7 +42,7 @@ def test_a_record_leads_a_step_from_one_status_to_at_most_one_other():
 def test_every_status_can_be_reached_and_has_a_decision():
     reached = {S.PENDING, *STEP_TABLE.values()}
     assert reached == set(S)
-    assert set(_STATES) == set(S)
+    assert set(_DECIDE_BY_STATUS) == set(S)
 
 
 def test_a_send_is_only_reached_through_an_intent_and_left_only_by_an_answer():
@@ -149,7 +149,7 @@ UNDO_MAY_RECORD = {
 @pytest.mark.parametrize("performer", sorted(UNDO_MAY_RECORD))
 def test_whatever_a_rollback_may_record_has_a_row(performer):
     statuses, kinds = UNDO_MAY_RECORD[performer]
-    missing = {(k, s) for k in kinds for s in statuses if s not in UNDO_ROWS[k][0]}
+    missing = {(k, s) for k in kinds for s in statuses if s not in UNDO_TRANSITIONS[k][0]}
     assert missing == set()
 
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from drengine.engine.core.fold import apply_undo_record
 from drengine.engine.core.retry import next_attempt_ms
-from drengine.engine.core.rollback import undone
 from drengine.engine.perform import check_undo, poll_undo
 from drengine.errors import AzureError
 from drengine.model.cloud import Exchange, Operation, OperationKind, OperationState, OperationStatus
@@ -57,7 +57,7 @@ class Bench:
     def step(self, _: str) -> Any:
         return SimpleNamespace(action="hsm.create"), self.state
 
-    def context(self, _: str) -> None:
+    def step_context(self, _: str) -> None:
         return None
 
     def waited_ms(self, since_ms: int) -> int:
@@ -77,7 +77,7 @@ class Bench:
 
     def _append(self, kind: R, body: dict[str, Any]) -> None:
         record = Record(1, RUN, kind, "engine", body, NOW, 0, None, "", "")
-        self.state = undone(self.state, record)
+        self.state = apply_undo_record(self.state, record)
 
 
 def told(*answers: Any) -> StepState:

@@ -12,10 +12,10 @@ import drengine
 from drengine import errors
 from drengine.engine.core.retry import (
     OTHER_OPERATION_MS,
-    advice_of,
     error_body,
-    how_to_resolve,
-    patience_of,
+    findings_hint,
+    patience_field,
+    resolve_hint,
 )
 from drengine.errors import AzureError, GuardError
 from drengine.model.findings import block, ok
@@ -48,12 +48,12 @@ def test_an_error_made_without_a_hint_is_seen():
 def test_what_nobody_advised_on_is_mended_and_the_root_run_resumed():
     expected = "Remove the cause, then: drengine resume r-0123456789ab"
     assert error_body(GuardError("no"), CHILD)["hint"] == expected
-    assert advice_of(CHILD, (block("G1", "no"), ok("G2", "yes"))) == expected
+    assert findings_hint(CHILD, (block("G1", "no"), ok("G2", "yes"))) == expected
 
 
 def test_advice_of_whoever_refused_stays_as_it_was_given():
     assert error_body(GuardError("no", hint="Wait."), CHILD)["hint"] == "Wait."
-    assert advice_of(CHILD, (block("G1", "no", "Wait."), block("G2", "no"))) == "Wait."
+    assert findings_hint(CHILD, (block("G1", "no", "Wait."), block("G2", "no"))) == "Wait."
 
 
 @pytest.mark.parametrize(
@@ -69,9 +69,9 @@ def test_advice_of_whoever_refused_stays_as_it_was_given():
 def test_busy_sql_is_waited_for_as_a_response_and_as_a_failed_operation(code):
     response = error_body(AzureError("busy", status=409, service_code=code), CHILD)
     assert (response["transient"], response["patience_ms"]) == (True, OTHER_OPERATION_MS)
-    assert patience_of(code) == {"patience_ms": OTHER_OPERATION_MS}
+    assert patience_field(code) == {"patience_ms": OTHER_OPERATION_MS}
 
 
 def test_an_unknown_outcome_is_resolved_in_the_run_that_has_the_step():
     command = f"drengine resolve {CHILD} change --reason TEXT   # and --found or --absent"
-    assert how_to_resolve(CHILD, "change").endswith(command)
+    assert resolve_hint(CHILD, "change").endswith(command)

@@ -15,7 +15,7 @@ from support.fake_reads import target
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG, living_tag, our_target
 from drengine.engine.core.fold import apply, fold
-from drengine.engine.send import PendingSend, may_send
+from drengine.engine.hosts import PendingSend, check_holder_tag
 from drengine.errors import AzureError, GuardError, HandedOver, NotAuthorized, UnknownOutcome
 from drengine.model.cloud import HsmResource
 from drengine.model.ids import RunId
@@ -66,8 +66,8 @@ class Notes:
             marked_ms=marked_ms, opened_ms=NOW - 10, first_record=first_record
         )
         self.bodies: list[Any] = []
-        self.mark_tries: list[int] = []
-        self.before_mark: dict[str, Any] = {}
+        self.tag_attempts_ms: list[int] = []
+        self.settings_before_tag: dict[str, Any] = {}
 
     def append(self, kind: R, body: Any) -> None:
         assert kind is R.NOTE
@@ -77,7 +77,7 @@ class Notes:
 def ask(arm: Arm, holder: str, notes: Notes | None = None, **inputs: str):
     ctx = context(arm, holder, **inputs)
     turn = PendingSend(notes or Notes(), ctx, QUIET)  # type: ignore[arg-type]
-    return asyncio.run(may_send(turn))
+    return asyncio.run(check_holder_tag(turn))
 
 
 def context(arm: Arm, holder: str, **inputs: str) -> StepContext:
@@ -170,12 +170,12 @@ def test_a_target_that_cannot_be_marked_ends_the_step_with_a_reason(arm):
         turn = dataclasses.replace(
             turn, ctx=dataclasses.replace(turn.ctx, now_ms=NOW + minutes * 60_000)
         )
-        assert asyncio.run(may_send(turn)) is not None
+        assert asyncio.run(check_holder_tag(turn)) is not None
     late = dataclasses.replace(turn.ctx, now_ms=NOW + 30 * 60_000)
     with pytest.raises(GuardError, match=r"no region answers|the target is Updating") as refused:
-        asyncio.run(may_send(dataclasses.replace(turn, ctx=late)))
+        asyncio.run(check_holder_tag(dataclasses.replace(turn, ctx=late)))
     assert refused.value.hint.endswith(f"drengine resume {RUN}")
-    assert notes.mark_tries == []
+    assert notes.tag_attempts_ms == []
 
 
 def test_a_target_is_marked_in_whatever_letter_case_its_state_is_written():
@@ -250,7 +250,7 @@ def test_a_mark_of_the_future_counts_from_the_opening():
 def test_nothing_is_marked_behind_a_pause():
     arm, notes = Arm(hsm("0")), Notes()
     turn = PendingSend(notes, context(arm, "1.abcd"), QUIET, lambda: "the run is paused")  # type: ignore[arg-type]
-    held = asyncio.run(may_send(turn))
+    held = asyncio.run(check_holder_tag(turn))
     assert held is not None
     assert held.why == "the run is paused"
     assert (arm.patches, notes.bodies) == ([], [])
@@ -260,7 +260,7 @@ def restore_into_living(holder: str, **tags: str) -> tuple[Any, Arm]:
     arm = Arm(target(tags={RUN_TAG: "r-another", HOLDER_TAG: "7.else", **tags}))
     ctx = context(arm, holder, target_hsm="target")
     turn = PendingSend(Notes(), ctx, QUIET, marks_living=True)  # type: ignore[arg-type]
-    return asyncio.run(may_send(turn)), arm
+    return asyncio.run(check_holder_tag(turn)), arm
 
 
 def test_a_living_hsm_is_marked_beside_the_tags_of_others_once_the_run_has_moved():
