@@ -19,7 +19,7 @@ _HSM_ID: Final = re.compile(
     r"/subscriptions/[^/]+/.*/Microsoft\.KeyVault/managedHSMs/([A-Za-z0-9-]+)/?", re.IGNORECASE
 )
 # blob.core.windows.net, blob.core.chinacloudapi.cn, z12.blob.storage.azure.net
-_BLOBS: Final = re.compile(
+_BLOB_URL: Final = re.compile(
     r"(?:https://)?([^/?#]+\.blob\.[^/?#]+)(/[^?#]*)?(?:[?#].*)?", re.IGNORECASE
 )
 PUBLIC_ADDRESSES: Final = (
@@ -28,9 +28,11 @@ PUBLIC_ADDRESSES: Final = (
 )
 """The hint for an address that an HSM's firewall does not accept."""
 
-_WIDEST: Final = 16
-_PRIVATE: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
-_BACKUP: Final = re.compile(r"mhsm-[A-Za-z0-9-]+-[0-9]{14,17}$")
+_SHORTEST_PREFIX: Final = 16
+_PRIVATE_NETWORKS: Final = tuple(
+    map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"))
+)
+_BACKUP_FOLDER: Final = re.compile(r"mhsm-[A-Za-z0-9-]+-[0-9]{14,17}$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +44,12 @@ class NamedHsm:
 
     @property
     def host(self) -> str:
-        """The host of its data plane."""
+        """The host name of the HSM's data plane."""
         return f"{self.name.lower()}.{self.suffix}"
 
     @property
     def uri(self) -> str:
-        """The URI of its data plane, with its trailing slash."""
+        """The URI of the HSM's data plane, with a trailing slash."""
         return f"https://{self.host}/"
 
     def holds(self, uri: str) -> bool:
@@ -67,8 +69,8 @@ def is_on_host(uri: str, host: str) -> bool:
 def hsm_name(text: str) -> str:
     """Return the name of an HSM from its name, its URL, a key's id or its resource id."""
     text = unquoted(text)
-    found = _HSM_HOST.fullmatch(text) or _HSM_ID.fullmatch(text)
-    return found[1] if found else text
+    match = _HSM_HOST.fullmatch(text) or _HSM_ID.fullmatch(text)
+    return match[1] if match else text
 
 
 def firewall_range(text: str) -> str:
@@ -77,15 +79,15 @@ def firewall_range(text: str) -> str:
     Source: "Network security for Azure Key Vault Managed HSM".
 
     Raises:
-        ValueError: it is not IPv4, not public, or too wide to restrict access.
+        ValueError: the text is not IPv4, is not public, or is too wide to restrict access.
     """
     try:
         network = IPv4Network(text)
     except ValueError:
         raise ValueError(f"{text!r} is not an IPv4 address or range") from None
-    if network.prefixlen < _WIDEST:
+    if network.prefixlen < _SHORTEST_PREFIX:
         raise ValueError(f"{text} has more than 65,536 addresses")
-    if any(network.subnet_of(private) for private in _PRIVATE):
+    if any(network.subnet_of(private) for private in _PRIVATE_NETWORKS):
         raise ValueError(f"{text} is an address of a private network, which Azure does not see")
     return str(network)
 
@@ -102,9 +104,10 @@ def web_address(text: str) -> str:
     text = unquoted(text)
     if re.search(r"\s", text):  # `urlsplit` would silently drop line breaks
         raise ValueError("a URL has no blanks")
-    if place := _blob_place(text):
-        host, path = place
-        return "/".join([f"https://{host}", *takewhile(lambda name: not _BACKUP.match(name), path)])
+    if host_and_path := _split_blob_url(text):
+        host, path = host_and_path
+        container_path = takewhile(lambda name: not _BACKUP_FOLDER.match(name), path)
+        return "/".join([f"https://{host}", *container_path])
     parts = urlsplit(text)
     return urlunsplit(parts._replace(netloc=parts.netloc.lower()))
 
@@ -112,30 +115,33 @@ def web_address(text: str) -> str:
 def backup_folder(text: str) -> str:
     """Return the name of a backup's folder from its name or its URL."""
     text = unquoted(text)
-    place = _blob_place(text)
-    if place is None:
+    host_and_path = _split_blob_url(text)
+    if host_and_path is None:
         return "latest" if text.lower() == "latest" else text.rstrip("/")
-    _, path = place
-    return next((name for name in path if _BACKUP.match(name)), "/".join(path[1:]))
+    _, path = host_and_path
+    return next((name for name in path if _BACKUP_FOLDER.match(name)), "/".join(path[1:]))
 
 
 def azblob_address(text: str) -> str:
-    """Return `azblob://ACCOUNT/CONTAINER/PREFIX` for the URL of a container or a folder in it."""
+    """Return `azblob://ACCOUNT/CONTAINER/PREFIX` for the URL of a container or a folder in it.
+
+    A text that is not a Blob Storage URL is only unquoted.
+    """
     text = unquoted(text)
-    place = _blob_place(text)
-    if place is None:
+    host_and_path = _split_blob_url(text)
+    if host_and_path is None:
         return text
-    host, path = place
+    host, path = host_and_path
     return "/".join(["azblob:/", host.partition(".")[0], *path])
 
 
-def _blob_place(text: str) -> tuple[str, list[str]] | None:
+def _split_blob_url(text: str) -> tuple[str, list[str]] | None:
     """Return the host and the path of a Blob Storage URL; None for any other text."""
-    found = _BLOBS.fullmatch(text)
-    if found is None:
+    match = _BLOB_URL.fullmatch(text)
+    if match is None:
         return None
-    path = [name for name in unquote(found[2] or "").split("/") if name]
-    return found[1].lower().removesuffix(":443"), path
+    path = [name for name in unquote(match[2] or "").split("/") if name]
+    return match[1].lower().removesuffix(":443"), path
 
 
 def is_loopback(host: str) -> bool:

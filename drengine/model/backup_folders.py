@@ -18,11 +18,13 @@ UNLISTED: Final = "unlisted"
 """The fact that marks a folder which the storage firewall kept this machine from listing."""
 
 BACKUP_CONTAINER: Final = "backup_container"
-"""The member of an inventory with the container's `url`, whether it was `listed`, and if not, the
-folders that backup jobs `reported`."""
+"""The member of an inventory with the container's `url` and whether the container was `listed`.
+
+If it was not listed, the member also has the folders that backup jobs `reported`.
+"""
 
 _SECONDARY: Final = "-secondary"
-_STAMP: Final = re.compile(r"[0-9]{14,17}")
+_TIMESTAMP: Final = re.compile(r"[0-9]{14,17}")
 _SECOND_DIGITS: Final = 14
 _MOST_REPORTED: Final = 50
 
@@ -38,7 +40,7 @@ def folder_prefix(hsm_name: str) -> str:
 def is_folder_of(hsm_name: str, folder: str) -> bool:
     """Whether a folder's full name is that of a backup of this HSM, ignoring case."""
     prefix, lowered = folder_prefix(hsm_name), folder.lower()
-    return lowered.startswith(prefix) and bool(_STAMP.fullmatch(lowered[len(prefix) :]))
+    return lowered.startswith(prefix) and bool(_TIMESTAMP.fullmatch(lowered[len(prefix) :]))
 
 
 def folder_form(hsm_name: str) -> str:
@@ -47,7 +49,7 @@ def folder_form(hsm_name: str) -> str:
 
 
 def folder_time_ms(folder: str) -> int | None:
-    """Return when a backup was started, from the name of its folder.
+    """Return when a backup was started, from the name of its folder; None if that has no time.
 
     The service names a folder `mhsm-NAME-DIGITS`. The first 14 digits are the UTC time to the
     second, and up to three more follow; recordings show 16 and 17 digits in all.
@@ -66,10 +68,10 @@ def unlisted_text(folder: str) -> str:
 
 def account_of(url: str) -> str:
     """Return the name of the storage account in a URL of its primary or secondary endpoint."""
-    return _endpoint_of(url).removesuffix(_SECONDARY)
+    return _first_host_label(url).removesuffix(_SECONDARY)
 
 
-def _endpoint_of(url: str) -> str:
+def _first_host_label(url: str) -> str:
     return url.lower().removeprefix("https://").partition(".")[0]
 
 
@@ -78,62 +80,76 @@ def is_secondary(url: str) -> bool:
 
     Source: "Azure Storage redundancy". The name of a real account has no hyphen.
     """
-    return _endpoint_of(url).endswith(_SECONDARY)
+    return _first_host_label(url).endswith(_SECONDARY)
 
 
 def primary_url(url: str) -> str:
-    """Return the same container, or account, at the primary endpoint."""
-    start, dot, rest = url.partition(".")
-    return start[: -len(_SECONDARY)] + dot + rest if is_secondary(url) else url
+    """Return the URL of the same container or account at the primary endpoint."""
+    if not is_secondary(url):
+        return url
+    scheme_and_account, dot, rest = url.partition(".")
+    return scheme_and_account[: -len(_SECONDARY)] + dot + rest
 
 
 def secondary_url(url: str) -> str:
-    """Return the same container, or account, at the secondary endpoint."""
+    """Return the URL of the same container or account at the secondary endpoint."""
     return primary_url(url).replace(".", f"{_SECONDARY}.", 1)
 
 
 def recorded_container(inventory: Inventory) -> str:
     """Return the primary URL of an inventory's backup container; empty if it records none."""
-    urls = [one.get("container") for one in _listed(inventory)]
+    urls = [backup.get("container") for backup in _listed_backups(inventory)]
     urls.append(_container_record(inventory).get("url"))
-    return primary_url(str(next(filter(None, reversed(urls)), "")))
+    last_url = next(filter(None, reversed(urls)), "")
+    return primary_url(str(last_url))
 
 
 def recorded_folders(inventory: Inventory) -> list[str]:
-    """Return the folders that an inventory has listed with blobs, or that a job has reported."""
-    listed = (one.get("folder") for one in _listed(inventory) if one.get("blobs") != 0)
+    """Return an inventory's backup folders, the oldest first.
+
+    These are the folders that were listed and not empty, and those that backup jobs reported.
+    """
+    listed = (
+        backup.get("folder") for backup in _listed_backups(inventory) if backup.get("blobs") != 0
+    )
     reported = _container_record(inventory).get("reported")
-    folders = {*map(str, listed), *map(str, reported if isinstance(reported, list) else ())}
-    return sorted(filter(folder_time_ms, folders), key=_began_ms)
+    folders = set(map(str, listed))
+    if isinstance(reported, list):
+        folders.update(map(str, reported))
+    return sorted(filter(folder_time_ms, folders), key=_started_ms)
 
 
-def _began_ms(folder: str) -> int:
+def _started_ms(folder: str) -> int:
     """Return when a backup was started, as a sort key."""
     return folder_time_ms(folder) or 0
 
 
 def with_reported(inventory: Inventory, url: str, folders: Iterable[str]) -> Inventory:
-    """Return an inventory with its container, and with these folders unless it was listed."""
+    """Return a copy of an inventory that records the container and the folders reported in it.
+
+    Only the newest folders are recorded. Nothing is added if `url` is empty, or if the inventory
+    has a listing of its container.
+    """
     if not url or _container_record(inventory).get("listed"):
         return {**inventory}
-    newest = sorted(set(folders), key=_began_ms)[-_MOST_REPORTED:]
+    newest = sorted(set(folders), key=_started_ms)[-_MOST_REPORTED:]
     return {
         **inventory,
         BACKUP_CONTAINER: {"url": url.rstrip("/"), "listed": False, "reported": newest},
     }
 
 
-def _listed(inventory: Inventory) -> list[BackupEntry]:
+def _listed_backups(inventory: Inventory) -> list[BackupEntry]:
     return [
-        one
-        for one in inventory.get("backups") or ()
-        if isinstance(one, Mapping)  # type: ignore[redundant-expr]  # the file may be edited
+        backup
+        for backup in inventory.get("backups") or ()
+        if isinstance(backup, Mapping)  # type: ignore[redundant-expr]  # the file may be edited
     ]
 
 
 def _container_record(inventory: Inventory) -> BackupContainerEntry:
-    found = inventory.get(BACKUP_CONTAINER)
-    return found if isinstance(found, Mapping) else {}
+    record = inventory.get(BACKUP_CONTAINER)
+    return record if isinstance(record, Mapping) else {}
 
 
 def rehydrate_advice(container_url: str, folder: str) -> str:
@@ -142,11 +158,13 @@ def rehydrate_advice(container_url: str, folder: str) -> str:
     Source: "Blob rehydration from the archive tier"; Set Blob Tier doesn't change the ETag, so a
     plan stays valid.
     """
-    account, container = account_of(container_url), container_url.rstrip("/").rpartition("/")[2]
-    place = command("--auth-mode login --account-name {} -c {}", account, container)
+    account = account_of(container_url)
+    container = container_url.rstrip("/").rpartition("/")[2]
+    container_options = command("--auth-mode login --account-name {} -c {}", account, container)
+    prefix_option = command("--prefix {}", f"{folder}/")
     return (
         "Rehydrate it before the restore. That may take under an hour at high priority, and up to"
-        f" 15 hours otherwise: az storage blob list {place} {command('--prefix {}', f'{folder}/')}"
-        f" --query '[].name' -o tsv | xargs -I @ az storage blob set-tier {place} -n @"
+        f" 15 hours otherwise: az storage blob list {container_options} {prefix_option}"
+        f" --query '[].name' -o tsv | xargs -I @ az storage blob set-tier {container_options} -n @"
         " --tier Hot --rehydrate-priority High"
     )

@@ -26,9 +26,12 @@ def no_float(text: str) -> NoReturn:
 
 _ENCODER = msgspec.json.Encoder(order="sorted")
 encode, encode_lines = _ENCODER.encode, _ENCODER.encode_lines
-"""Encode values known to be plain, `encode_lines` one per line. Use `canonical` for others."""
+"""Encode values that are known to be plain; `encode_lines` writes one per line.
+
+Use `canonical` for any other value.
+"""
 decode = msgspec.json.Decoder(float_hook=no_float).decode
-"""Parse ordinary JSON quickly. `parse_strict` may accept what this refuses."""
+"""Parse ordinary JSON quickly. It may refuse a text that `parse_strict` accepts."""
 
 
 def plain(value: object, depth: int = 0) -> Json:
@@ -46,14 +49,14 @@ def plain(value: object, depth: int = 0) -> Json:
     if isinstance(value, int):
         return int.__int__(value)
     if isinstance(value, (dict, Mapping)):
-        out: dict[str, Json] = {}
-        for key, item in value.items():
+        members: dict[str, Json] = {}
+        for key, member in value.items():
             if not isinstance(key, str):
                 raise ValueError(f"key {key!r} is not a string")
-            out[str.__str__(key)] = plain(item, depth + 1)
-        return out
+            members[str.__str__(key)] = plain(member, depth + 1)
+        return members
     if isinstance(value, (list, tuple)):
-        return [plain(item, depth + 1) for item in value]
+        return [plain(member, depth + 1) for member in value]
     raise ValueError(f"{type(value).__name__} has no canonical form")
 
 
@@ -69,20 +72,21 @@ def canonical(value: object) -> bytes:
     return encode(value if _is_plain(value, MAX_DEPTH) else plain(value))
 
 
-def _is_plain(value: object, depth: int) -> bool:
+def _is_plain(value: object, levels_left: int) -> bool:
     """Whether `value` is already plain, so that it needs no copy; most values are."""
-    kind = type(value)
-    if kind in SCALARS:
+    value_type = type(value)
+    if value_type in SCALARS:
         return True
-    if not depth or (kind is not dict and kind is not list):
+    if not levels_left or (value_type is not dict and value_type is not list):
         return False
-    if kind is dict:
+    if value_type is dict:
         for key in value:  # type: ignore[attr-defined]
             if type(key) is not str:
                 return False
         value = value.values()  # type: ignore[attr-defined]
-    for item in value:  # type: ignore[attr-defined] # noqa: SIM110 - twice as fast as all()
-        if type(item) not in SCALARS and not _is_plain(item, depth - 1):
+    # A loop is twice as fast as `all()`.
+    for member in value:  # type: ignore[attr-defined]
+        if type(member) not in SCALARS and not _is_plain(member, levels_left - 1):
             return False
     return True
 
@@ -108,7 +112,7 @@ def parse_strict(text: str) -> Any:
 
 
 def parse_file(text: str) -> Any:
-    """Parse as `parse_strict` does; an error's text completes "it …", as in "it is empty"."""
+    """Parse as `parse_strict` does, with error texts that can follow a file's name: "is empty"."""
     try:
         return parse_strict(text)
     except ValueError as error:
@@ -116,9 +120,14 @@ def parse_file(text: str) -> Any:
 
 
 def parse_canonical(data: bytes) -> dict[str, Any]:
-    """Return the JSON object whose canonical bytes are exactly `data`."""
-    if (quick := _parse_quickly(data)) is not None:
-        return quick
+    """Return the JSON object whose canonical bytes are exactly `data`.
+
+    Raises:
+        ValueError: the data is not JSON, not in canonical form, or not an object.
+    """
+    doc = _parse_quickly(data)
+    if doc is not None:
+        return doc
     doc = parse_strict(data.decode("utf-8"))
     if canonical(doc) != data:
         if data.endswith(b"\r"):
@@ -137,17 +146,17 @@ def _parse_quickly(data: bytes) -> dict[str, Any] | None:
     """
     try:
         doc = decode(data)
-        certain = type(doc) is dict and encode(doc) == data and is_shallow(data)
+        is_canonical = type(doc) is dict and encode(doc) == data and is_shallow(data)
     except (ValueError, RecursionError):
         return None
-    return doc if certain else None
+    return doc if is_canonical else None
 
 
 def is_shallow(data: bytes) -> bool:
     """Whether a JSON text is certainly nested no deeper than `MAX_DEPTH` levels.
 
     Raises:
-        ValueError, RecursionError: it has many brackets, and cannot be read.
+        ValueError, RecursionError: the text has more brackets than that, and cannot be parsed.
     """
     # Counting all brackets, also those in strings, is usually enough.
     brackets = data.count(b"{") + data.count(b"[")
@@ -155,19 +164,21 @@ def is_shallow(data: bytes) -> bool:
 
 
 def parse_line(data: bytes) -> dict[str, Any]:
-    """Return the JSON object of a file that is one canonical line, its newline included."""
+    """Return the JSON object of a file that is one canonical line, including its newline."""
     if not data.endswith(b"\n"):
         raise ValueError("does not end with a newline")
     return parse_canonical(data[:-1])
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
+def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    members = dict(pairs)
+    if len(members) != len(pairs):
         names = [name for name, _ in pairs]
-        twice = next(name for name in found if names.count(name) > 1)
-        raise ValueError(f"key {twice[:60]!r} is there twice")
-    return found
+        duplicate = next(name for name in members if names.count(name) > 1)
+        raise ValueError(f"key {duplicate[:60]!r} is there twice")
+    return members
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_once, parse_float=no_float, parse_constant=no_float)
+_DECODER = json.JSONDecoder(
+    object_pairs_hook=_refuse_duplicate_keys, parse_float=no_float, parse_constant=no_float
+)

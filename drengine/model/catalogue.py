@@ -65,8 +65,8 @@ class Parameter:
 
     def __post_init__(self) -> None:
         if self.type is not None and self.type not in get_args(ParameterType):
-            known = ", ".join(get_args(ParameterType))
-            raise ValueError(f"the type of parameter '{self.name}' must be one of {known}")
+            allowed_types = ", ".join(get_args(ParameterType))
+            raise ValueError(f"the type of parameter '{self.name}' must be one of {allowed_types}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class Needs:
     Attributes:
         always: a runbook that lacks one of these is refused.
         at_times: required only in some cases. `lint` warns if one is missing.
-        may_be_empty: those of `always` that the runbook must declare, but that need no value.
+        may_be_empty: the names in `always` that the runbook must declare, but that need no value.
     """
 
     always: tuple[str, ...] = ()
@@ -93,8 +93,9 @@ NO_NEEDS: Final = Needs()
 class Permissions:
     """The Azure permissions that the operator needs for an action, by scope.
 
-    The Reader role is assumed. Every plan checks them: `inside_hsm` where the HSM or the inventory
-    lists the roles, and of `other` only the permission to list the backups.
+    The Reader role is assumed. Every plan checks these permissions, with two limits: `inside_hsm`
+    is checked only if the HSM or the inventory lists the roles, and of `other`, only the permission
+    to list the backups is checked.
 
     Attributes:
         hsm_resource: Resource Manager actions on the target HSM, or on its resource group if the
@@ -103,14 +104,14 @@ class Permissions:
         identity: on the managed identity in the input `storage_identity`.
         instances: on each SQL managed instance that the run changes.
         instance_groups: on the resource groups of these instances. Rule `failover-rights` checks
-            those of a failover.
+            the ones that a failover needs.
         inside_hsm: data actions of the HSM's local RBAC, without their prefix
             `Microsoft.KeyVault/managedHsm/`.
         other: actions and data actions on other resources, such as key vaults and storage.
-        consumers: on the other users of the keys that the run switches. Each needs the actions of
+        consumers: on the other consumers that the run switches. Each consumer needs the actions of
             its own resource type.
-        optional: the main ones of those that the action checks by itself. Without them, it lists
-            manual tasks.
+        optional: the main permissions that the action checks by itself. If the operator lacks them,
+            the action lists manual tasks.
     """
 
     hsm_resource: tuple[str, ...] = ()
@@ -157,7 +158,9 @@ class Irreversible:
         """
         if self.unless_disposable and is_disposable:
             return False
-        return not self.when or self.when in unknown or bool(parameters.get(self.when))
+        if not self.when:
+            return True
+        return self.when in unknown or bool(parameters.get(self.when))
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,10 +186,11 @@ class ActionSpec:
             Its checks may then reuse other results that are a few seconds old. With None,
             everything is read again before and after the request.
         alters_one: whether those results change only for the instance that gets the request.
-        leaves_listing: whether it lists the tenant afresh, and leaves that for the next step.
-        reuses_listing: whether it uses such a listing if it directly follows that step. Not for a
-            proof, a guard or anything that changes.
-        does_for: another action that has nothing left to do after this one.
+        leaves_listing: whether it lists the tenant's resources anew, and keeps the listing for the
+            next step.
+        reuses_listing: whether it uses such a listing if it directly follows the step that kept it.
+            Never set it for a proof, a guard or an action that changes something.
+        does_for: another action whose work this action does, so that nothing is left for it.
         brings_key_back: whether databases that lost their key can reach it after this action.
         connects_with: a parameter and its value with which it creates a network path to the HSM.
         connection_ms: its estimated duration then, for each private endpoint of the plan.
@@ -194,15 +198,15 @@ class ActionSpec:
         outlasts: describes the effect that remains if the target HSM is deleted; empty if none.
         quoted_outputs: the outputs that are parts of shell commands, and are already quoted.
         provides: the known input that it supplies to later steps if the runbook doesn't have it.
-        marks_living: whether a host that has taken the run over tags the target HSM before this
-            request, even though the run didn't create that HSM.
+        marks_living: whether a host that continues the run of another host tags the target HSM
+            before this request, even though the run didn't create that HSM.
         in_production: what it changes in production, phrased to follow "it", such as "switches TDE
             protectors". A drill shows this as a point of no return, and no campaign starts it.
         needs: the inputs and discoveries that it requires.
         reads: the inputs and discoveries that it uses if the runbook has them. A runbook may use
             such a name for something else only if none of its steps reads it.
         recovers: whether a run with this action is a recovery, which must prove its result.
-        restores_access: whether it gives users their keys back, although it can't prove that.
+        restores_access: whether it restores consumers' access to their keys without proving it.
         creates: the inputs that name the HSMs that it creates.
         tags_target: whether it tags the target HSM as belonging to this run.
         irreversible: when and why it can't be undone. Such a step is a point of no return.
@@ -256,8 +260,12 @@ class ActionSpec:
         # `Rule.needs` is a plain tuple, so this is an easy mistake to make in another package.
         if not isinstance(self.needs, Needs):
             raise TypeError(f"`needs` of action '{self.name}' must be a Needs")
-        when = self.irreversible.when if self.irreversible else ""
-        if when and not any(each.name == when and each.type == "bool" for each in self.parameters):
+        if not self.irreversible or not self.irreversible.when:
+            return
+        when = self.irreversible.when
+        if not any(
+            parameter.name == when and parameter.type == "bool" for parameter in self.parameters
+        ):
             raise ValueError(f"action '{self.name}' has no bool parameter '{when}'")
 
     @property

@@ -58,14 +58,14 @@ class Operation(Fact):
     @staticmethod
     def from_json(doc: JsonObject) -> Operation:
         """Return the operation that a journal body describes."""
-        asked = doc.get("retry_after_ms")
+        retry_after_ms = doc.get("retry_after_ms")
         return Operation(
             kind=OperationKind(str(doc["kind"])),
             url=str(doc["url"]),
             job=str(doc.get("job", "")),
             resource=str(doc.get("resource", "")),
             request_id=str(doc.get("request_id", "")),
-            retry_after_ms=asked if isinstance(asked, int) else None,
+            retry_after_ms=retry_after_ms if isinstance(retry_after_ms, int) else None,
         )
 
 
@@ -155,7 +155,7 @@ class DeletedHsm(Fact):
     tags: dict[str, str] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the fact as people approve it, which is without the tags."""
+        """Return the fact without the tags, which are not part of what people approve."""
         return {name: value for name, value in asdict(self).items() if name != "tags"}
 
 
@@ -181,9 +181,9 @@ class HsmDeletion(Fact):
 _Hsm = TypeVar("_Hsm", HsmResource, DeletedHsm, HsmDeletion)
 
 
-def find_named(found: Iterable[_Hsm], name: object) -> _Hsm | None:
+def find_named(hsms: Iterable[_Hsm], name: object) -> _Hsm | None:
     """Return the HSM with a name, ignoring case; None if there is none."""
-    return next((one for one in found if one.name.lower() == str(name).lower()), None)
+    return next((hsm for hsm in hsms if hsm.name.lower() == str(name).lower()), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,7 +316,7 @@ class KeyVersion(Fact):
 
 
 def key_entry(key: KeyVersion) -> KeyEntry:
-    """Return a key version as an inventory records it whole."""
+    """Return the full entry, as opposed to a short one, that an inventory has for a key version."""
     return cast("KeyEntry", key.to_json())
 
 
@@ -334,13 +334,16 @@ def expiry_after(validity_seconds: int | None, now_ms: int) -> int | None:
 
 
 def expiry_text(validity_seconds: int | None, now_ms: int) -> str:
-    """Return the same as UTC text, for a command; empty for never."""
+    """Return when a key that is created now expires, as UTC text; empty for never."""
     expires = expiry_after(validity_seconds, now_ms)
     return "" if expires is None else utc_seconds(1000 * expires)
 
 
 REPLICATED_MS: Final = 6 * 60_000
-"""So long a write takes at most to reach the other region. Source: the documents on replication."""
+"""The longest time that a write takes to reach the other region.
+
+Source: Azure's documentation on replication.
+"""
 
 SQL_KEY_BITS: Final = (2048, 3072)
 """The lengths of RSA keys that Azure SQL accepts."""
@@ -417,7 +420,10 @@ class Instance(Fact):
     """Object ids of its identities that may use keys, the primary one first."""
     tags: dict[str, str] = field(default_factory=dict, hash=False)
     key_id: str = field(default="", compare=False)
-    """The URI of its protector, if its own document shows it; a stopped one shows no other."""
+    """The URI of its protector, if the instance's own document shows it.
+
+    For a stopped instance, this is the only key that can be read.
+    """
 
     @property
     def is_stopped(self) -> bool:
@@ -425,7 +431,7 @@ class Instance(Fact):
         return is_stopped(self.state)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the fact as plain JSON; the protector is recorded as it was read directly."""
+        """Return the fact without `key_id`: the protector is read and recorded separately."""
         return {name: value for name, value in asdict(self).items() if name != "key_id"}
 
 
@@ -451,11 +457,12 @@ class Protector(Fact):
     auto_rotation: bool
 
     def with_row(self, rows: Iterable[InstanceKey]) -> Protector:
-        """Return the protector with its URI and thumbprint, which only its key row may have."""
+        """Return the protector with a missing URI or thumbprint taken from its key row."""
         for row in rows:
             if row.name.lower() == self.key_name.lower():
-                uri, thumbprint = self.uri or row.uri, self.thumbprint or row.thumbprint
-                return replace(self, uri=uri, thumbprint=thumbprint)
+                return replace(
+                    self, uri=self.uri or row.uri, thumbprint=self.thumbprint or row.thumbprint
+                )
         return self
 
 
@@ -464,8 +471,8 @@ class Database(Fact):
     """A managed database and, if it is Inaccessible, why.
 
     Attributes:
-        created: UTC text, which tells it from another database of the same name; empty if the
-            service does not return it.
+        created: UTC text, which distinguishes it from another database of the same name; empty if
+            the service does not return it.
         restorable_since: UTC text of its earliest restore point; empty if it has none yet.
     """
 
@@ -480,7 +487,7 @@ class Database(Fact):
     restorable_since: str = field(default="", compare=False)
 
     def to_json(self) -> dict[str, Any]:
-        """Return it without the restore point, which moves daily and would void approvals."""
+        """Return the fact without the restore point, which moves daily and would void approvals."""
         document = asdict(self)
         del document["restorable_since"]
         return document
@@ -547,25 +554,29 @@ def group_policy(properties: object) -> dict[str, Any]:
     Only known fields with valid values are taken, so a recorded policy can be passed, too.
     The result is empty if the failover policy isn't known.
     """
-    own = properties if isinstance(properties, dict) else {}
-    write, read = (
-        found if isinstance(found := own.get(name), dict) else {}
-        for name in ("readWriteEndpoint", "readOnlyEndpoint")
-    )
-    if not (failover := _one_of(write.get("failoverPolicy"), "Manual", "Automatic")):
+    settings = _as_dict(properties)
+    read_write = _as_dict(settings.get("readWriteEndpoint"))
+    read_only = _as_dict(settings.get("readOnlyEndpoint"))
+    failover = _match_choice(read_write.get("failoverPolicy"), "Manual", "Automatic")
+    if not failover:
         return {}
     policy: dict[str, Any] = {"readWriteEndpoint": {"failoverPolicy": failover}}
-    grace = write.get("failoverWithDataLossGracePeriodMinutes")
-    if failover == "Automatic" and type(grace) is int and grace > 0:
-        policy["readWriteEndpoint"]["failoverWithDataLossGracePeriodMinutes"] = grace
-    if read_only := _one_of(read.get("failoverPolicy"), "Disabled", "Enabled"):
-        policy["readOnlyEndpoint"] = {"failoverPolicy": read_only}
-    if secondary := _one_of(own.get("secondaryType"), "Geo", "Standby"):
-        policy["secondaryType"] = secondary
+    grace_minutes = read_write.get("failoverWithDataLossGracePeriodMinutes")
+    if failover == "Automatic" and type(grace_minutes) is int and grace_minutes > 0:
+        policy["readWriteEndpoint"]["failoverWithDataLossGracePeriodMinutes"] = grace_minutes
+    if read_only_failover := _match_choice(read_only.get("failoverPolicy"), "Disabled", "Enabled"):
+        policy["readOnlyEndpoint"] = {"failoverPolicy": read_only_failover}
+    if secondary_type := _match_choice(settings.get("secondaryType"), "Geo", "Standby"):
+        policy["secondaryType"] = secondary_type
     return policy
 
 
-def _one_of(value: object, *allowed: str) -> str:
+def _as_dict(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _match_choice(value: object, *allowed: str) -> str:
+    """Return the allowed word that equals `value`, ignoring case; empty if none does."""
     return next((word for word in allowed if word.lower() == str(value).lower()), "")
 
 
@@ -637,7 +648,7 @@ class Consumer(Fact):
 
 @dataclass(frozen=True, slots=True)
 class Exchange(Fact):
-    """One HTTP request and its response, redacted: what the evidence keeps of it.
+    """One HTTP request and its response, redacted as the evidence keeps them.
 
     Attributes:
         path: the path and allow-listed query keys, which never include a SAS signature.
@@ -662,12 +673,15 @@ class Exchange(Fact):
 
     def to_json(self) -> dict[str, Any]:
         """Return the exchange as the journal holds it."""
-        found = asdict(self)
+        document = asdict(self)
         if self.ahead_ms is None:
-            del found["ahead_ms"]
-        return found
+            del document["ahead_ms"]
+        return document
 
 
 def is_by_policy(refusal: str) -> bool:
-    """Whether a policy refused a request: the tenant's, or Azure's own for regions."""
-    return any(words in refusal.lower() for words in ("disallowedby", "disallowed by"))
+    """Whether an error text says that a policy refused a request.
+
+    The policy may be the tenant's, or Azure's own policy for regions.
+    """
+    return any(phrase in refusal.lower() for phrase in ("disallowedby", "disallowed by"))

@@ -55,7 +55,7 @@ class Kind:
 
     Attributes:
         title: its name in the plural.
-        singular: what one of them is called.
+        singular: its name in the singular.
         why: why it can or cannot be switched after a loss.
         page: the URL of the source for `why`.
         is_regional: whether it accepts only an HSM in its own region.
@@ -63,7 +63,8 @@ class Kind:
             `{kid}`, `{vault}` and `{key}`. Empty if there is none.
         key_property: `PATH=VALUE` of the property that has its key, for `{sets}` in `change`; used
             if the consumer's own `key_settings` are not known.
-        was_refused: although `switch` is not confirmed, Azure is reported to have refused one.
+        was_refused: whether Azure is reported to have refused a switch, although `switch` is not
+            confirmed.
     """
 
     title: str
@@ -78,10 +79,10 @@ class Kind:
 
 
 _DOCS: Final = "https://learn.microsoft.com/azure/"
-_SQL: Final = f"{_DOCS}azure-sql/database/transparent-data-encryption-byok-overview"
-_UNTOLD: Final = "no public source says whether it takes a new key without the old one"
-_LIST: Final = f"{_DOCS}security/fundamentals/encryption-customer-managed-keys-support"
-_SET: Final = "az resource update --ids {id} --set {sets}"
+_SQL_PAGE: Final = f"{_DOCS}azure-sql/database/transparent-data-encryption-byok-overview"
+_NO_SOURCE: Final = "no public source says whether it takes a new key without the old one"
+_SUPPORT_PAGE: Final = f"{_DOCS}security/fundamentals/encryption-customer-managed-keys-support"
+_GENERIC_UPDATE: Final = "az resource update --ids {id} --set {sets}"
 """For kinds whose own command needs an extension, doesn't exist, or would keep the old key too."""
 
 _KEY_URL: Final = "encryption.customerManagedKeyEncryption.keyEncryptionKeyUrl={kid}"
@@ -102,7 +103,7 @@ KINDS: Final[dict[str, Kind]] = {
         "SQL managed instance",
         Switch.YES,
         "another key with the same material is accepted",
-        _SQL,
+        _SQL_PAGE,
         "az sql mi key create -g {group} --mi {name} --kid {kid} && az sql mi tde-key set"
         " -g {group} --mi {name} -t AzureKeyVault --kid {kid}",
     ),
@@ -121,7 +122,7 @@ KINDS: Final[dict[str, Kind]] = {
         "SQL server",
         Switch.YES,
         "another key with the same material is accepted",
-        _SQL,
+        _SQL_PAGE,
         # A database that has been inaccessible for 30 minutes doesn't come back with the key alone.
         "az sql server key create -g {group} -s {name} --kid {kid} && az sql server tde-key set"
         " -g {group} -s {name} -t AzureKeyVault --kid {kid}"
@@ -143,8 +144,8 @@ KINDS: Final[dict[str, Kind]] = {
         "encryption scopes of storage accounts",
         "encryption scope",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
-        _LIST,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
         "az storage account encryption-scope update -g {group} --account-name {parent} -n {name}"
         " -s Microsoft.KeyVault -u {kid}",
     ),
@@ -153,7 +154,7 @@ KINDS: Final[dict[str, Kind]] = {
         "SQL database",
         Switch.YES,
         "another key with the same material is accepted",
-        _SQL,
+        _SQL_PAGE,
         "az sql db update -g {group} -s {parent} -n {name} --encryption-protector {kid}"
         " --keys {kid}",
     ),
@@ -179,7 +180,7 @@ KINDS: Final[dict[str, Kind]] = {
         "MySQL flexible servers",
         "MySQL flexible server",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}mysql/flexible-server/concepts-customer-managed-key",
         "az mysql flexible-server update -g {group} -n {name} {server_keys}",
         is_regional=True,
@@ -198,7 +199,7 @@ KINDS: Final[dict[str, Kind]] = {
         "Recovery Services vaults",
         "Recovery Services vault",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}backup/encryption-at-rest-with-cmk",
         "az backup vault encryption update -g {group} -n {name} --encryption-key-id {kid}",
         is_regional=True,
@@ -217,25 +218,25 @@ KINDS: Final[dict[str, Kind]] = {
         "Event Hubs namespaces",
         "Event Hubs namespace",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}event-hubs/configure-customer-managed-key",
-        _SET,
+        _GENERIC_UPDATE,
         key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
     ),
     "microsoft.servicebus/namespaces": Kind(
         "Service Bus namespaces",
         "Service Bus namespace",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
-        _LIST,
-        _SET,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,
         key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
     ),
     "microsoft.cognitiveservices/accounts": Kind(
         "Azure OpenAI and other AI services",
         "AI services account",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}ai-services/openai/encrypt-data-at-rest",
         "az cognitiveservices account update -g {group} -n {name} --encryption"
         """ '{{"keySource": "Microsoft.KeyVault", "keyVaultProperties": {{"""
@@ -246,9 +247,9 @@ KINDS: Final[dict[str, Kind]] = {
         "data factories",
         "data factory",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}data-factory/enable-customer-managed-key",
-        _SET,
+        _GENERIC_UPDATE,
         is_regional=True,
         key_property="encryption.vaultBaseUrl={vault}",
     ),
@@ -258,16 +259,16 @@ KINDS: Final[dict[str, Kind]] = {
         Switch.NO,
         "changing the key fails unless the old key is still valid and accessible",
         f"{_DOCS}backup/encryption-at-rest-with-cmk-for-backup-vault",
-        _SET,
+        _GENERIC_UPDATE,
         key_property="securitySettings.encryptionSettings.keyVaultProperties.keyUri={kid}",
     ),
     "microsoft.cache/redisenterprise": Kind(
         "Azure Managed Redis and Redis Enterprise caches",
         "Redis cache",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
+        _NO_SOURCE,
         f"{_DOCS}redis/how-to-encryption",
-        _SET,
+        _GENERIC_UPDATE,
         is_regional=True,
         key_property=_KEY_URL,
     ),
@@ -275,24 +276,24 @@ KINDS: Final[dict[str, Kind]] = {
         "Databricks workspaces",
         "Databricks workspace",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
-        _LIST,
-        _SET,  # it has up to three keys: for managed services, disks and the DBFS root
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,  # it has up to three keys: for managed services, disks and the DBFS root
     ),
     "microsoft.maps/accounts": Kind(
         "Azure Maps accounts",
         "Azure Maps account",
         Switch.NOT_CONFIRMED,
-        _UNTOLD,
-        _LIST,
-        _SET,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,
         key_property=_KEY_URL,
     ),
     NETAPP_ACCOUNT: Kind(
         "NetApp accounts",
         "NetApp account",
         Switch.NOT_CONFIRMED,
-        f"{_UNTOLD}; each virtual network with volumes needs a private endpoint to the new HSM",
+        f"{_NO_SOURCE}; each virtual network with volumes needs a private endpoint to the new HSM",
         f"{_DOCS}azure-netapp-files/configure-customer-managed-keys-hardware",
         "az netappfiles account change-key-vault -g {group} -n {name} --key-vault-uri {vault}"
         " --key-name {key} --key-vault-resource-id {hsm_id} --key-vault-private-endpoints"
@@ -310,7 +311,7 @@ KINDS: Final[dict[str, Kind]] = {
 }
 """Resource type, in lower case -> what is known about it."""
 
-OTHER: Final = Kind("other resources", "resource", Switch.NOT_CONFIRMED, _UNTOLD, _LIST)
+OTHER: Final = Kind("other resources", "resource", Switch.NOT_CONFIRMED, _NO_SOURCE, _SUPPORT_PAGE)
 
 
 def kind_of(consumer_type: str) -> Kind:
@@ -320,9 +321,11 @@ def kind_of(consumer_type: str) -> Kind:
 
 def as_consumer(doc: Mapping[str, Any]) -> Consumer:
     """Return the consumer that a plan or an inventory describes."""
-    known = {name: doc[name] for name in Consumer.__dataclass_fields__ if name in doc}
-    lists = {name: tuple(doc.get(name) or ()) for name in ("principals", "linked", "key_settings")}
-    return Consumer(**{**known, **lists})
+    present_fields = {name: doc[name] for name in Consumer.__dataclass_fields__ if name in doc}
+    list_fields = {
+        name: tuple(doc.get(name) or ()) for name in ("principals", "linked", "key_settings")
+    }
+    return Consumer(**{**present_fields, **list_fields})
 
 
 def recorded(consumer: Consumer) -> ConsumerEntry:
@@ -343,7 +346,7 @@ def is_left_behind(consumer: Consumer, regions: Collection[str]) -> bool:
 
 
 def only_names_hsm(consumer: Consumer) -> bool:
-    """Whether a resource has the HSM's address without using a key, as an availability test has."""
+    """Whether a resource has the HSM's address but uses no key, such as an availability test."""
     names_key = any("/keys/" in uri.lower() for uri in (consumer.key_uri, *consumer.linked))
     return consumer.type not in KINDS and not consumer.principals and not names_key
 
@@ -359,16 +362,16 @@ def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
 
     Parameters:
         kid: the key's URI; parts that are not known are placeholders in capitals.
-        subscription: the one that az uses by default.
+        subscription: the subscription that az uses by default.
     """
     vault, _, key = kid.partition("/keys/")
     name, _, version = key.partition("/")
-    container = {"microsoft.sql/servers/databases": "servers", SCOPE: "storageAccounts"}
-    words = {
+    parent_segments = {"microsoft.sql/servers/databases": "servers", SCOPE: "storageAccounts"}
+    placeholders = {
         "id": consumer.id,
         "group": consumer.resource_group,
         "name": consumer.id.rpartition("/")[2],
-        "parent": part_of_id(consumer.id, container.get(consumer.type, "")),
+        "parent": part_of_id(consumer.id, parent_segments.get(consumer.type, "")),
         "kid": kid,
         "versionless": f"{vault}/keys/{name or 'KEY'}",
         "vault": vault.rstrip("/"),
@@ -376,51 +379,63 @@ def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
         "key": name or "KEY",
         "version": version if name else "VERSION",  # empty: it follows the newest version
     }
-    quoted = {word: shlex.quote(value) for word, value in words.items()}
+    quoted = {word: shlex.quote(value) for word, value in placeholders.items()}
     if consumer.subscription.lower() != subscription.lower():
         quoted["group"] += f" --subscription {shlex.quote(consumer.subscription)}"
     kind = kind_of(consumer.type)
-    moved, kept = _settings_on(consumer, _host(kid))
+    moved, kept = _move_key_settings(consumer, _host(kid))
     if not moved and kind.key_property:  # an earlier inventory doesn't record the properties
         path, _, value = kind.key_property.partition("=")
-        moved = {f"properties.{path}": value.format(**words)}
+        moved = {f"properties.{path}": value.format(**placeholders)}
     if not kind.change or ("{sets}" in kind.change and not moved):
         return f"az resource show --ids {quoted['id']}   # shows where the old address is"
     sets = shlex.join(f"{path}={value}" for path, value in moved.items())
-    known = {path.rpartition(".")[2].lower(): value for path, value in {**kept, **moved}.items()}
-    return kind.change.format(**quoted, sets=sets, **_options(known, kid, quoted["hsm"]))
+    properties = {
+        path.rpartition(".")[2].lower(): value for path, value in {**kept, **moved}.items()
+    }
+    return kind.change.format(
+        **quoted, sets=sets, **_property_options(properties, kid, quoted["hsm"])
+    )
 
 
 def _host(uri: str) -> str:
     return uri.partition("://")[2].partition("/")[0].partition(":")[0]
 
 
-def _settings_on(consumer: Consumer, host: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the properties that name a consumer's HSM, moved to another host, and the others."""
+def _move_key_settings(consumer: Consumer, host: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Split a consumer's key settings, and return both parts as path -> value.
+
+    The first part has the settings that name the consumer's HSM, with `host` in its place. The
+    second part has the other settings, unchanged.
+    """
     moved, kept = {}, {}
-    for path, _, value in (one.partition("=") for one in consumer.key_settings):
-        if (old := _host(value)) and old.lower() == _host(consumer.key_uri).lower():
-            moved[path] = value.replace(old, host, 1)
+    for setting in consumer.key_settings:
+        path, _, value = setting.partition("=")
+        old_host = _host(value)
+        if old_host and old_host.lower() == _host(consumer.key_uri).lower():
+            moved[path] = value.replace(old_host, host, 1)
         else:
             kept[path] = value
     return moved, kept
 
 
-def _options(known: Mapping[str, str], kid: str, hsm: str) -> dict[str, str]:
+def _property_options(properties: Mapping[str, str], kid: str, hsm: str) -> dict[str, str]:
     """Return the parts of a command that depend on the consumer's other properties.
 
     Parameters:
-        known: property name in lower case -> its value after the change.
+        properties: property name in lower case -> its value after the change.
         hsm: the name of the new HSM, quoted.
     """
-    identity = known.get("primaryuserassignedidentityid", "IDENTITY")
-    keys = ["--key", known.get("primarykeyuri", kid), "--identity", identity]
-    if backup := known.get("geobackupkeyuri"):
-        identity = known.get("geobackupuserassignedidentityid", "BACKUP_IDENTITY")
+    identity = properties.get("primaryuserassignedidentityid", "IDENTITY")
+    keys = ["--key", properties.get("primarykeyuri", kid), "--identity", identity]
+    if backup := properties.get("geobackupkeyuri"):
+        identity = properties.get("geobackupuserassignedidentityid", "BACKUP_IDENTITY")
         keys += ["--backup-key", backup, "--backup-identity", identity]
     hsm_id = f'"$(az keyvault show --hsm-name {hsm} --query id -o tsv)"'
-    access = {
+    access_options = {
         "public": "Public",
         "private": f"Private --azure-keyvault-kms-key-vault-resource-id {hsm_id}",
-    }.get(known.get("keyvaultnetworkaccess", "").lower(), "Public   # or Private, as before")
+    }
+    network_access = properties.get("keyvaultnetworkaccess", "").lower()
+    access = access_options.get(network_access, "Public   # or Private, as before")
     return {"server_keys": shlex.join(keys), "hsm_id": hsm_id, "network_access": access}

@@ -21,7 +21,7 @@ GROUP_ID: Final = "managedhsm"
 """The only sub-resource of an HSM that an endpoint can connect to."""
 
 GONE: Final = "it does not exist"
-"""Why an endpoint is unread if nobody else can read it either."""
+"""The value of `Endpoint.unread` for an endpoint that doesn't exist, so nobody can read it."""
 
 _LONGEST_NAME: Final = 64
 _LONGEST_PART_NAME: Final = 80
@@ -45,7 +45,8 @@ class Endpoint(Fact):
         interface: the name of its network interface, if that was chosen.
         zone_group: the name of its private DNS zone group; `zones`: the zones in that group.
         records: zone -> TTL, for each A record with its address that no zone group maintains.
-        in_dns: whether an A record has its address. Of the zone groups in one zone, only one does.
+        in_dns: whether an A record has its address. If the zone groups of several endpoints share a
+            zone, that is true for only one of them.
         connection: the name of its connection to the HSM. Earlier inventories lack it.
         is_manual: whether that connection was requested for approval by the HSM's owner.
         unread: why it could not be read. Then only `id` and `hsm` are known.
@@ -80,25 +81,25 @@ class Endpoint(Fact):
 
     @staticmethod
     def from_json(doc: EndpointEntry) -> Endpoint:
-        """Return a recorded endpoint. One with an invalid field counts as unread."""
-        known = Endpoint(str(doc.get("id")), str(doc.get("hsm")), unread=doc.get("unread") or "")
+        """Return the endpoint that an inventory records. With an invalid field, it is `unread`."""
+        endpoint = Endpoint(str(doc.get("id")), str(doc.get("hsm")), unread=doc.get("unread") or "")
         try:
-            return known if known.unread else _checked(known, doc)
+            return endpoint if endpoint.unread else _parse_entry(endpoint, doc)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            return replace(known, unread=f"its entry in the inventory is invalid: {error}")
+            return replace(endpoint, unread=f"its entry in the inventory is invalid: {error}")
 
     def for_hsm(self, name: str) -> Endpoint:
-        """Return the endpoint that does the same for another HSM, beside this one."""
+        """Return the corresponding endpoint for another HSM, which can exist beside this one."""
         if name.lower() == self.hsm.lower():
             return self
-        new = name_for_hsm(self.name, self.hsm, name, longest=_LONGEST_NAME)
-        if new == self.name:
-            new = f"{self.name[: _LONGEST_NAME - len(name) - 1]}-{name}"
+        new_name = name_for_hsm(self.name, self.hsm, name, longest=_LONGEST_NAME)
+        if new_name == self.name:
+            new_name = f"{self.name[: _LONGEST_NAME - len(name) - 1]}-{name}"
         interface = name_for_hsm(self.interface, self.hsm, name, longest=_LONGEST_PART_NAME)
-        # This one still has its address and its network interface.
+        # The old endpoint still occupies its address and the name of its network interface.
         return replace(
             self,
-            id=f"{self.id.rpartition('/')[0]}/{new}",
+            id=f"{self.id.rpartition('/')[0]}/{new_name}",
             hsm=name,
             address="",
             is_static=False,
@@ -107,7 +108,7 @@ class Endpoint(Fact):
         )
 
     def body(self, hsm_id: str) -> dict[str, Any]:
-        """Return the request that creates it."""
+        """Return the body of the request that creates the endpoint."""
         link = {"privateLinkServiceId": hsm_id, "groupIds": [GROUP_ID]}
         connection = {"name": self.connection or self.name, "properties": link}
         properties: dict[str, Any] = {
@@ -115,27 +116,35 @@ class Endpoint(Fact):
             "privateLinkServiceConnections": [connection],
         }
         if self.is_static:
-            fixed = {"privateIPAddress": self.address, "groupId": GROUP_ID, "memberName": "default"}
-            properties["ipConfigurations"] = [{"name": "default", "properties": fixed}]
+            static_address = {
+                "privateIPAddress": self.address,
+                "groupId": GROUP_ID,
+                "memberName": "default",
+            }
+            properties["ipConfigurations"] = [{"name": "default", "properties": static_address}]
         if self.interface:
             properties["customNetworkInterfaceName"] = self.interface
         if self.security_groups:
-            properties["applicationSecurityGroups"] = [{"id": one} for one in self.security_groups]
+            properties["applicationSecurityGroups"] = [
+                {"id": group} for group in self.security_groups
+            ]
         return {"location": self.location, "tags": dict(self.tags), "properties": properties}
 
     def create_command(self, hsm_id: str) -> str:
-        """Return the command that creates it. It needs no permission on the HSM.
+        """Return the command that creates the endpoint. It needs no permission on the HSM.
 
         The connection is named after the endpoint, because `approve_command` needs a unique name.
         """
         options = ["--manual-request", "true"]
         if self.is_static:
-            fixed = f"private-ip-address={self.address}"
             options += ["--ip-config", "name=default", f"group-id={GROUP_ID}"]
-            options += ["member-name=default", fixed]
-        options += ["--nic-name", self.interface] if self.interface else []
-        options += [word for one in self.security_groups for word in ("--asg", f"id={one}")]
-        options += ["--tags", *(f"{k}={v}" for k, v in self.tags.items())] if self.tags else []
+            options += ["member-name=default", f"private-ip-address={self.address}"]
+        if self.interface:
+            options += ["--nic-name", self.interface]
+        for group in self.security_groups:
+            options += ["--asg", f"id={group}"]
+        if self.tags:
+            options += ["--tags", *(f"{name}={value}" for name, value in self.tags.items())]
         return command(
             "az network private-endpoint create -g {} -n {} -l {} --subnet {} --group-id {}"
             " --private-connection-resource-id {} --connection-name {} {}",
@@ -144,19 +153,24 @@ class Endpoint(Fact):
         )
 
     def copy_commands(self, hsm_id: str) -> list[str]:
-        """Return the commands with which someone who can read it creates one for another HSM."""
-        new = self.for_hsm(hsm_id.rpartition("/")[2])
+        """Return the commands that copy this endpoint for another HSM, and approve the copy.
+
+        The commands read the region and subnet from this endpoint, so they are for someone who
+        may read it. The list is empty if the HSM is the same, or if this endpoint doesn't exist
+        or has an invalid id.
+        """
+        successor = self.for_hsm(hsm_id.rpartition("/")[2])
         is_valid = re.fullmatch(rf"{_NETWORK}/privateEndpoints/{_NAME}", self.id, re.IGNORECASE)
-        if new is self or self.unread == GONE or not is_valid:
+        if successor is self or self.unread == GONE or not is_valid:
             return []
         show = command("az network private-endpoint show --ids {} -o tsv --query", self.id)
         create = command(
             "az network private-endpoint create -g {} -n {} --group-id {}"
             " --private-connection-resource-id {} --connection-name {} --manual-request true",
-            *(group_of(new.id), new.name, GROUP_ID, hsm_id, new.name),
+            *(group_of(successor.id), successor.name, GROUP_ID, hsm_id, successor.name),
         )
-        place = f'-l "$({show} location)" --subnet "$({show} subnet.id)"'
-        return [f"{create} {place}", new.approve_command(hsm_id)]
+        place_options = f'-l "$({show} location)" --subnet "$({show} subnet.id)"'
+        return [f"{create} {place_options}", successor.approve_command(hsm_id)]
 
     def approve_command(self, hsm_id: str) -> str:
         """Return the command that approves the connection of `create_command`."""
@@ -166,7 +180,7 @@ class Endpoint(Fact):
         )
 
     def address_command(self) -> str:
-        """Return a shell word that expands to its address, once it exists."""
+        """Return a shell word that expands to the endpoint's address, once the endpoint exists."""
         interface = command(
             "az network private-endpoint show --ids {} --query {} -o tsv",
             *(self.id, "networkInterfaces[0].id"),
@@ -190,7 +204,9 @@ def connection_in(document: Mapping[str, Any]) -> tuple[str, bool]:
 
 def subnet_in(document: Mapping[str, Any]) -> str:
     """Return the id of the subnet in an endpoint's document."""
-    return str(((document.get("properties") or {}).get("subnet") or {}).get("id"))
+    properties = document.get("properties") or {}
+    subnet = properties.get("subnet") or {}
+    return str(subnet.get("id"))
 
 
 def is_same_network(subnet: str, other_subnet: str) -> bool:
@@ -201,7 +217,7 @@ def is_same_network(subnet: str, other_subnet: str) -> bool:
 
 
 def count_free_addresses(subnet: Mapping[str, Any]) -> int | None:
-    """Return at most how many IPv4 addresses a subnet has left; None if its document doesn't say.
+    """Return an upper limit for a subnet's free IPv4 addresses; None if it can't be computed.
 
     Some services use addresses that the subnet doesn't list, so only a low count is certain.
     """
@@ -222,34 +238,53 @@ def zone_name(hsm_suffix: str) -> str:
     return f"privatelink.{hsm_suffix}"
 
 
-# The ids become request paths and command lines, and an inventory is written by an unattended job.
-def _checked(known: Endpoint, doc: EndpointEntry) -> Endpoint:
-    def matching(pattern: str, value: str) -> str:
-        if not re.fullmatch(pattern, value, re.IGNORECASE):
-            raise ValueError(repr(value[:80]))
-        return value
+def _parse_entry(endpoint: Endpoint, doc: EndpointEntry) -> Endpoint:
+    """Return `endpoint` with the other fields of its inventory entry; raise if one is invalid.
 
-    zone = rf"{_NETWORK}/privateDnsZones/privatelink\.managedhsm\.{_NAME}"
+    The ids become request paths and command lines, and an inventory is written by an unattended
+    job, so each id must match its pattern.
+    """
+    zone_pattern = rf"{_NETWORK}/privateDnsZones/privatelink\.managedhsm\.{_NAME}"
     # An endpoint works with any name for its connection, so an odd one doesn't make it invalid.
     connection = doc.get("connection") or ""
-    group = rf"{_NETWORK}/applicationSecurityGroups/{_NAME}"
+    group_pattern = rf"{_NETWORK}/applicationSecurityGroups/{_NAME}"
+
+    endpoint_id = _require_match(rf"{_NETWORK}/privateEndpoints/{_NAME}", endpoint.id)
+    hsm = _require_match(_NAME, endpoint.hsm)
+    location = _require_match(_NAME, doc["location"])
+    subnet = _require_match(rf"{_NETWORK}/virtualNetworks/{_NAME}/subnets/{_NAME}", doc["subnet"])
+    address = str(ip_address(doc["address"])) if doc["address"] else ""
+    is_static = bool(doc["is_static"] and doc["address"])
+    interface = _require_match(f"({_NAME})?", doc["interface"])
+    groups = tuple(_require_match(group_pattern, group) for group in doc["security_groups"])
+    tags = {name: value for name, value in doc["tags"].items() if _is_plain_tag(name, value)}
+    zone_group = _require_match(f"({_NAME})?", doc["zone_group"])
+    zones = tuple(_require_match(zone_pattern, zone) for zone in doc["zones"])
+    records = {_require_match(zone_pattern, zone): int(ttl) for zone, ttl in doc["records"].items()}
     return Endpoint(
-        id=matching(rf"{_NETWORK}/privateEndpoints/{_NAME}", known.id),
-        hsm=matching(_NAME, known.hsm),
-        location=matching(_NAME, doc["location"]),
-        subnet=matching(rf"{_NETWORK}/virtualNetworks/{_NAME}/subnets/{_NAME}", doc["subnet"]),
-        address=str(ip_address(doc["address"])) if doc["address"] else "",
-        is_static=bool(doc["is_static"] and doc["address"]),
-        interface=matching(f"({_NAME})?", doc["interface"]),
-        security_groups=tuple(matching(group, one) for one in doc["security_groups"]),
-        tags={name: value for name, value in doc["tags"].items() if _is_plain_tag(name, value)},
-        zone_group=matching(f"({_NAME})?", doc["zone_group"]),
-        zones=tuple(matching(zone, one) for one in doc["zones"]),
-        records={matching(zone, one): int(ttl) for one, ttl in doc["records"].items()},
+        id=endpoint_id,
+        hsm=hsm,
+        location=location,
+        subnet=subnet,
+        address=address,
+        is_static=is_static,
+        interface=interface,
+        security_groups=groups,
+        tags=tags,
+        zone_group=zone_group,
+        zones=zones,
+        records=records,
         in_dns=bool(doc.get("in_dns")),
         connection=connection if re.fullmatch(_NAME, connection) else "",
         is_manual=bool(doc.get("is_manual")),
     )
+
+
+def _require_match(pattern: str, text: str) -> str:
+    """Return the text if it matches the pattern, ignoring case; else raise ValueError."""
+    if not re.fullmatch(pattern, text, re.IGNORECASE):
+        raise ValueError(repr(text[:80]))
+    return text
 
 
 def _is_plain_tag(name: str, value: str) -> bool:

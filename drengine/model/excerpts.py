@@ -16,38 +16,41 @@ LONG_BYTES: Final = 32 * 1024
 """A list counts as long if its canonical form has more bytes than this."""
 
 _SHOWN_BYTES: Final = 4 * 1024
-_MEMBERS: Final = {"first", "more", "rows", "sha256"}
+_EXCERPT_MEMBERS: Final = {"first", "more", "rows", "sha256"}
 
 
 def excerpted(value: Any, keep: Callable[[bytes], str]) -> Any:
-    """Return `value` with each long list replaced by an excerpt; `keep` stores the full list.
+    """Return `value` with each long list replaced by an excerpt.
 
     Equal values have equal excerpts, so facts can be compared by their excerpts.
+
+    Parameters:
+        keep: stores the document with a full list, and returns its SHA-256.
     """
     if isinstance(value, Mapping):
-        return {name: excerpted(item, keep) for name, item in value.items()}
+        return {name: excerpted(member, keep) for name, member in value.items()}
     if not isinstance(value, (list, tuple)):
         return value
     document = canonical({"rows": value})
     if len(document) <= LONG_BYTES:
         return value
-    first = list(_first(value))
+    first = list(_first_rows(value))
     more = len(value) - len(first)
     return {"rows": len(value), "first": first, "more": more, "sha256": keep(document)}
 
 
-def _first(rows: list[Any] | tuple[Any, ...]) -> Iterator[Any]:
-    left = _SHOWN_BYTES
+def _first_rows(rows: list[Any] | tuple[Any, ...]) -> Iterator[Any]:
+    bytes_left = _SHOWN_BYTES
     for row in rows:
-        left -= len(canonical(row))
-        if left < 0:
+        bytes_left -= len(canonical(row))
+        if bytes_left < 0:
             return
         yield row
 
 
 def is_excerpt(value: Any) -> bool:
     """Whether a value is the excerpt of a longer list."""
-    return isinstance(value, Mapping) and value.keys() == _MEMBERS
+    return isinstance(value, Mapping) and value.keys() == _EXCERPT_MEMBERS
 
 
 def documents_of(value: Any) -> Iterator[str]:
@@ -55,8 +58,8 @@ def documents_of(value: Any) -> Iterator[str]:
     if is_excerpt(value):
         yield str(value["sha256"])
     elif isinstance(value, Mapping):
-        for item in value.values():
-            yield from documents_of(item)
+        for member in value.values():
+            yield from documents_of(member)
 
 
 def whole(value: Any, load: Callable[[str], bytes]) -> Any:
@@ -65,9 +68,13 @@ def whole(value: Any, load: Callable[[str], bytes]) -> Any:
     Parameters:
         load: returns the document with a SHA-256, or empty bytes if it is known to be lost. The
             list is then empty, so that its first rows are not mistaken for all of it.
+
+    Raises:
+        ValueError: a document doesn't match its excerpt.
     """
     if is_excerpt(value):
-        if not (document := load(str(value["sha256"]))):
+        document = load(str(value["sha256"]))
+        if not document:
             return []
         rows = parse_canonical(document).get("rows")
         first = list(value["first"])
@@ -75,9 +82,9 @@ def whole(value: Any, load: Callable[[str], bytes]) -> Any:
             raise ValueError(f"the document {value['sha256']} has other rows than its excerpt")
         return rows
     if isinstance(value, Mapping):
-        return {name: whole(item, load) for name, item in value.items()}
+        return {name: whole(member, load) for name, member in value.items()}
     if isinstance(value, (list, tuple)):
-        return [whole(item, load) for item in value]
+        return [whole(member, load) for member in value]
     return value
 
 
@@ -87,5 +94,5 @@ def readable(value: Any, where: str) -> Any:
         more = f"and {value['more']} more: {where} (SHA-256 of the list: {value['sha256']})"
         return [*value["first"], more]
     if isinstance(value, Mapping):
-        return {name: readable(item, where) for name, item in value.items()}
+        return {name: readable(member, where) for name, member in value.items()}
     return value

@@ -1,7 +1,7 @@
 """Describe what is set on an HSM itself: diagnostic settings, Azure role assignments and locks.
 
 Resource Manager calls them extension resources. An inventory records each one as its name and the
-properties that `body` returns. `parse` reads such an entry and Azure's own document alike.
+properties that `body` returns. `parse` reads both such an entry and Azure's own document.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ _AUDIT: Final = ("audit", "alllogs", "auditevent")
 """A Managed HSM has one log category, AuditEvent, and both category groups contain it."""
 
 
-def _field(doc: Any, name: str, pattern: str, *, is_required: bool = True) -> str:
-    """Return a text of a document.
+def _read_field(doc: Any, name: str, pattern: str, *, is_required: bool = True) -> str:
+    """Return a text field of a document; empty if the field is optional and not set.
 
     Raises:
-        ValueError: it is missing, or doesn't match the pattern.
+        ValueError: a required field is missing, or the field doesn't match the pattern.
     """
     value = doc.get(name) if isinstance(doc, Mapping) else None
     if value in (None, "") and not is_required:
@@ -56,18 +56,18 @@ def _field(doc: Any, name: str, pattern: str, *, is_required: bool = True) -> st
 
 
 def _properties(doc: Any) -> Mapping[str, Any]:
-    found = doc.get("properties") if isinstance(doc, Mapping) else None
-    return found if isinstance(found, Mapping) else {}
+    properties = doc.get("properties") if isinstance(doc, Mapping) else None
+    return properties if isinstance(properties, Mapping) else {}
 
 
-def _enabled(entries: Any) -> tuple[tuple[str, str], ...]:
+def _enabled_categories(settings: Any) -> tuple[tuple[str, str], ...]:
     """Return the enabled logs or metrics, each as `category` or `categoryGroup` and its name."""
-    found = set()
-    for one in entries if isinstance(entries, list) else ():
-        if isinstance(one, Mapping) and one.get("enabled") is True:
-            key = "categoryGroup" if one.get("categoryGroup") else "category"
-            found.add((key, _field(one, key, _WORD)))
-    return tuple(sorted(found))
+    enabled = set()
+    for setting in settings if isinstance(settings, list) else ():
+        if isinstance(setting, Mapping) and setting.get("enabled") is True:
+            key = "categoryGroup" if setting.get("categoryGroup") else "category"
+            enabled.add((key, _read_field(setting, key, _WORD)))
+    return tuple(sorted(enabled))
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,36 +96,37 @@ class DiagnosticSetting:
     @classmethod
     def parse(cls, doc: Any) -> DiagnosticSetting:
         """Return the setting in a document; raise ValueError if it is invalid."""
-        own = _properties(doc)
+        properties = _properties(doc)
         destinations = {
-            key: _field(own, key, _IN_GROUP + end)
-            for key, end in DESTINATIONS.items()
-            if own.get(key)
+            key: _read_field(properties, key, _IN_GROUP + id_pattern)
+            for key, id_pattern in DESTINATIONS.items()
+            if properties.get(key)
         }
         if not destinations:
             raise ValueError("it has no destination")
         return cls(
-            _field(doc, "name", _NAME),
+            _read_field(doc, "name", _NAME),
             destinations,
-            _enabled(own.get("logs")),
-            _enabled(own.get("metrics")),
-            _field(own, "eventHubName", _WORD, is_required=False),
-            _field(own, "logAnalyticsDestinationType", _WORD, is_required=False),
+            _enabled_categories(properties.get("logs")),
+            _enabled_categories(properties.get("metrics")),
+            _read_field(properties, "eventHubName", _WORD, is_required=False),
+            _read_field(properties, "logAnalyticsDestinationType", _WORD, is_required=False),
             str(doc.get("location") or ""),
         )
 
     @property
     def streams(self) -> set[tuple[str, str]]:
-        """Each destination with each category that it gets, spelled so that equal ones match."""
-        places = (
-            f"{one}/{self.event_hub}" if key == "eventHubAuthorizationRuleId" else one
-            for key, one in self.destinations.items()
-        )
-        return {(place.lower(), category) for place in places for category in self._categories}
+        """The pairs of a destination and a category that it receives, normalized for comparison."""
+        streams = set()
+        for kind, destination in self.destinations.items():
+            is_event_hub = kind == "eventHubAuthorizationRuleId"
+            target = f"{destination}/{self.event_hub}" if is_event_hub else destination
+            streams |= {(target.lower(), category) for category in self._categories}
+        return streams
 
     @property
     def kinds_of_streams(self) -> set[tuple[str, str]]:
-        """Each kind of destination with each category that it gets."""
+        """The pairs of a kind of destination and a category that it receives."""
         return {(kind, category) for kind in self.destinations for category in self._categories}
 
     @property
@@ -134,30 +135,33 @@ class DiagnosticSetting:
         return {"auditevent" if name in _AUDIT else name for name in names}
 
     def split_for(self, region: str) -> list[DiagnosticSetting]:
-        """Return the part that works in every region, and the part that is tied to its own.
+        """Split the setting into a part that works in every region, and a regional part.
 
-        A setting with destinations of only one of the two kinds stays whole.
+        The name of the regional part ends with `region`. A setting with destinations of only one
+        of the two kinds is returned whole.
         """
-        tied = {key: to for key, to in self.destinations.items() if key in REGIONAL_DESTINATIONS}
-        portable = {key: to for key, to in self.destinations.items() if key not in tied}
-        if not tied or not portable:
+        regional = {
+            key: target for key, target in self.destinations.items() if key in REGIONAL_DESTINATIONS
+        }
+        portable = {key: target for key, target in self.destinations.items() if key not in regional}
+        if not regional or not portable:
             return [self]
         name = f"{self.name[: self.LONGEST_NAME - len(region) - 1]}-{region}"
         return [
             replace(self, destinations=portable, event_hub=""),
-            replace(self, name=name, destinations=tied, table_type=""),
+            replace(self, name=name, destinations=regional, table_type=""),
         ]
 
     def body(self) -> dict[str, Any]:
-        """Return its properties."""
-        own = {
+        """Return the properties that create the setting."""
+        properties = {
             **self.destinations,
             "eventHubName": self.event_hub,
             "logAnalyticsDestinationType": self.table_type,
             "logs": [{key: name, "enabled": True} for key, name in self.logs],
             "metrics": [{key: name, "enabled": True} for key, name in self.metrics],
         }
-        return {key: value for key, value in own.items() if value}
+        return {key: value for key, value in properties.items() if value}
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,31 +186,33 @@ class AzureRole:
     @classmethod
     def parse(cls, doc: Any) -> AzureRole:
         """Return the assignment in a document; raise ValueError if it is invalid."""
-        own = _properties(doc)
-        condition = _field(own, "condition", _TEXT, is_required=False)
-        version = _field(own, "conditionVersion", _WORD, is_required=False) or "2.0"
+        properties = _properties(doc)
+        condition = _read_field(properties, "condition", _TEXT, is_required=False)
+        version = _read_field(properties, "conditionVersion", _WORD, is_required=False) or "2.0"
         return cls(
-            _field(own, "roleDefinitionId", rf"[\w./-]*/{_GUID}").rpartition("/")[2].lower(),
-            _field(own, "principalId", _GUID).lower(),
-            _field(own, "principalType", r"[a-z]+", is_required=False),
+            _read_field(properties, "roleDefinitionId", rf"[\w./-]*/{_GUID}")
+            .rpartition("/")[2]
+            .lower(),
+            _read_field(properties, "principalId", _GUID).lower(),
+            _read_field(properties, "principalType", r"[a-z]+", is_required=False),
             condition,
             version if condition else "",
-            _field(own, "description", _TEXT, is_required=False),
+            _read_field(properties, "description", _TEXT, is_required=False),
         )
 
     def name_at(self, scope: str) -> str:
-        """Return its name: always the same at one scope, and unique in the tenant."""
+        """Return a name for the assignment: always the same at one scope, unique in the tenant."""
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"{scope} {self.principal} {self.role}".lower()))
 
     def definition_at(self, scope: str) -> str:
         """Return the id of its role in the subscription of a scope."""
         subscription = part_of_id(scope, "subscriptions")
-        place = f"/subscriptions/{subscription}" if subscription else ""
-        return f"{place}/providers/Microsoft.Authorization/roleDefinitions/{self.role}"
+        prefix = f"/subscriptions/{subscription}" if subscription else ""
+        return f"{prefix}/providers/Microsoft.Authorization/roleDefinitions/{self.role}"
 
     def body(self, scope: str = "") -> dict[str, Any]:
-        """Return its properties."""
-        own = {
+        """Return the properties that create the assignment at a scope."""
+        properties = {
             "roleDefinitionId": self.definition_at(scope),
             "principalId": self.principal,
             "principalType": self.principal_type,
@@ -214,7 +220,7 @@ class AzureRole:
             "conditionVersion": self.condition_version,
             "description": self.description,
         }
-        return {key: value for key, value in own.items() if value}
+        return {key: value for key, value in properties.items() if value}
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,11 +239,11 @@ class Lock:
     @classmethod
     def parse(cls, doc: Any) -> Lock:
         """Return the lock in a document; raise ValueError if it is invalid."""
-        own = _properties(doc)
+        properties = _properties(doc)
         return cls(
-            _field(doc, "name", _NAME),
-            _field(own, "level", "CanNotDelete|ReadOnly").lower() == "readonly",
-            _field(own, "notes", _TEXT, is_required=False),
+            _read_field(doc, "name", _NAME),
+            _read_field(properties, "level", "CanNotDelete|ReadOnly").lower() == "readonly",
+            _read_field(properties, "notes", _TEXT, is_required=False),
         )
 
     @property
@@ -246,5 +252,8 @@ class Lock:
         return "ReadOnly" if self.is_read_only else "CanNotDelete"
 
     def body(self) -> dict[str, Any]:
-        """Return its properties."""
-        return {"level": self.level, **({"notes": self.notes} if self.notes else {})}
+        """Return the properties that create the lock."""
+        properties = {"level": self.level}
+        if self.notes:
+            properties["notes"] = self.notes
+        return properties

@@ -97,7 +97,7 @@ class StepFacts:
         queued: when all its needs were first done; began: its first start; ended: its last
             checkpoint.
         generation: how often its group was restarted; attempts, sends: over all generations.
-        checkpoint_seq: the record after which it is not repeated.
+        checkpoint_seq: the record after which the step is never repeated.
         reads: the number of successful read-only requests, which are not listed.
         expected_ms: the duration that the runbook expects; None if it gives none.
         undone: a rollback removed its effect, and verified that.
@@ -144,7 +144,7 @@ class StepFacts:
 
 @dataclass(frozen=True, slots=True)
 class RunFacts:
-    """One chain: the run itself or a child.
+    """The journal of one run: the root run or a child run.
 
     Attributes:
         item: the name of the fan-out item that a child run is for.
@@ -327,7 +327,11 @@ class KeyInventory:
 
 @dataclass(frozen=True, slots=True)
 class RoleContinuity:
-    """Local role assignments compared with the inventory; a newer backup lacks the `gone` ones."""
+    """The HSM's local role assignments, compared with the inventory.
+
+    Attributes:
+        gone: the assignments of the inventory that a newer backup lacks.
+    """
 
     expected: int
     found: int
@@ -351,7 +355,7 @@ class DatabaseFacts:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseLook:
-    """An observation of a database in a new status.
+    """A check that found a database in a new status.
 
     Attributes:
         at: None for the status before the run, which comes from the inventory.
@@ -387,7 +391,7 @@ class CeremonyFacts:
 
 @dataclass(frozen=True, slots=True)
 class LeftFacts:
-    """What a cancelled or rolled-back run leaves in the cloud."""
+    """A resource that a cancelled or rolled-back run leaves in the cloud, and its cost."""
 
     run: str
     step: str
@@ -501,10 +505,10 @@ class EvidenceFacts:
         key_lost_ms: when the first database lost its key, according to the instances' activity log.
         notes: what people noted, in order.
         keys_gone: key versions of the inventory that a newer backup lacks.
-        users: what the search for key users found after the switch; None if there was none.
+        users: what the search for consumers found after the switch; None if there was no search.
         lost_copies: the databases of secondaries that need reseeding, as `instance/database`.
         losses: what Azure removed from databases that were without their key for too long.
-        lost_listeners: those of the failover groups that the run found gone.
+        lost_listeners: the listeners of the failover groups that no longer existed.
         missing_instances: instances of the inventory that are neither in the plan nor written off.
         without_partner: instances that were lost with their region, and had no partner elsewhere.
         protection: None unless the run compares the estate with its inventory after a recovery.
@@ -575,20 +579,27 @@ class EvidenceFacts:
 
     @property
     def is_talk(self) -> bool:
-        """Whether the run was only talked through. A tabletop of the first release was not."""
+        """Whether the run is a tabletop exercise that sent nothing.
+
+        In the first release, a tabletop exercise did send requests.
+        """
         return self.run_class == "tabletop" and not self.sends
 
     @property
     def restore_blobs(self) -> tuple[DeliveryFacts, ...]:
         """The delivered restore blobs; other files and notes are irrelevant to custody."""
-        blobs = [each for each in self.deliveries if each.kind == "restore_blob" and each.accepted]
+        blobs = [
+            delivery
+            for delivery in self.deliveries
+            if delivery.kind == "restore_blob" and delivery.accepted
+        ]
         # A blob that was delivered again with its transcript counts once.
-        again = {
-            one.seq
-            for one, then in pairwise(blobs)
-            if one.sha256 == then.sha256 and not one.ceremony
+        superseded = {
+            earlier.seq
+            for earlier, later in pairwise(blobs)
+            if earlier.sha256 == later.sha256 and not earlier.ceremony
         }
-        return tuple(each for each in blobs if each.seq not in again)
+        return tuple(blob for blob in blobs if blob.seq not in superseded)
 
     def to_json(self) -> dict[str, Json]:
         """Return the facts as `facts.json` holds them."""
@@ -603,12 +614,12 @@ def json_of(value: object) -> Json:
     if type(value) in SCALARS:
         return value  # type: ignore[return-value]
     if is_dataclass(value) and not isinstance(value, type):
-        stored = (one.name for one in fields(value) if one.metadata.get("stored", True))
+        stored = (member.name for member in fields(value) if member.metadata.get("stored", True))
         return {name: json_of(getattr(value, name)) for name in stored}
     if isinstance(value, StrEnum):
         return str(value)
     if isinstance(value, tuple):
-        return [json_of(item) for item in value]
+        return [json_of(child) for child in value]
     if isinstance(value, Mapping):
-        return {str(key): json_of(item) for key, item in value.items()}
+        return {str(key): json_of(child) for key, child in value.items()}
     return plain(value)

@@ -1,9 +1,9 @@
 """Decide whether a failover group must be failed back before its databases can be recovered.
 
-Azure brings an inaccessible database back only in the role in which it lost its key, and otherwise
-refuses with `CloudLifterFogInaccessibleDbRoleMismatch`. So what counts is the order of events: a
-failover after the loss must be undone. One before the loss must stay, because the new primary has
-accepted writes, and because failing back would cause that very error.
+Azure brings an inaccessible database online only in the role in which it lost its key, and
+otherwise refuses with `CloudLifterFogInaccessibleDbRoleMismatch`. So the order of events decides.
+A failover after the loss must be undone. A failover before the loss must stay, because the new
+primary has accepted writes, and because failing back would cause that very error.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class FailBack(Enum):
     NOT_NEEDED = auto()  # the roles are as recorded, and nothing shows that they are wrong
     NOW = auto()  # it was the primary when the key was lost
     ORDER_UNKNOWN = auto()  # only if it was the primary then, which the log doesn't show
-    WOULD_LOSE_WRITES = auto()  # the new primary has served
+    WOULD_LOSE_WRITES = auto()  # the new primary has been in use
     IMPOSSIBLE = auto()  # the recorded primary is written off
 
 
@@ -50,16 +50,17 @@ class GroupHistory:
 
     Attributes:
         primary, secondary: ids of the instances, as recorded.
-        location, partner_location: their regions; empty for one that the plan lacks.
-        since: from when on the activity log was searched.
+        location, partner_location: their regions; empty for an instance that the plan lacks.
+        since: the start of the period for which the activity log was searched.
         forced_at, planned_at: the last such failover in the log; empty if it has none.
         roles_differ: whether the recorded secondary is the primary now.
         unread: why the log or the roles could not be read; empty if both were.
-        is_written_off: whether the recovery has given up the recorded primary.
-        lost_at: if the group has failed over and its present primary has inaccessible databases,
-            when each of its databases lost its key; empty where that is unknown, or it is online.
+        is_written_off: whether the recovery has abandoned the recorded primary.
+        lost_at: when each database of the present primary lost its key; an empty text if that is
+            unknown, or the database is online. Only set if the group has failed over, and that
+            primary has inaccessible databases.
         logged: the log's entries about failovers, the oldest first.
-        is_log_settled: whether the last of them is so old that no earlier entry can still arrive.
+        is_log_settled: whether the last entry is so old that no earlier entry can still arrive.
     """
 
     name: str
@@ -99,7 +100,7 @@ def decide_fail_back(group: GroupHistory) -> FailBack:
         return FailBack.IMPOSSIBLE
     keep_roles = FailBack.WOULD_LOSE_WRITES if group.roles_differ else FailBack.NOT_NEEDED
     if not group.lost_at:
-        # There was no failover, or the primary has no inaccessible database: it serves.
+        # There was no failover, or the primary has no inaccessible database and is in use.
         return keep_roles
     was_planned = (instant_ms(group.planned_at) or 0) > (instant_ms(group.forced_at) or 0)
     if was_planned and _is_last_failover_logged(group):

@@ -11,13 +11,13 @@ from operator import attrgetter
 from typing import Any, TypeVar
 
 T = TypeVar("T")
-Shape = tuple[Callable[[Any], tuple[Any, ...]], dict[str, int], tuple[Callable[..., None], ...]]
+_Shape = tuple[Callable[[Any], tuple[Any, ...]], dict[str, int], tuple[Callable[..., None], ...]]
 
-_SHAPES: dict[type, Shape] = {}
+_SHAPES: dict[type, _Shape] = {}
 
 
-def changed(value: T, changes: Mapping[str, Any]) -> T:
-    """Return a copy of `value` with the fields of `changes` replaced.
+def changed(original: T, changes: Mapping[str, Any]) -> T:
+    """Return a copy of `original` with the fields of `changes` replaced.
 
     Only for dataclasses with slots, at least two fields and no `__post_init__`: the fields are
     copied, and no code of the class runs.
@@ -25,18 +25,18 @@ def changed(value: T, changes: Mapping[str, Any]) -> T:
     Raises:
         KeyError: the value has no field of that name.
     """
-    kind = type(value)
-    get, places, setters = _SHAPES.get(kind) or _learn(kind)
-    contents = list(get(value))
-    for name, content in changes.items():
-        contents[places[name]] = content
-    copy = object.__new__(kind)
-    for set_, content in zip(setters, contents, strict=True):
-        set_(copy, content)
+    cls = type(original)
+    get_fields, positions, setters = _SHAPES.get(cls) or _cache_shape(cls)
+    field_values = list(get_fields(original))
+    for name, field_value in changes.items():
+        field_values[positions[name]] = field_value
+    copy = object.__new__(cls)
+    for set_field, field_value in zip(setters, field_values, strict=True):
+        set_field(copy, field_value)
     return copy
 
 
-def overwritten(value: T, changes: Mapping[str, Any]) -> T:
+def overwritten(instance: T, changes: Mapping[str, Any]) -> T:
     """Change a frozen value in place, and return it.
 
     Only for a value that the caller created and does not share before the last change.
@@ -44,15 +44,20 @@ def overwritten(value: T, changes: Mapping[str, Any]) -> T:
     Raises:
         KeyError: the value has no field of that name.
     """
-    kind = type(value)
-    _, places, setters = _SHAPES.get(kind) or _learn(kind)
-    for name, content in changes.items():
-        setters[places[name]](value, content)
-    return value
+    cls = type(instance)
+    _, positions, setters = _SHAPES.get(cls) or _cache_shape(cls)
+    for name, field_value in changes.items():
+        setters[positions[name]](instance, field_value)
+    return instance
 
 
-def _learn(kind: Any) -> Shape:
-    names = [field.name for field in fields(kind)]
-    setters = tuple(getattr(kind, name).__set__ for name in names)
-    _SHAPES[kind] = attrgetter(*names), {name: i for i, name in enumerate(names)}, setters
-    return _SHAPES[kind]
+def _cache_shape(cls: Any) -> _Shape:
+    """Cache and return a class's getter of all fields, their positions, and their setters."""
+    names = [field.name for field in fields(cls)]
+    setters = tuple(getattr(cls, name).__set__ for name in names)
+    _SHAPES[cls] = (
+        attrgetter(*names),
+        {name: position for position, name in enumerate(names)},
+        setters,
+    )
+    return _SHAPES[cls]

@@ -37,7 +37,8 @@ class Finding:
         message: what was found, compared with what was expected.
         advice: what to do; empty if nothing has to be done.
         facts: the values that it is based on, for the evidence; keep them small.
-        refusal: for planning a loss in advance. It isn't recorded, and never stops a step.
+        refusal: how likely Azure is to refuse a step for this cause. It is only used to forecast
+            a loss: it isn't recorded, and never stops a step.
     """
 
     rule: str
@@ -48,7 +49,7 @@ class Finding:
     refusal: Refusal | None = field(default=None, compare=False)
 
     def refusing(self, refusal: Refusal = Refusal.CERTAIN) -> Finding:
-        """Return the warning, marked as something for which Azure would refuse a step."""
+        """Return the warning, marked as a cause for which Azure would or might refuse a step."""
         return replace(self, refusal=refusal)
 
     @property
@@ -63,21 +64,21 @@ class Finding:
 
     def to_json(self) -> dict[str, object]:
         """Return the finding as it is in the journal."""
-        out: dict[str, object] = {
+        document: dict[str, object] = {
             "rule": self.rule,
             "severity": str(self.severity),
             "message": self.message,
         }
         if self.advice:
-            out["advice"] = self.advice
+            document["advice"] = self.advice
         if self.facts:
-            out["facts"] = self.facts
-        return out
+            document["facts"] = self.facts
+        return document
 
 
 @dataclass(frozen=True, slots=True)
 class Acceptance:
-    """Who has decided to live with a finding. With a kit, an operator has signed it."""
+    """A person's decision to accept a finding. With a kit, an operator has signed it."""
 
     finding: str
     note: str
@@ -94,21 +95,26 @@ REMINDER: Final = "reminder"
 """The fact that marks a `reminder`."""
 
 BRIEF: Final = "brief"
-"""The fact with what `recover` prints at a terminal in place of a warning. It is empty if another
-line of that screen, or a manual task, says the same. Gates, logs and reports have the warning."""
+"""The fact with the short text that `recover` prints at a terminal in place of a warning.
 
-_NAMED: Final = 10
+The text is empty if another line of that screen, or a manual task, says the same. Gates, logs and
+reports show the full warning.
+"""
+
+_MOST_NAMES: Final = 10
 
 
 def named(names: Sequence[str]) -> str:
     """Return names for use in a sentence: the first ten, and how many more there are."""
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return f"{', '.join(names[:_NAMED])}{more}"
+    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
+    return f"{', '.join(names[:_MOST_NAMES])}{more}"
 
 
-def counted(count: int, one: str, many: str = "") -> str:
-    """Return a number with its singular or plural noun; give `many` if the plural is irregular."""
-    return f"{count} {one if count == 1 else many or f'{one}s'}"
+def counted(count: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun, such as "2 keys". Give `plural` only if it is irregular."""
+    if count == 1:
+        return f"{count} {singular}"
+    return f"{count} {plural or f'{singular}s'}"
 
 
 def ok(rule: str, message: str, **facts: object) -> Finding:
@@ -122,7 +128,7 @@ def warn(rule: str, message: str, advice: str = "", **facts: object) -> Finding:
 
 
 def reminder(rule: str, message: str, advice: str) -> Finding:
-    """Return something that people must do each time, and that drengine can't check.
+    """Return a finding about a task that people must do each time, and drengine can't check.
 
     Plans and gates show it. A warning would also be a deviation in every report, and would keep
     a standing approval from counting.
@@ -142,10 +148,14 @@ def all_hold(findings: Findings) -> bool:
 
 def warnings_of(request: JsonObject) -> tuple[str, ...]:
     """Return what a person must read in a gate's request: warnings, failed checks and marks."""
-    found: Any = request.get("findings") or ()
+    findings: Any = request.get("findings") or ()
     context: Any = request.get("context") or {}
-    warnings = (str(one["message"]) for one in found if one["severity"] not in _QUIET)
+    warnings = (
+        str(finding["message"])
+        for finding in findings
+        if finding["severity"] not in _QUIET_SEVERITIES
+    )
     return (*warnings, *(mark.sentence for mark in marks_in(context)))
 
 
-_QUIET: Final = (Severity.OK, Severity.INFO)
+_QUIET_SEVERITIES: Final = (Severity.OK, Severity.INFO)

@@ -1,8 +1,4 @@
-"""Choose the private endpoints that a rebuild creates before it contacts the new HSM.
-
-Azure creates an HSM's endpoints one after the other, and each takes minutes. A wrong choice only
-costs time: the run creates the others next, and its first request waits for a path to the HSM.
-"""
+"""Choose the private endpoints that a rebuild creates before it contacts the new HSM."""
 
 from __future__ import annotations
 
@@ -21,8 +17,12 @@ def choose_first_endpoints(
 ) -> list[Endpoint]:
     """Return the endpoints through which this machine most likely reaches the HSM, in order.
 
+    A rebuild creates these before it contacts the new HSM. Azure creates an HSM's endpoints one
+    after the other, and each takes minutes. A wrong choice only costs time: the run creates the
+    others next, and its first request waits for a path to the HSM.
+
     Parameters:
-        resolved: those that replace an endpoint to which this machine resolves the source's name.
+        resolved: the endpoints that replace one to which this machine resolves the source's name.
         needs_endpoint: whether the firewall isn't known to allow this machine's public address.
         region: the region of the new HSM.
     """
@@ -40,7 +40,10 @@ def choose_first_endpoints(
 
 
 def _with_shared_zones(chosen: Sequence[Endpoint], endpoints: Sequence[Endpoint]) -> list[Endpoint]:
-    """Add the endpoints that write to the same DNS zones: the record is final only after all."""
+    """Return the chosen endpoints, and all that directly or indirectly share their DNS zones.
+
+    A zone's record is final only after all endpoints that write to the zone are created.
+    """
     zones = {zone for endpoint in chosen for zone in _zones_of(endpoint)}
     sharing = [
         endpoint for endpoint in endpoints if endpoint in chosen or zones & _zones_of(endpoint)

@@ -1,4 +1,8 @@
-"""Name the run that follows a recovery, and the items that it finds missing."""
+"""Define the inputs and outputs that connect a recovery with its follow-up run.
+
+The follow-up run compares the estate with its inventory. It closes the recovery's manual tasks,
+and lists the items that are still missing.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ ACCEPTED_FACT: Final = "accepted-missing"
 
 FAILOVER_GROUPS: Final = "failover-groups"
 ALL_KNOWN: Final = "*"
-"""Instead of a kind: the inventory was complete, so what it doesn't list did not exist."""
+"""Used in place of a kind: the inventory was complete, so anything it doesn't list didn't exist."""
 
 TASK_KINDS: Final = "task_kinds"
 """A step's output: key of a manual task -> the kind of resource that the task is about.
@@ -43,24 +47,29 @@ class HsmChange(Protocol):
 
     @property
     def source(self) -> str:
-        """The HSM that served before."""
+        """The production HSM before the recovery."""
 
     @property
     def target(self) -> str:
-        """The HSM that it has put into service."""
+        """The production HSM after the recovery."""
 
 
 _Change = TypeVar("_Change", bound=HsmChange)
 
 
 def follow_recoveries(hsm: str, recoveries: Iterable[_Change]) -> list[_Change]:
-    """Return those of the recoveries, in order of time, that lead from an HSM to its successor."""
-    followed, serving = [], hsm.lower()
+    """Return the chain of recoveries that leads from an HSM to its latest successor.
+
+    Parameters:
+        recoveries: the oldest first.
+    """
+    chain = []
+    production_hsm = hsm.lower()
     for recovery in recoveries:
-        if recovery.source == serving:
-            followed.append(recovery)
-            serving = recovery.target
-    return followed
+        if recovery.source == production_hsm:
+            chain.append(recovery)
+            production_hsm = recovery.target
+    return chain
 
 
 def task_key(task: str) -> str:
@@ -71,14 +80,15 @@ def task_key(task: str) -> str:
 def mark_tasks(
     kind: str, tasks: Iterable[str], marked: Mapping[str, Any] | None = None
 ) -> dict[str, Json]:
-    """Return the output that lets a later comparison of a kind close these tasks.
+    """Return the `TASK_KINDS` output with which a follow-up run can close these manual tasks.
 
     Parameters:
-        kind: several are separated by spaces, and must all be compared.
-        marked: such an output for tasks of another kind, which is kept.
+        kind: the kind of resource that the tasks are about. Several kinds are separated by spaces,
+            and must all be compared.
+        marked: an earlier result of this function for other tasks, whose entries are kept.
     """
-    earlier = marked[TASK_KINDS] if marked else {}
-    return {TASK_KINDS: {**earlier, **{task_key(task): kind for task in tasks}}}
+    earlier_kinds = marked[TASK_KINDS] if marked else {}
+    return {TASK_KINDS: {**earlier_kinds, **{task_key(task): kind for task in tasks}}}
 
 
 def protect_command(recovery: str, run_class: str, left_out: Collection[str] = ()) -> str:
@@ -86,8 +96,8 @@ def protect_command(recovery: str, run_class: str, left_out: Collection[str] = (
     inputs = ["--input", f"recovery={recovery}"]
     if left_out:
         inputs += ["--input", f"{ACCEPT_MISSING}={','.join(sorted(left_out))}"]
-    text = "drengine plan mhsm-protect-again --class {} {} --out protect.json"
-    return command(text, run_class, inputs)
+    template = "drengine plan mhsm-protect-again --class {} {} --out protect.json"
+    return command(template, run_class, inputs)
 
 
 def is_rejected_with(step: StepState, fact: str) -> bool:
@@ -97,14 +107,14 @@ def is_rejected_with(step: StepState, fact: str) -> bool:
 
 
 def still_unwanted(follow_up: RunState) -> set[str]:
-    """Return the ids that a follow-up left out, unless an approver has rejected that."""
+    """Return the ids of the items that a follow-up run left out; none if that was rejected."""
     if any(is_rejected_with(step, ACCEPTED_FACT) for step in follow_up.steps.values()):
         return set()
     return accepted_ids(follow_up.first_record["inputs"].get(ACCEPT_MISSING))
 
 
 def item_id(kind: str, change: Change) -> str:
-    """Return the short id by which a person accepts a missing item. Every run gives the same."""
+    """Return the short id by which a person accepts a missing item. It is equal in every run."""
     return f"{kind}-{sha256_hex((change.id or change.title).lower().encode())[:8]}"
 
 

@@ -22,13 +22,13 @@ SURVIVES: Final = "survives"
 
 
 def minutes(ms: int) -> str:
-    """Return an estimate, rounded up to minutes."""
+    """Return a duration as text, rounded up to minutes."""
     return f"{-(-ms // MINUTE_MS)} min"
 
 
 @dataclass(frozen=True, slots=True)
 class Unread:
-    """Reads that failed while the losses were planned, and what would make them work."""
+    """Reads that failed while the losses were planned, and the remedy for them."""
 
     reads: tuple[str, ...]
     remedy: str
@@ -57,7 +57,7 @@ class OptionForecast:
 
     @property
     def without_key(self) -> str:
-        """Who would be left without a key, and how certain that is; empty if nobody is known."""
+        """The consumers left without a key, grouped by certainty; empty if none is known."""
         by_certainty = {
             "": self.left_behind,
             "probably ": self.probably_left,
@@ -73,17 +73,18 @@ class OptionForecast:
 
 @dataclass(frozen=True, slots=True)
 class LossForecast:
-    """One row of the table.
+    """The forecast for one kind of loss: one row of the table.
 
     Attributes:
         way: the runbook that `recover` would propose.
-        other_way: a way that is open although that one is blocked.
+        other_way: the runbook of an option that is possible although `way` is blocked.
         measured_ms, measured_in: the part of `keys_back_ms` that the owner's runs measured.
-        obstacles: what would refuse a step. `risks` may do so, or make the result worse.
+        obstacles: the causes for which a step would be refused.
+        risks: the causes for which a step may be refused, or the result may be worse.
         warnings: everything else that the plan would show.
-        was_open: an earlier check found the way open.
-        options: all that `recover` would offer, the best first.
-        option, other_option: the numbers of `way` and `other_way` among them; 0 if there is none.
+        was_open: whether an earlier check found that the recovery was possible.
+        options: the recovery options that `recover` would offer, the best first.
+        option, other_option: the numbers of `way` and `other_way` in `options`; 0 if there is none.
         gaps: why the search may have missed consumers.
         subscriptions: how many were searched completely for consumers; None without a search.
         is_whole_tenant: false if only the subscriptions in an inventory were searched.
@@ -123,49 +124,57 @@ class LossForecast:
 
     @property
     def estimate(self) -> str:
-        """How long it takes until the keys are back."""
+        """The time until the keys are available again, as text."""
         return f"about {minutes(self.keys_back_ms or 0)}"
 
     @property
     def shortfall(self) -> str:
-        """What keeps this from being a complete recovery, in a few words; empty if nothing does."""
-        if self.state in (BLOCKED, UNKNOWN):
-            return (
-                f"the recovery is {BLOCKED}" if self.state == BLOCKED else "it couldn't be planned"
-            )
+        """Why the recovery would not be complete, in a few words; empty if it would be."""
+        if self.state == BLOCKED:
+            return f"the recovery is {BLOCKED}"
+        if self.state == UNKNOWN:
+            return "it couldn't be planned"
         lost = (*self.without_partner, *self.left_behind)
         return f"not recovered: {named(lost)}" if lost else ""
 
     @property
     def is_too_slow(self) -> bool:
-        """Whether the keys would be back later than the recovery time objective."""
+        """Whether restoring the keys would take longer than the recovery time objective."""
         return bool(self.objective_ms and (self.keys_back_ms or 0) > self.objective_ms)
 
     def cells(self) -> dict[str, str]:
-        """Return the row in words, by heading; what doesn't apply is empty."""
-        state = self.state + ", with risks" * (self.state == OPEN and bool(self.risks))
-        number = f"{self.option}. " if self.option and len(self.options) > 1 else ""
-        way = f"{state}: {number}{self.title}" if self.title else state
+        """Return the texts of the row by heading. A cell that doesn't apply is empty."""
         heals = {True: "met, if the run starts at once", False: "missed at this estimate", None: ""}
         return {
-            "Way": f"{way} ({self.way})" if self.way else way,
+            "Way": self._describe_way(),
             "Cause": "; ".join(self.obstacles),
-            "Open instead": self._other_way(),
-            "Keys back": self._time(),
+            "Open instead": self._describe_other_way(),
+            "Keys back": self._describe_time(),
             "Auto-heal window": heals[self.auto_heal_met],
             "People": ", ".join(self.people),
-            "Left without key": self._without_key(),
-            "Other options": "\n".join(self._other_options()),
+            "Left without key": self._describe_without_key(),
+            "Other options": "\n".join(self._describe_other_options()),
             "Risks": "; ".join(self.risks),
             "Best change": self.best_change,
         }
 
-    def _other_way(self) -> str:
+    def _describe_way(self) -> str:
+        text = self.state
+        if self.state == OPEN and self.risks:
+            text += ", with risks"
+        if self.title:
+            number = f"{self.option}. " if self.option and len(self.options) > 1 else ""
+            text += f": {number}{self.title}"
+        if self.way:
+            text += f" ({self.way})"
+        return text
+
+    def _describe_other_way(self) -> str:
         if not self.other_option:
             return self.other_way
         return f"option {self.other_option} ({self.other_way})"
 
-    def _without_key(self) -> str:
+    def _describe_without_key(self) -> str:
         if self.state == SURVIVES:
             return "none outside the lost region"
         if self.option:
@@ -174,8 +183,8 @@ class LossForecast:
             option = OptionForecast(
                 self.way, self.title, left_behind=self.left_behind, possibly_left=self.may_be_left
             )
-        left = self._describe_left(option) if self.way else "unknown: no way was planned"
-        return ". ".join(filter(None, (left, self._describe_search())))
+        without_key = self._describe_left(option) if self.way else "unknown: no way was planned"
+        return ". ".join(filter(None, (without_key, self._describe_search())))
 
     def _describe_search(self) -> str:
         if self.subscriptions is None:
@@ -187,39 +196,42 @@ class LossForecast:
         return f"{searched}; the role Reader on any others would show their consumers, too"
 
     def _describe_left(self, option: OptionForecast) -> str:
-        left = option.without_key
+        without_key = option.without_key
         if self.without_partner:  # whichever option is chosen
             lost = (
                 f"lost with the region, without a failover partner: {named(self.without_partner)}"
             )
-            left = f"{left}; {lost}" if left else lost
+            without_key = f"{without_key}; {lost}" if without_key else lost
         if not self.gaps:
-            return left or "none found"
+            return without_key or "none found"
         gaps = f"the search has {counted(len(self.gaps), 'gap')}"
-        if left:
-            return f"{left}; there may be more, because {gaps}"
+        if without_key:
+            return f"{without_key}; there may be more, because {gaps}"
         return f"unknown: none was found, but {gaps}"
 
-    def _other_options(self) -> Iterator[str]:
+    def _describe_other_options(self) -> Iterator[str]:
         for number, option in enumerate(self.options, 1):
             if number == self.option:
                 continue
-            left = f"Left without key: {self._describe_left(option)}."
-            unchecked = (
-                "" if option.is_compared else " No backup was compared with the keys in use."
-            )
-            yield f"{number}. {option.title}. {left}{unchecked}"
+            text = f"{number}. {option.title}. Left without key: {self._describe_left(option)}."
+            if not option.is_compared:
+                text += " No backup was compared with the keys in use."
+            yield text
 
-    def _time(self) -> str:
+    def _describe_time(self) -> str:
         if self.keys_back_ms is None:
             return ""
-        source = "planning values; nothing measured in your runs"
         if self.measured_in:
             source = f"{minutes(self.measured_ms)} measured in {named(self.measured_in)}"
             source += ", the rest from planning values"
-        late = f", over the objective of {minutes(self.objective_ms or 0)}" * self.is_too_slow
-        once = " once it is unblocked" * (self.state == BLOCKED)
-        return f"{self.estimate}{once}{late} ({source})"
+        else:
+            source = "planning values; nothing measured in your runs"
+        text = self.estimate
+        if self.state == BLOCKED:
+            text += " once it is unblocked"
+        if self.is_too_slow:
+            text += f", over the objective of {minutes(self.objective_ms or 0)}"
+        return f"{text} ({source})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,17 +266,17 @@ class Forecast:
         return f", except {' and '.join(losses)}" if losses else ""
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as it is stored and printed."""
+        """Return the forecast as it is stored and printed."""
         return asdict(self)
 
     @classmethod
     def from_json(cls, doc: Any) -> Forecast:
-        """Return what `to_json` wrote."""
+        """Return the forecast that `to_json` wrote."""
         losses = []
         for row in doc["losses"]:
             options = (OptionForecast(**_with_tuples(option)) for option in row.get("options", ()))
             losses.append(LossForecast(**{**_with_tuples(row), "options": tuple(options)}))
-        unread = tuple(Unread(**_with_tuples(entry)) for entry in doc.get("unread", ()))
+        unread = tuple(Unread(**_with_tuples(unread_doc)) for unread_doc in doc.get("unread", ()))
         return cls(doc["hsm"], doc["at_ms"], doc["permissions_of"], tuple(losses), unread)
 
 

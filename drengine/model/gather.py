@@ -39,8 +39,8 @@ async def gather(*calls: Coroutine[Any, Any, Any]) -> tuple[Any, ...]:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(call) for call in calls]
     except BaseExceptionGroup as failures:
-        found = list(_leaves(failures))
-        raise next((one for one in found if isinstance(one, DrError)), found[0]) from None
+        errors = list(_flatten_errors(failures))
+        raise next((error for error in errors if isinstance(error, DrError)), errors[0]) from None
     return tuple(task.result() for task in tasks)
 
 
@@ -52,21 +52,21 @@ async def each(
     Only `at_once` tasks are created, however many items there are. Errors are raised as by
     `gather`.
     """
-    rest = enumerate(items)
-    found: dict[int, T] = {}
+    pending = enumerate(items)
+    results: dict[int, T] = {}
 
     async def work() -> None:
-        for place, item in rest:
-            found[place] = await call(item)
+        for position, argument in pending:
+            results[position] = await call(argument)
 
     await gather(*(work() for _ in range(at_once)))
-    return [found[place] for place in range(len(found))]
+    return [results[position] for position in range(len(results))]
 
 
-def _leaves(failures: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
+def _flatten_errors(failures: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
     for failure in failures.exceptions:
         if isinstance(failure, BaseExceptionGroup):
-            yield from _leaves(failure)
+            yield from _flatten_errors(failure)
         else:
             yield failure
 
@@ -78,13 +78,14 @@ async def send_each(call: Callable[[S], Awaitable[T]], items: Iterable[S]) -> li
         DrError: a request failed; of several errors, an `UnknownOutcome` is preferred.
     """
 
-    async def answer(item: S) -> T | DrError:
+    async def send(argument: S) -> T | DrError:
         try:
-            return await call(item)
+            return await call(argument)
         except DrError as error:
             return error
 
-    answers = await each(answer, items)
-    if errors := [one for one in answers if isinstance(one, DrError)]:
-        raise next((one for one in errors if isinstance(one, UnknownOutcome)), errors[0])
-    return [one for one in answers if not isinstance(one, DrError)]
+    responses = await each(send, items)
+    errors = [response for response in responses if isinstance(response, DrError)]
+    if errors:
+        raise next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
+    return [response for response in responses if not isinstance(response, DrError)]

@@ -11,11 +11,13 @@ from drengine.model.cloud import DeletedHsm, HsmResource
 
 @dataclass(frozen=True, slots=True)
 class HsmTrace:
-    """What Azure shows of one HSM. At most one of `live`, `deleted` and `why_unknown` is set.
+    """Whether one HSM exists, is soft-deleted or is gone, as far as Azure shows it.
+
+    At most one of `live`, `deleted` and `why_unknown` is set.
 
     Attributes:
         is_name_available: the result of the name check; None if there is none.
-        why_unknown: what could not be read, and which permission would settle it.
+        why_unknown: what could not be read, and which permission is needed to read it.
     """
 
     live: HsmResource | None = None
@@ -25,7 +27,7 @@ class HsmTrace:
 
     @property
     def is_gone(self) -> bool:
-        """Whether there is evidence that it neither exists nor can be undeleted."""
+        """Whether there is evidence that the HSM neither exists nor can be undeleted."""
         return not (self.live or self.deleted or self.why_unknown)
 
 
@@ -34,7 +36,7 @@ class HsmSurvey:
     """The HSMs of every subscription that the caller can see.
 
     Attributes:
-        subscriptions: the lower-case ids of those that returned a list.
+        subscriptions: the lower-case ids of the subscriptions that returned a list.
         gaps: the error of each subscription that may have further HSMs.
     """
 

@@ -77,34 +77,40 @@ BUILT_IN: Final = {
         (CRYPTO_SERVICE_USER, "Crypto Service Encryption User", _WRAP),
     )
 }
-"""Role -> its name, and those of its data actions that a plan checks."""
+"""Role id -> the role's name, and the data actions of the role that a plan checks."""
 
 
 def allows_key_use(actions: Iterable[str]) -> bool:
     """Return whether data actions let a principal depend on a private or secret key."""
-    return any("*" in one or _KEY_USES & {*one.lower().split("/")} for one in actions)
+    return any("*" in action or _KEY_USES & {*action.lower().split("/")} for action in actions)
 
 
 def find_key_operations(actions: Iterable[str]) -> frozenset[str]:
     """Return the operations with a key, such as "wrap", that some data actions cover."""
     patterns = [action.lower() for action in actions]
-    return frozenset(
-        operation
-        for operation in _OPERATIONS
-        for prefix in ("", _PROVIDER)
-        if any(fnmatchcase(f"{prefix}keys/{operation}/action", pattern) for pattern in patterns)
+    return frozenset(operation for operation in _OPERATIONS if _covers(patterns, operation))
+
+
+def _covers(patterns: list[str], operation: str) -> bool:
+    """Whether a pattern matches the operation's data action, with or without its provider."""
+    action = f"keys/{operation}/action"
+    return any(
+        fnmatchcase(action, pattern) or fnmatchcase(_PROVIDER + action, pattern)
+        for pattern in patterns
     )
 
 
 def roles_for(actions: Iterable[str]) -> list[str]:
     """Return the names of built-in roles that together allow some data actions."""
-    left = set(actions)
-    needs_administrator = not left <= set().union(
-        *(BUILT_IN[role][1] for role in (CRYPTO_USER, BACKUP_USER, RESTORE_USER))
-    )
-    chosen = []
-    for role in (ADMINISTRATOR,) * needs_administrator + (CRYPTO_USER, BACKUP_USER, RESTORE_USER):
-        name, allows = BUILT_IN[role]
-        chosen += [name] if left & allows else []
-        left -= allows
-    return chosen
+    uncovered = set(actions)
+    roles = [CRYPTO_USER, BACKUP_USER, RESTORE_USER]
+    if uncovered.difference(*(BUILT_IN[role][1] for role in roles)):
+        # The administrator comes first, because that role also covers backups and restores.
+        roles.insert(0, ADMINISTRATOR)
+    role_names = []
+    for role in roles:
+        name, allowed = BUILT_IN[role]
+        if uncovered & allowed:
+            role_names.append(name)
+        uncovered -= allowed
+    return role_names

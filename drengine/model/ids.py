@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from typing import NewType
 
 RunId = NewType("RunId", str)
@@ -17,16 +18,16 @@ LAB_HSM_NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{1,22}[A-Za-z0-9]")
 """The lab also accepts names with two hyphens in a row, which cannot exist in Azure."""
 
 
-def is_same_id(one: str, other: str) -> bool:
+def is_same_id(first: str, second: str) -> bool:
     """Whether two Azure ids are equal, ignoring case: GUIDs come in either case."""
-    return one.lower() == other.lower()
+    return first.lower() == second.lower()
 
 
 def name_for_hsm(name: str, old_hsm: str, new_hsm: str, *, longest: int) -> str:
     """Return a resource's name with the new HSM's name in place of the old one's.
 
     Terraform and Bicep modules derive names in this way, and replace a resource that has another
-    one. The name is unchanged if it doesn't contain the old HSM's, or would get too long.
+    name. The name is unchanged if it doesn't contain the old HSM's name, or would get too long.
     """
     if not old_hsm or old_hsm.lower() == new_hsm.lower():
         return name
@@ -37,13 +38,18 @@ def name_for_hsm(name: str, old_hsm: str, new_hsm: str, *, longest: int) -> str:
 def part_of_id(resource_id: str, kind: str) -> str:
     """Return the segment after `kind` in a resource id; empty if there is none."""
     parts = resource_id.strip("/").split("/")
-    lower = [part.lower() for part in parts]
-    at = lower.index(kind.lower()) if kind.lower() in lower else len(parts)
-    return parts[at + 1] if at + 1 < len(parts) else ""
+    for segment, following in pairwise(parts):
+        if segment.lower() == kind.lower():
+            return following
+    return ""
 
 
 def group_id(subscription: str, group: str) -> str:
-    """Return the id of a resource group; one in another subscription is given by its id."""
+    """Return the id of a resource group.
+
+    Parameters:
+        group: a name in `subscription`, or the full id of a group in another subscription.
+    """
     if group.startswith("/"):
         return group.rstrip("/")
     return f"/subscriptions/{subscription}/resourceGroups/{group}"
@@ -64,10 +70,10 @@ def run_id_of(plan_digest: str) -> RunId:
     return RunId(f"r-{plan_digest[:12]}")
 
 
-def child_id(parent: RunId, item: str) -> RunId:
-    """Return the id of a child run; `item` is made safe for a file name and a command line."""
-    safe = re.sub(r"[^A-Za-z0-9._-]", "-", item)
-    return RunId(f"{parent}/{safe}")
+def child_id(parent: RunId, item_name: str) -> RunId:
+    """Return the id of a child run; `item_name` is made safe for a file name and a command line."""
+    safe_name = re.sub(r"[^A-Za-z0-9._-]", "-", item_name)
+    return RunId(f"{parent}/{safe_name}")
 
 
 def root_of(run: str) -> RunId:

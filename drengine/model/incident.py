@@ -15,7 +15,7 @@ TIMES: Final[Mapping[str, str]] = {
 """The field of a note that holds a time of the incident -> the event at that time."""
 
 DAILY_CHECK: Final = "check"
-"""The kind of initiator of the runs of `drengine check`, which cancels a run that has failed."""
+"""The kind of initiator of the runs that `drengine check` starts, and cancels if they fail."""
 
 SEALED: Final = "sealed"
 """The name of the document that records that a run's evidence bundle was sealed."""
@@ -23,13 +23,14 @@ SEALED: Final = "sealed"
 NOTED: Final = "noted_ms"
 """The field that only a person's note has: when they wrote it."""
 
-_LONGEST: Final = 1_000
+_LONGEST_TASK: Final = 1_000
 
 
-def done_text(work: str, note: str = "") -> str:
+def done_text(task: str, note: str = "") -> str:
     """Return the text of a note that marks one of a run's manual tasks as done."""
-    line = " ".join(work.split())
-    line = line if len(line) <= _LONGEST else f"{line[: _LONGEST - 1]}…"
+    line = " ".join(task.split())
+    if len(line) > _LONGEST_TASK:
+        line = f"{line[: _LONGEST_TASK - 1]}…"
     return f"Done: {line}\n{note.strip()}".strip()
 
 

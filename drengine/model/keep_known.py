@@ -1,8 +1,8 @@
 """Keep in a new inventory the last known value of whatever could not be read.
 
-Unknown never replaces known. The inventory's member `kept` maps the path of each such value to the
-time when it was last read. A path is the name of a member or a resource id, in lower case, and
-then the names of its parts: `locks`, `INSTANCE_ID#databases#sales#retention`.
+An unknown value never replaces a known one. The inventory's member `kept` maps the path of each
+kept value to the time when it was last read. A path is the name of a member or a resource id, in
+lower case, and then the names of its parts: `locks`, `INSTANCE_ID#databases#sales#retention`.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ UNREAD: Final = "inventory"
 
 _Resource = TypeVar("_Resource", bound=ResourceEntry)
 _SEPARATOR: Final = "#"
-_KEEPS: Final = "the inventory keeps values that were last read"
-_OF_THE_HSM: Final = ("locks", "diagnostic_settings", "azure_roles", "hsm_settings")
+_KEPT_PREFIX: Final = "the inventory keeps values that were last read"
+_HSM_MEMBERS: Final = ("locks", "diagnostic_settings", "azure_roles", "hsm_settings")
 """The members that are None if they could not be read."""
 
 
@@ -49,14 +49,15 @@ def path_of(*names: object) -> str:
 
 
 def is_kept(inventory: Inventory, *names: object) -> bool:
-    """Whether a value, or a part of it, was not read when the inventory was taken."""
+    """Whether a value, or a part of it, comes from an earlier inventory."""
     return any(_contains(path_of(*names), path) for path in inventory.get(KEPT) or ())
 
 
 def last_read_at(inventory: Inventory, *names: object) -> str:
-    """Return when a value was read, as UTC text. For a kept one, that is before `taken_at`."""
-    path, kept = path_of(*names), inventory.get(KEPT) or {}
-    dates = [str(read_at) for whole, read_at in kept.items() if _contains(whole, path)]
+    """Return when a value was last read, as UTC text. For a kept value, it precedes `taken_at`."""
+    path = path_of(*names)
+    kept = inventory.get(KEPT) or {}
+    dates = [str(read_at) for kept_path, read_at in kept.items() if _contains(kept_path, path)]
     return min(dates, default=str(inventory.get("taken_at") or ""))
 
 
@@ -64,10 +65,10 @@ def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str
     """Return a new inventory with the previous one's values for what could not be read.
 
     Parameters:
-        previous: empty if there is none. If it is that of a predecessor, only what doesn't belong
-            to the HSM itself is kept.
+        previous: empty if there is none. If it is the inventory of a predecessor, only the values
+            that don't belong to the HSM itself are kept.
         unread: the paths that could not be read. A recorded resource that is neither in the new
-            inventory nor among these is gone.
+            inventory nor among these paths is gone.
     """
     merge = _Merge(previous, unread)
     merged: Inventory = {**inventory}
@@ -77,8 +78,10 @@ def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str
     )
     merged["consumers"] = merge.resources(inventory["consumers"], previous.get("consumers"))
     merged["instances"] = [merge.instance(instance) for instance in merged["instances"]]
-    databases = [row for instance in merged["instances"] for row in instance["databases"]]
-    merged["retention_known"] = all(row.get("retention") is not None for row in databases) or None
+    databases = [database for instance in merged["instances"] for database in instance["databases"]]
+    merged["retention_known"] = (
+        all(database.get("retention") is not None for database in databases) or None
+    )
     if _hsm_name(previous) == _hsm_name(inventory):
         merged |= merge.members_of_hsm(inventory)
         merged |= merge.backups(inventory)
@@ -93,10 +96,12 @@ def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str
 
 
 def kept_resources(inventory: Inventory) -> dict[str, str]:
-    """Return the ids of the resources that could not be read at all, with when each last was."""
+    """Return id -> time of the last read, for the resources that could not be read at all."""
     kept: Mapping[str, str] = inventory.get(KEPT) or {}
     return {
-        path: at for path, at in kept.items() if path.startswith("/") and _SEPARATOR not in path
+        path: read_at
+        for path, read_at in kept.items()
+        if path.startswith("/") and _SEPARATOR not in path
     }
 
 
@@ -106,12 +111,16 @@ def unsearched_users(inventory: Inventory) -> list[str]:
     Not all of them are kept: Resource Graph may still show one that can't be read by its id.
     """
     searched = {subscription.lower() for subscription in inventory.get("subscriptions") or ()}
-    users = _by_id(inventory.get("instances")) | _by_id(inventory.get("consumers"))
-    return sorted(user for user in users if part_of_id(user, "subscriptions") not in searched)
+    consumers = _index_by_id(inventory.get("instances")) | _index_by_id(inventory.get("consumers"))
+    return sorted(
+        consumer_id
+        for consumer_id in consumers
+        if part_of_id(consumer_id, "subscriptions") not in searched
+    )
 
 
 def gone_keys(kept: Mapping[str, str]) -> dict[str, str]:
-    """Return, for each of `kept_resources`, the key that accepts it as gone.
+    """Return, for each of `kept_resources`, the key with which a person accepts it as gone.
 
     The key has the time of the last read, so it doesn't count once the resource is read again.
     """
@@ -119,14 +128,14 @@ def gone_keys(kept: Mapping[str, str]) -> dict[str, str]:
 
 
 def declared_gone(kept: Mapping[str, str], accepted: Collection[object]) -> set[str]:
-    """Return the ids of those `kept_resources` that someone has accepted as gone."""
+    """Return the ids of the `kept_resources` whose key from `gone_keys` is in `accepted`."""
     return {resource for resource, key in gone_keys(kept).items() if key in accepted}
 
 
 def without_gone(inventory: Inventory, accepted: Collection[object]) -> Inventory:
     """Return an inventory without the unreadable resources that are accepted as gone.
 
-    Azure never answers that a resource is gone if its whole subscription is, so a person can.
+    Azure never reports a resource as gone if its whole subscription is, so a person has to.
     """
     return without_resources(inventory, declared_gone(kept_resources(inventory), accepted))
 
@@ -143,25 +152,28 @@ def without_resources(inventory: Inventory, ids: Collection[str]) -> Inventory:
 
 def describe_kept(inventory: Inventory) -> list[str]:
     """Return one sentence for each day from which the inventory keeps values, the oldest first."""
-    return [f"{_KEEPS} {day}" for day in _kept_by_day(inventory)]
+    return [f"{_KEPT_PREFIX} {day}" for day in _kept_by_day(inventory)]
 
 
 def summarize_kept(inventory: Inventory) -> str:
     """Return `describe_kept` as one sentence; empty if every value was read when it was taken."""
     days = _kept_by_day(inventory)
-    return f"{_KEEPS} {'; '.join(days)}" if days else ""
+    return f"{_KEPT_PREFIX} {'; '.join(days)}" if days else ""
 
 
 def _kept_by_day(inventory: Inventory) -> list[str]:
     """Return texts such as "on 2026-12-29: locks, mi-a (databases, keys)", the oldest first."""
     by_day: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     for path, read_at in (inventory.get(KEPT) or {}).items():
-        whole, *parts = path.split(_SEPARATOR)
-        by_day[str(read_at)[:10]][whole].add(_describe_part(parts))
-    return [
-        f"on {day}: {named(sorted(_describe_value(*value) for value in values.items()))}"
-        for day, values in sorted(by_day.items())
-    ]
+        owner, *parts = path.split(_SEPARATOR)
+        by_day[str(read_at)[:10]][owner].add(_describe_part(parts))
+    texts = []
+    for day, parts_by_owner in sorted(by_day.items()):
+        descriptions = sorted(
+            _describe_value(owner, part_names) for owner, part_names in parts_by_owner.items()
+        )
+        texts.append(f"on {day}: {named(descriptions)}")
+    return texts
 
 
 def _describe_part(names: Sequence[str]) -> str:
@@ -170,23 +182,24 @@ def _describe_part(names: Sequence[str]) -> str:
     return "DNS record" if names[0] == "records" else names[-1]
 
 
-def _describe_value(whole: str, parts: Collection[str]) -> str:
+def _describe_value(owner: str, parts: Collection[str]) -> str:
     """Return a name for people, such as "mi-a (databases)" or "diagnostic settings"."""
-    if not whole.startswith("/"):
-        return whole.replace("_", " ")
-    name = whole.rpartition("/")[2]
+    if not owner.startswith("/"):
+        return owner.replace("_", " ")
+    name = owner.rpartition("/")[2]
     return name if "" in parts else f"{name} ({', '.join(sorted(parts))})"
 
 
-def _contains(whole: str, path: str) -> bool:
-    return path == whole or path.startswith(whole + _SEPARATOR)
+def _contains(parent: str, path: str) -> bool:
+    """Whether a path is `parent` itself, or the path of one of its parts."""
+    return path == parent or path.startswith(parent + _SEPARATOR)
 
 
 def _hsm_name(inventory: Inventory) -> str:
     return str((inventory.get("hsm") or {}).get("name")).lower()
 
 
-def _by_id(entries: Sequence[_Resource] | None) -> dict[str, _Resource]:
+def _index_by_id(entries: Sequence[_Resource] | None) -> dict[str, _Resource]:
     return {path_of(entry["id"]): entry for entry in entries or ()}
 
 
@@ -196,10 +209,10 @@ class _Merge:
     def __init__(self, previous: Inventory, unread: Collection[str]) -> None:
         self._previous = previous
         self._unread = unread
-        self._instances = _by_id(previous.get("instances"))
+        self._instances = _index_by_id(previous.get("instances"))
         self.kept: dict[str, str] = {}
 
-    def _note(self, *names: object) -> None:
+    def _record_kept(self, *names: object) -> None:
         """Note that a value is kept. If the previous inventory had kept it too, its date stays."""
         path = path_of(*names)
         earlier: Mapping[str, str] = self._previous.get(KEPT) or {}
@@ -211,29 +224,32 @@ class _Merge:
     def resources(
         self, entries: Sequence[_Resource], previous: Sequence[_Resource] | None
     ) -> list[_Resource]:
-        """Return a list of resources in which each unread one has its recorded entry."""
-        merged = _by_id(entries)
-        for resource, recorded in _by_id(previous).items():
+        """Return the resources, with the previous entry for each one that could not be read."""
+        merged = _index_by_id(entries)
+        for resource, recorded in _index_by_id(previous).items():
             if resource in self._unread and not recorded.get("unread"):
                 merged[resource] = recorded
-                self._note(resource)
-        if merged == _by_id(entries):
+                self._record_kept(resource)
+        if merged == _index_by_id(entries):
             return list(entries)
         return [merged[resource] for resource in sorted(merged)]
 
     def instance(self, instance: InstanceEntry) -> InstanceEntry:
+        """Return an instance with its previous keys and databases, if those are unread."""
         recorded = self._instances.get(path_of(instance["id"]))
         if recorded is None or path_of(instance["id"]) in self.kept:
             return instance
         if path_of(instance["id"], "keys") in self._unread and recorded["keys"]:
             instance = self._with_recorded_keys(instance, recorded)
         if path_of(instance["id"], "databases") in self._unread and recorded["databases"]:
-            self._note(instance["id"], "databases")
+            self._record_kept(instance["id"], "databases")
             return {**instance, "databases": recorded["databases"]}
-        earlier = {str(row["name"]).lower(): row for row in recorded["databases"]}
+        earlier = {str(database["name"]).lower(): database for database in recorded["databases"]}
         databases = [
-            self._database(instance["id"], row, earlier.get(str(row["name"]).lower(), {}))
-            for row in instance["databases"]
+            self._merge_database(
+                instance["id"], database, earlier.get(str(database["name"]).lower(), {})
+            )
+            for database in instance["databases"]
         ]
         return {**instance, "databases": databases}
 
@@ -245,11 +261,11 @@ class _Merge:
         uri = likely_protector(instance["protector"]["uri"], protector["uri"])
         if uri.lower() != protector["uri"].lower():
             protector = {**instance["protector"], "auto_rotation": protector["auto_rotation"]}
-        self._note(instance["id"], "keys")
-        self._note(instance["id"], "protector")
+        self._record_kept(instance["id"], "keys")
+        self._record_kept(instance["id"], "protector")
         return {**instance, "keys": recorded["keys"], "protector": protector}
 
-    def _database(
+    def _merge_database(
         self, instance_id: str, database: DatabaseEntry, recorded: DatabaseEntry
     ) -> DatabaseEntry:
         merged: DatabaseEntry = {**database}
@@ -257,15 +273,15 @@ class _Merge:
         # Every database has a retention, so None means unread. Most have no canary row.
         if database["retention"] is None and recorded.get("retention") is not None:
             merged["retention"] = recorded["retention"]
-            self._note(path, "retention")
+            self._record_kept(path, "retention")
         if path_of(path, "canary") in self._unread and recorded.get("canary") is not None:
             merged["canary"] = recorded["canary"]
-            self._note(path, "canary")
+            self._record_kept(path, "canary")
         return merged
 
     def endpoint(self, endpoint: EndpointEntry) -> EndpointEntry:
         """Return an endpoint with its recorded DNS record in each zone that could not be read."""
-        recorded = _by_id(self._previous.get("endpoints")).get(path_of(endpoint["id"]), {})
+        recorded = _index_by_id(self._previous.get("endpoints")).get(path_of(endpoint["id"]), {})
         if endpoint is recorded or endpoint.get("unread"):
             return endpoint
         records = {
@@ -275,15 +291,16 @@ class _Merge:
         }
         if not records:
             return endpoint
-        self._note(endpoint["id"], "records")
+        self._record_kept(endpoint["id"], "records")
         return {**endpoint, "records": {**endpoint["records"], **records}, "in_dns": True}
 
     def members_of_hsm(self, inventory: Inventory) -> Inventory:
+        """Return the previous locks, settings and Azure roles that could not be read now."""
         members: Inventory = {}
-        for member in _OF_THE_HSM:
+        for member in _HSM_MEMBERS:
             if inventory[member] is None and self._previous.get(member) is not None:
                 members[member] = self._previous[member]
-                self._note(member)
+                self._record_kept(member)
         if "locks" in members and self._previous.get("is_locked_above"):
             members["is_locked_above"] = True
         return members
@@ -296,14 +313,14 @@ class _Merge:
         members: Inventory = {}
         if not inventory[BACKUP_CONTAINER]["listed"] and self._previous.get("backups"):
             members["backups"] = self._previous["backups"]
-            self._note("backups")
+            self._record_kept("backups")
         if inventory["backup_account"] is None and self._previous.get("backup_account"):
             members["backup_account"] = self._previous["backup_account"]
-            self._note("backup_account")
+            self._record_kept("backup_account")
         return members
 
     def roles(self, inventory: Inventory) -> list[RoleEntry]:
-        """Return the role assignments, with the recorded ones of single keys if unread."""
+        """Return the role assignments. If those of single keys are unread, keep the old ones."""
         if inventory["key_roles_known"]:
             return list(inventory["roles"])
         scopes = {f"/keys/{key['name']}".lower() for key in inventory["keys"]}
@@ -312,14 +329,15 @@ class _Merge:
             role for role in self._previous.get("roles") or () if role["scope"].lower() in scopes
         ]
         if recorded:
-            self._note("key_roles")
+            self._record_kept("key_roles")
         return sorted([*inventory["roles"], *recorded], key=lambda role: str(role["name"]))
 
     def canaries(self, canaries: Sequence[CanaryEntry]) -> list[CanaryEntry]:
+        """Return the canaries, with the previous one for each key version that is unread."""
         merged = list(canaries)
         for recorded in self._previous.get("canaries") or ():
             path = path_of("canaries", recorded["name"], recorded["version"])
             if path in self._unread:
                 merged.append(recorded)
-                self._note(path)
+                self._record_kept(path)
         return sorted(merged, key=lambda canary: (str(canary["name"]), str(canary["version"])))

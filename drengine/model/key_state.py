@@ -57,8 +57,8 @@ class Cause(StrEnum):
     USES_NO_KEY = "uses_no_key"
 
 
-_YES: Final = (Cause.HEALTHY, Cause.PROVED)
-_NO: Final = (
+_CAUSES_OF_YES: Final = (Cause.HEALTHY, Cause.PROVED)
+_CAUSES_OF_NO: Final = (
     Cause.ON_LOST_HSM,
     Cause.INACCESSIBLE,
     Cause.KEY_UNUSABLE,
@@ -70,7 +70,7 @@ _NOT_COUNTED: Final = (Cause.GONE, Cause.STOPPED, Cause.ELSEWHERE, Cause.USES_NO
 
 @dataclass(frozen=True, slots=True)
 class KeyState:
-    """The answer for one consumer.
+    """Whether one consumer has its key, and why.
 
     Attributes:
         reason: a clause about the consumer, such as "it still uses the HSM contoso".
@@ -94,9 +94,9 @@ class KeyState:
     @property
     def answer(self) -> HasKey:
         """Yes, no or unknown."""
-        if self.cause in _YES:
+        if self.cause in _CAUSES_OF_YES:
             return HasKey.YES
-        if self.cause in _NO:
+        if self.cause in _CAUSES_OF_NO:
             return HasKey.NO
         return HasKey.UNKNOWN
 
@@ -112,17 +112,18 @@ class KeyState:
 
     @property
     def is_open(self) -> bool:
-        """Whether it counts against a result: it is counted, and the answer is no or unknown."""
+        """Whether the consumer counts against a result: it runs, and may lack its key."""
         return self.is_counted and not self.has_key
 
 
 @dataclass(frozen=True, slots=True)
 class KeyHomes:
-    """The HSMs that decide the answer.
+    """The production HSM and the lost HSMs, with which a consumer's key is compared.
 
     Attributes:
         production: the HSM that has the keys now; None if there is none.
-        lost: the HSMs that are lost or replaced. If one has the name of `production`, it is back.
+        lost: the HSMs that are lost or replaced. One that has the name of `production` was
+            restored, and doesn't count as lost.
     """
 
     production: NamedHsm | None
@@ -191,7 +192,7 @@ def decide_key_state(reading: ConsumerReading, homes: KeyHomes) -> KeyState:
 
 
 def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause, str] | None:
-    """Decide every case but that of a running consumer whose key is on the production HSM."""
+    """Return the cause and the reason; None for a running consumer of the production HSM."""
     if not reading.exists:
         return Cause.GONE, "it no longer exists"
     if reading.only_names_hsm:
@@ -202,7 +203,7 @@ def _decide_by_address(reading: ConsumerReading, homes: KeyHomes) -> tuple[Cause
         return Cause.NO_PERMISSION, f"a permission to read it is missing: {reading.error}"
     if reading.error:
         return Cause.UNREADABLE, f"it can't be read: {reading.error}"
-    # Also if its databases are still online: they use a cached key, and will go down.
+    # This applies even if its databases are still online: they use a cached key, and will go down.
     if lost := homes.find_lost(reading.key_uri):
         return Cause.ON_LOST_HSM, f"it still uses the HSM {lost.name}"
     if not homes.is_in_production(reading.key_uri):

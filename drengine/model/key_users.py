@@ -71,7 +71,7 @@ class ListedResource:
 
 @dataclass(frozen=True, slots=True)
 class ResourceListing:
-    """What a search has read without regard to an HSM, so that it can be matched against another.
+    """The resources that a search has read, kept so that another HSM's search can reuse them.
 
     Attributes:
         documents: the resources of the kinds that are listed directly, by id in lower case.
@@ -86,27 +86,27 @@ class ResourceListing:
 
 @dataclass(frozen=True, slots=True)
 class KeyUsers:
-    """The result of a search for the users of an HSM's keys.
+    """The result of a search for the consumers of an HSM's keys.
 
     Attributes:
-        consumers: users of every kind except managed instances.
+        consumers: the consumers of every kind except managed instances.
         subscriptions: ids of those that were searched completely. Azure omits subscriptions that
             the caller can't read, without a message.
         unread: what could not be read and may use a key, too. The text is the same for the same
             cause, so an approval can be bound to it.
         instances: running managed instances that have a key of the HSM linked.
-        stopped: the stopped ones. Their keys can't be read or changed, so no run touches them.
+        stopped: the stopped instances. Their keys can't be read or changed, so no run touches them.
         host: the host name of the HSM.
-        listed: every managed instance that the search came across, user or not.
-        expected: ids of the instances that the inventory or Resource Graph names as users, in
+        listed: every managed instance that the search came across, consumer or not.
+        expected: ids of the instances that the inventory or Resource Graph names as consumers, in
             lower case.
         errors: the error behind each entry of `unread`, by resource id in lower case.
-        principals: object ids of all resources that were read, users or not, in lower case.
+        principals: object ids of all resources that were read, consumers or not, in lower case.
         roles: the HSM's role assignments that allow the use of keys; None if they were not read.
         named: the applications that the kit's owners have named, as name -> principal id.
         without_use: ids of custom roles that are known to allow no use of a key. They cause no
-            gap, but stay in `roles`, so a named application with such a role is still a user.
-        resources: all resources that were read, users or not.
+            gap, but stay in `roles`, so a named application with such a role is still a consumer.
+        resources: all resources that were read, consumers or not.
         unlisted: the subscriptions that returned no list of managed instances, not even a part.
         listing: what `Consumers.using` has listed; None if another attempt may list more.
     """
@@ -131,7 +131,7 @@ class KeyUsers:
     @property
     def applications(self) -> list[str]:
         """The named applications that one of `roles` allows to use a key."""
-        allowed = {one.principal.lower() for one in self.roles or ()}
+        allowed = {role.principal.lower() for role in self.roles or ()}
         return sorted(
             f"{APPLICATION} {name} (principal {principal})"
             for name, principal in self.named.items()
@@ -140,15 +140,17 @@ class KeyUsers:
 
     @property
     def names(self) -> list[str]:
-        """Every user with its kind, as in "disk encryption set dc-disks"."""
-        found = [(MANAGED_INSTANCE, one.instance.name) for one in self.instances]
-        found += [(MANAGED_INSTANCE, f"{one.instance.name} (stopped)") for one in self.stopped]
-        found += [(one.type, one.name) for one in self.consumers]
-        return [f"{kind_of(kind).singular} {name}" for kind, name in found]
+        """Every consumer with its kind, as in "disk encryption set dc-disks"."""
+        entries = [(MANAGED_INSTANCE, running.instance.name) for running in self.instances]
+        entries += [
+            (MANAGED_INSTANCE, f"{stopped.instance.name} (stopped)") for stopped in self.stopped
+        ]
+        entries += [(consumer.type, consumer.name) for consumer in self.consumers]
+        return [f"{kind_of(kind).singular} {name}" for kind, name in entries]
 
     @property
     def gaps(self) -> tuple[str, ...]:
-        """What may hide a user: unreadable resources, and principals of no known resource.
+        """What may hide a consumer: unreadable resources, and principals of no known resource.
 
         A resource in a subscription that the caller can't read shows up only as such a principal.
         """
@@ -160,17 +162,22 @@ class KeyUsers:
         return _error_subjects(self.errors) | self._unknown_principals()
 
     def _unknown_principals(self) -> dict[str, str]:
+        """Return the text -> the subject of the gap for each principal of no known resource."""
         scopes: dict[str, set[str]] = {}
         for role in self.roles or ():
             if role.principal.lower() not in self.principals and role.role not in self.without_use:
                 scopes.setdefault(role.principal.lower(), set()).add(key_of_role(role))
         gaps = {}
         for principal, keys in sorted(scopes.items()):
+            keys_text = _describe_keys(keys)
             text = (
-                f"principal {principal} may use {_keys_text(keys)}, and belongs to no resource that"
+                f"principal {principal} may use {keys_text}, and belongs to no resource that"
                 " was found; it may be an application, a group, or in an unreadable subscription"
             )
-            gaps[text] = " ".join((principal, *(() if "" in keys else sorted(keys))))
+            if "" in keys:  # a role that covers all keys
+                gaps[text] = principal
+            else:
+                gaps[text] = " ".join((principal, *sorted(keys)))
         return gaps
 
     def protected_by_hsm(self) -> KeyUsers:
@@ -178,7 +185,9 @@ class KeyUsers:
         return replace(
             self,
             instances=tuple(
-                seen for seen in self.instances if is_on_host(seen.protector.uri, self.host)
+                running
+                for running in self.instances
+                if is_on_host(running.protector.uri, self.host)
             ),
             stopped=tuple(
                 stopped for stopped in self.stopped if is_on_host(stopped.protector_uri, self.host)
@@ -198,76 +207,90 @@ class KeyUsers:
     def with_roles(
         self, roles: Iterable[RoleAssignment], operator: str, without_use: Iterable[str] = ()
     ) -> KeyUsers:
-        """Return the result with the HSM's role assignments, except those of its administrators."""
+        """Return the result with those role assignments of the HSM that may allow using a key.
+
+        The HSM's administrators and the operator become known principals, so they cause no gap.
+        """
         roles = tuple(roles)
-        people = {one.principal.lower() for one in roles if one.role.lower() == ADMINISTRATOR}
-        people.add(operator.lower())
-        using = tuple(one for one in roles if one.role.lower() not in WITHOUT_KEY_USE)
+        known_people = {
+            role.principal.lower() for role in roles if role.role.lower() == ADMINISTRATOR
+        }
+        known_people.add(operator.lower())
+        key_roles = tuple(role for role in roles if role.role.lower() not in WITHOUT_KEY_USE)
         return replace(
             self,
-            roles=using,
-            principals=self.principals | people,
+            roles=key_roles,
+            principals=self.principals | known_people,
             without_use=frozenset(without_use),
         )
 
     def with_errors(self, errors: Mapping[str, AzureError]) -> KeyUsers:
-        """Return the result with more reads that failed; those with one cause are one gap."""
-        every = {**self.errors, **errors}
+        """Return the result with more failed reads. Those with the same cause are one gap."""
+        all_errors = {**self.errors, **errors}
         without_error = set(self.unread).difference(describe_gaps(self.errors))
-        unread = without_error.union(describe_gaps(every))
-        return replace(self, errors=every, unread=tuple(sorted(unread)))
+        unread = without_error.union(describe_gaps(all_errors))
+        return replace(self, errors=all_errors, unread=tuple(sorted(unread)))
 
     def with_named(self, named: Mapping[str, str]) -> KeyUsers:
         """Return the result in which these principals are `applications`, and no longer gaps."""
-        principals = self.principals | {one.lower() for one in named.values()}
+        principals = self.principals | {principal.lower() for principal in named.values()}
         return replace(self, named=named, principals=principals)
 
     def of_key(self, name: str, versions: Collection[str] | None = None) -> KeyUsers:
-        """Return the users and gaps of one key, or of some of its versions.
+        """Return the consumers and gaps of one key, or of some of its versions.
 
         A consumer whose key or version is not known is included.
         """
         name = name.lower()
-        wanted = None if versions is None else {one.lower() for one in versions}
+        wanted_versions = None if versions is None else {version.lower() for version in versions}
 
-        def may_be(uri: str) -> bool:
+        def may_be_wanted(uri: str) -> bool:
             key, version = key_and_version(uri)
-            return key == name and (wanted is None or not version or version in wanted)
+            if key != name:
+                return False
+            if wanted_versions is None or not version:
+                return True
+            return version in wanted_versions
 
-        roles = self.roles and tuple(one for one in self.roles if key_of_role(one) in ("", name))
-        allowed = {one.principal.lower() for one in roles or ()}
+        roles = self.roles
+        if roles:
+            roles = tuple(role for role in roles if key_of_role(role) in ("", name))
+        allowed_principals = {role.principal.lower() for role in roles or ()}
 
-        def uses(consumer: Consumer) -> bool:
+        def may_use_key(consumer: Consumer) -> bool:
             if uris := _keys_of(consumer):
-                return any(map(may_be, uris))
+                return any(map(may_be_wanted, uris))
+            # Its key is not known, so only the role assignments can rule it out.
             if roles is None or not consumer.principals:
                 return True
-            return not allowed.isdisjoint(map(str.lower, consumer.principals))
+            return not allowed_principals.isdisjoint(map(str.lower, consumer.principals))
 
-        instances = (
-            one
-            for one in self.instances
-            if any(is_on_host(row.uri, self.host) and may_be(row.uri) for row in one.rows)
-        )
-        found = list(filter(uses, self.consumers))
+        def has_linked_key(instance: InstanceWithKeys) -> bool:
+            return any(
+                is_on_host(row.uri, self.host) and may_be_wanted(row.uri) for row in instance.rows
+            )
+
+        candidates = list(filter(may_use_key, self.consumers))
         # Without an identity it may only mention the address, as an availability test does.
-        unsure = [one for one in found if one.type not in KINDS and not one.principals]
+        unsure = [
+            consumer
+            for consumer in candidates
+            if consumer.type not in KINDS and not consumer.principals
+        ]
+        unsure_gaps = [f"{consumer.id} names the HSM, and has no identity" for consumer in unsure]
         return replace(
             self,
-            consumers=tuple(one for one in found if one not in unsure),
-            unread=(
-                *self.unread,
-                *(f"{one.id} names the HSM, and has no identity" for one in unsure),
-            ),
-            instances=tuple(instances),
+            consumers=tuple(consumer for consumer in candidates if consumer not in unsure),
+            unread=(*self.unread, *unsure_gaps),
+            instances=tuple(filter(has_linked_key, self.instances)),
             roles=roles,
         )
 
 
 def gap_text(error: AzureError) -> str:
     """Return an error without the service's message, which can contain times and tracking ids."""
-    found = _RESPONSE.match(error.message)
-    return found[0] if found else error.message
+    match = _RESPONSE.match(error.message)
+    return match[0] if match else error.message
 
 
 def list_path(subscription: str, kind: str) -> str:
@@ -276,21 +299,25 @@ def list_path(subscription: str, kind: str) -> str:
 
 
 def describe_gaps(errors: Mapping[str, AzureError]) -> tuple[str, ...]:
-    """Return one text for each gap. Lists of one subscription that fail alike are one gap."""
+    """Return one text for each gap, sorted.
+
+    Listings of one subscription that fail for the same cause are one gap.
+    """
     return tuple(sorted(_error_subjects(errors)))
 
 
 def _error_subjects(errors: Mapping[str, AzureError]) -> dict[str, str]:
+    """Return the text of each gap that the errors cause -> its subject; see `gap_subject`."""
     subjects = {}
-    alike: dict[tuple[str, str], dict[str, str]] = {}
+    failed_lists: dict[tuple[str, str], dict[str, str]] = {}
     for path, error in sorted(errors.items()):
         text = gap_text(error)
-        if listed := _LIST_PATH.fullmatch(path):
+        if list_match := _LIST_PATH.fullmatch(path):
             _, _, cause = text.partition(": ")
-            alike.setdefault((listed[1], cause), {})[text] = path
+            failed_lists.setdefault((list_match[1], cause), {})[text] = path
         else:
             subjects[text] = gap_subject(path, error)
-    for (subscription, cause), paths in alike.items():
+    for (subscription, cause), paths in failed_lists.items():
         text, path = min(paths.items())
         error = errors[path]
         if len(paths) > 1:
@@ -321,7 +348,7 @@ def principal_of(gap: str) -> str:
 
 
 def gap_remedy(gap: str) -> str:
-    """Return the command or the line of `drengine.yaml` that settles a gap; empty if none does."""
+    """Return the command or the line of `drengine.yaml` that closes a gap; empty if none does."""
     if principal := principal_of(gap):
         return (
             f"If it is an application, an owner adds 'NAME: {principal}' under 'consumers' in"
@@ -334,7 +361,7 @@ def gap_remedy(gap: str) -> str:
 
 
 def with_remedy(gap: str) -> str:
-    """Return a gap for display, followed by what settles it."""
+    """Return a gap for display, followed by its remedy if it has one."""
     remedy = gap_remedy(gap)
     return f"{gap}. {remedy}" if remedy else gap
 
@@ -342,12 +369,15 @@ def with_remedy(gap: str) -> str:
 def _keys_of(consumer: Consumer) -> list[str]:
     """Return the keys that a consumer is known to use.
 
-    One that follows the newest version counts with the version that it reports, if it does.
+    A consumer that follows the newest version of a key counts only with the version that it
+    reports, if it reports one.
     """
     uris = {consumer.key_uri, consumer.used_uri, *consumer.linked}
     parts = {uri: key_and_version(uri) for uri in uris}
-    reported, _ = parts[consumer.used_uri]
-    return [uri for uri, (key, version) in parts.items() if key and (version or key != reported)]
+    reported_key, _ = parts[consumer.used_uri]
+    return [
+        uri for uri, (key, version) in parts.items() if key and (version or key != reported_key)
+    ]
 
 
 def key_and_version(uri: str) -> tuple[str, str]:
@@ -362,7 +392,8 @@ def key_of_role(role: RoleAssignment) -> str:
     return role.scope.lower().strip("/").removeprefix("keys").strip("/")
 
 
-def _keys_text(keys: Collection[str]) -> str:
+def _describe_keys(keys: Collection[str]) -> str:
     if "" in keys:
         return "every key"
-    return f"the {'key' if len(keys) == 1 else 'keys'} {', '.join(sorted(keys))}"
+    noun = "key" if len(keys) == 1 else "keys"
+    return f"the {noun} {', '.join(sorted(keys))}"

@@ -32,7 +32,7 @@ class Setting:
 
     @property
     def known_as(self) -> str:
-        """How a version of the kit records it."""
+        """The entry that stands for the setting in `SignedEstate.known`."""
         return f"{self.name} {self.value}".lower()
 
 
@@ -46,7 +46,7 @@ class RecordedRole:
 
     @property
     def known_as(self) -> str:
-        """How a version of the kit records it."""
+        """The entry that stands for the assignment in `SignedEstate.known`."""
         return f"role {self.role} on {self.scope} for {self.principal}".lower()
 
 
@@ -69,7 +69,7 @@ class SignedEstate:
 
     @classmethod
     def of_plan(cls, summary: PlanSummary) -> SignedEstate:
-        """Return what a plan has frozen."""
+        """Return the signed estate that a plan has frozen; empty if the plan has no kit."""
         return cls(**summary.get(KIT, {}))
 
     def to_json(self) -> PlannedKit:
@@ -88,16 +88,19 @@ class SignedEstate:
         return next((entry for entry in self.known if entry.lower().endswith(ending)), "")
 
     def new_among(self, ids: Iterable[str]) -> list[str]:
-        """Return the principals and resources that no owner has signed; none without a kit."""
+        """Return the ids among these that no owner has signed; none without a kit."""
         if not self.version:
             return []
-        known = {one.lower() for one in (*self.known, *self.consumers.values())}
-        return [one for one in dict.fromkeys(ids) if one and one.lower() not in known]
+        signed = {party.lower() for party in (*self.known, *self.consumers.values())}
+        return [party for party in dict.fromkeys(ids) if party and party.lower() not in signed]
 
     def mark(self, changes: Iterable[Change]) -> dict[str, list[str]]:
-        """Return the member `new` of a fact or discovery; nothing if no change has a new party."""
-        new = self.new_among(party for one in changes for party in one.parties)
-        return {"new": new} if new else {}
+        """Return `{"new": ids}` with the changes' unsigned parties, for a fact or discovery.
+
+        The result is empty if an owner has signed all parties.
+        """
+        new_parties = self.new_among(party for change in changes for party in change.parties)
+        return {"new": new_parties} if new_parties else {}
 
 
 def known_in(inventory: Inventory) -> tuple[str, ...]:
@@ -109,7 +112,10 @@ def known_in(inventory: Inventory) -> tuple[str, ...]:
 
 
 def has_signed_settings(known: Iterable[str]) -> bool:
-    """Return whether a version records regions, firewall and roles. Released ones don't."""
+    """Return whether a kit version's signed entries include regions, firewall and roles.
+
+    Kits that released versions of drengine wrote have only principals and resources.
+    """
     return any(entry.startswith(f"{_REGION} ") for entry in known)
 
 
@@ -155,14 +161,14 @@ def _as_list(value: Sequence[_T] | None) -> Sequence[_T]:
 
 def _parties_in(inventory: Inventory) -> set[str]:
     """Return an inventory's principals, identities, subnets, DNS zones and log destinations."""
-    found = {str(one.get("principal") or "") for one in inventory.get("roles") or ()}
-    found.update(map(str, (inventory.get("hsm") or {}).get("identities") or ()))
+    parties = {str(role.get("principal") or "") for role in inventory.get("roles") or ()}
+    parties.update(map(str, (inventory.get("hsm") or {}).get("identities") or ()))
     for endpoint in map(Endpoint.from_json, inventory.get("endpoints") or ()):
-        found |= {endpoint.subnet, *endpoint.zones, *endpoint.records}
-    for one in inventory.get(AzureRole.MEMBER) or ():
+        parties |= {endpoint.subnet, *endpoint.zones, *endpoint.records}
+    for azure_role in inventory.get(AzureRole.MEMBER) or ():
         with suppress(ValueError):  # an invalid entry is never put back
-            found.add(AzureRole.parse(one).principal)
-    for one in inventory.get(DiagnosticSetting.MEMBER) or ():
+            parties.add(AzureRole.parse(azure_role).principal)
+    for setting in inventory.get(DiagnosticSetting.MEMBER) or ():
         with suppress(ValueError):
-            found.update(DiagnosticSetting.parse(one).destinations.values())
-    return {one.lower() for one in found if one}
+            parties.update(DiagnosticSetting.parse(setting).destinations.values())
+    return {party.lower() for party in parties if party}

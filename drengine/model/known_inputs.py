@@ -124,36 +124,41 @@ _ALSO_AS_TEXT: Final = frozenset(
 )
 
 
-def can_be_read_as(known: str, kind: InputType) -> bool:
+def can_be_read_as(input_name: str, kind: InputType) -> bool:
     """Return whether the code that reads a known input accepts a value of this type."""
     form = _FORMS.get(kind, _TEXT)
-    is_alike = form == _FORMS.get(KNOWN_INPUTS[known].type, _TEXT)
-    return is_alike or (form == _TEXT and known in _ALSO_AS_TEXT)
+    if form == _FORMS.get(KNOWN_INPUTS[input_name].type, _TEXT):
+        return True
+    return form == _TEXT and input_name in _ALSO_AS_TEXT
 
 
 def as_names(value: Json) -> list[str]:
     """Return the names in an input, which is a list or a comma-separated string."""
     if isinstance(value, str):
-        return [name for each in value.split(",") if (name := each.strip())]
+        names = (name.strip() for name in value.split(","))
+        return [name for name in names if name]
     if isinstance(value, (list, tuple, Mapping)):
-        return [str(each) for each in value]
+        return [str(name) for name in value]
     return [str(value)] if value else []
 
 
-def given_object(inputs: JsonObject, known: str) -> JsonObject:
+def given_object(inputs: JsonObject, input_name: str) -> JsonObject:
     """Return a known input that is an object; empty if the runbook uses the name differently."""
-    value = inputs.get(known)
+    value = inputs.get(input_name)
     return value if isinstance(value, Mapping) else {}
 
 
 def domain_digest(inputs: JsonObject, discovery: JsonObject) -> str:
-    """Return the SHA-256 of a run's security domain, also if `sd_file` only describes it."""
-    own = given_object(inputs, "sd_file").get("sha256")
-    return str(given_object(discovery, "domain").get("sha256") or own)
+    """Return the SHA-256 of a run's security domain.
+
+    The discovery's value comes first, because `sd_file` may be only a description of the domain.
+    """
+    file_digest = given_object(inputs, "sd_file").get("sha256")
+    return str(given_object(discovery, "domain").get("sha256") or file_digest)
 
 
 class KnownValues(dict[str, Json]):
-    """Inputs or discoveries of a run, by their known names."""
+    """The inputs or discoveries of a run by their known names; a missing one is an InputError."""
 
     def __missing__(self, name: str) -> Json:
         raise InputError(

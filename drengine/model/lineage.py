@@ -45,7 +45,7 @@ class Since(StrEnum):
     """The HSM was created empty: its first backup is a restore point."""
 
     REFRESHED = "refreshed"
-    """The backup that a standby holds was taken. When it took over is not known."""
+    """A standby's backup was taken at that time. When the standby took over is not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +64,8 @@ class Relative:
 
     Attributes:
         evidence: a sentence for people: which resource has the same key from both HSMs.
-        linked_ms: the earliest date of such a key row on the relative; 0 if there is none.
-        own_linked_ms: the same on the lost HSM.
+        linked_ms: when such a key of the relative was first linked; 0 if there is none.
+        own_linked_ms: when such a key of the lost HSM was first linked; 0 if there is none.
     """
 
     name: str
@@ -94,44 +94,54 @@ class Lineage:
         )
 
     def knows_origin(self, hsm: str) -> bool:
-        """Whether anything records from where an HSM got its keys."""
-        return any(one.hsm == hsm.lower() for one in self.successions)
+        """Whether a succession records from which HSM this HSM got its keys."""
+        return any(event.hsm == hsm.lower() for event in self.successions)
 
     def names(self, hsm: str) -> list[str]:
         """Return the HSM and its predecessors in lower case; their folders have to be listed."""
         return list(dict.fromkeys(name for name, _, _ in self.periods(hsm)))
 
     def periods(self, hsm: str) -> Iterator[tuple[str, Succession | None, float]]:
-        """Yield who held the keys, the latest first: its name, since when, and until when."""
-        name, before, until = hsm.lower(), inf, inf
+        """Yield the HSMs that held the keys, from `hsm` back through its predecessors.
+
+        Each period is the HSM's name, the succession in which it got the keys (None if none is
+        known), and the time until which it held them (infinity if the period has no known end).
+        """
+        name = hsm.lower()
+        before_ms = until_ms = inf
         while True:
-            its = (one for one in self.successions if one.hsm == name and one.at_ms < before)
-            began = max(its, key=_order, default=None)
-            yield name, began, until
+            earlier = (
+                event for event in self.successions if event.hsm == name and event.at_ms < before_ms
+            )
+            began = max(earlier, key=_sort_key, default=None)
+            yield name, began, until_ms
             if began is None:
                 return
-            name, before = began.predecessor, began.at_ms
-            until = until if began.since is Since.REFRESHED else began.at_ms
+            name = began.predecessor
+            before_ms = began.at_ms
+            # A refresh doesn't end the predecessor's period: the takeover came at some later time.
+            if began.since is not Since.REFRESHED:
+                until_ms = began.at_ms
 
     def to_json(self) -> LineageEntry:
-        """Return it as an inventory and a plan store it."""
+        """Return the lineage as an inventory and a plan store it."""
         return {
             "successions": [
-                {"hsm": hsm, "predecessor": of, "at": utc_seconds(at_ms), "since": since}
-                for at_ms, hsm, of, since in sorted(map(_order, self.successions))
+                {"hsm": hsm, "predecessor": predecessor, "at": utc_seconds(at_ms), "since": since}
+                for at_ms, hsm, predecessor, since in sorted(map(_sort_key, self.successions))
             ],
             "restore_points": sorted(self.restore_points),
         }
 
 
-def _order(one: Succession) -> tuple[int, str, str, str]:
-    return one.at_ms, one.hsm, one.predecessor, str(one.since)
+def _sort_key(event: Succession) -> tuple[int, str, str, str]:
+    return event.at_ms, event.hsm, event.predecessor, str(event.since)
 
 
 def succession(hsm: str, predecessor: str, at_ms: int, since: Since = Since.SUCCEEDED) -> Lineage:
     """Return the lineage of one succession. Its time is in whole seconds, like that of a folder."""
-    one = Succession(at_ms - at_ms % 1000, hsm.lower(), predecessor.lower(), since)
-    return Lineage(frozenset({one}))
+    event = Succession(at_ms - at_ms % 1000, hsm.lower(), predecessor.lower(), since)
+    return Lineage(frozenset({event}))
 
 
 def predecessor_tag(predecessor: str, at_ms: int) -> dict[str, str]:
@@ -140,34 +150,44 @@ def predecessor_tag(predecessor: str, at_ms: int) -> dict[str, str]:
 
 
 def lineage_of_tags(hsm: str, tags: Mapping[str, Any]) -> Lineage:
-    """Return what the tags of an HSM say. A tag that can't be parsed is ignored."""
-    found, since = Lineage(), Since.CREATED
-    name, _, at = str(tags.get(PREDECESSOR_TAG) or "").partition("@")
-    at_ms, refreshed_ms = instant_ms(at), instant_ms(tags.get(REFRESHED_TAG))
+    """Return the lineage that an HSM's tags record. A tag that can't be parsed is ignored."""
+    predecessor, _, tagged_at = str(tags.get(PREDECESSOR_TAG) or "").partition("@")
+    tagged_ms = instant_ms(tagged_at)
+    refreshed_ms = instant_ms(tags.get(REFRESHED_TAG))
+    lineage = Lineage()
+    since = Since.CREATED
     if tags.get(OF_TAG) and refreshed_ms is not None:
-        found = succession(hsm, str(tags[OF_TAG]), refreshed_ms, Since.REFRESHED)
-        since = Since.SUCCEEDED if (at_ms or 0) > refreshed_ms else since
-    return found | succession(hsm, name, at_ms, since) if name and at_ms is not None else found
+        lineage = succession(hsm, str(tags[OF_TAG]), refreshed_ms, Since.REFRESHED)
+        # A standby that got the predecessor tag after its last refresh took over at that time.
+        if (tagged_ms or 0) > refreshed_ms:
+            since = Since.SUCCEEDED
+    if predecessor and tagged_ms is not None:
+        lineage |= succession(hsm, predecessor, tagged_ms, since)
+    return lineage
 
 
 def lineage_of(document: Mapping[str, Any]) -> Lineage:
-    """Return what an inventory or a planned backup records. Damaged entries are ignored."""
-    hsm, recorded = _mapping(document.get("hsm")), _mapping(document.get(LINEAGE))
-    found = lineage_of_tags(str(hsm.get("name")), _mapping(hsm.get("tags")))
-    for one in map(_mapping, _list(recorded.get("successions"))):
-        at_ms, since = instant_ms(one.get("at")), one.get("since")
-        if at_ms is not None and one.get("predecessor") and since in tuple(Since):
-            found |= succession(str(one.get("hsm")), str(one["predecessor"]), at_ms, Since(since))
-    points = frozenset(map(str, _list(recorded.get("restore_points"))))
+    """Return the lineage in an inventory or a planned backup. Damaged entries are ignored."""
+    hsm = _as_mapping(document.get("hsm"))
+    recorded = _as_mapping(document.get(LINEAGE))
+    lineage = lineage_of_tags(str(hsm.get("name")), _as_mapping(hsm.get("tags")))
+    for event in map(_as_mapping, _as_list(recorded.get("successions"))):
+        at_ms = instant_ms(event.get("at"))
+        since = event.get("since")
+        if at_ms is not None and event.get("predecessor") and since in tuple(Since):
+            lineage |= succession(
+                str(event.get("hsm")), str(event["predecessor"]), at_ms, Since(since)
+            )
+    restore_points = frozenset(map(str, _as_list(recorded.get("restore_points"))))
     accepted = frozenset([str(document.get("folder"))] if document.get(SHARED_KEY) else ())
-    return found | Lineage(restore_points=points, accepted=accepted)
+    return lineage | Lineage(restore_points=restore_points, accepted=accepted)
 
 
-def _mapping(value: object) -> Mapping[str, Any]:
+def _as_mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, Mapping) else {}
 
 
-def _list(value: object) -> Iterable[object]:
+def _as_list(value: object) -> Iterable[object]:
     return value if isinstance(value, (list, tuple)) else ()
 
 
@@ -187,22 +207,53 @@ class Backups:
 
 def backups_for(hsm: str, folders: Iterable[str], lineage: Lineage) -> Backups:
     """Return which of a container's folders are valid backups for an HSM."""
-    times = {folder: at_ms for folder in folders if (at_ms := folder_time_ms(folder))}
-    listed = sorted(times, key=lambda folder: (times[folder], folder), reverse=True)
+    times: dict[str, int] = {}
+    for folder in folders:
+        if started_ms := folder_time_ms(folder):
+            times[folder] = started_ms
+    newest_first = sorted(times, key=lambda folder: (times[folder], folder), reverse=True)
+
     usable: list[str] = []
-    for name, began, until in lineage.periods(hsm):
-        own = [one for one in listed if is_folder_of(name, one) and times[one] < until]
+    for name, began, until_ms in lineage.periods(hsm):
+        own = [
+            folder
+            for folder in newest_first
+            if is_folder_of(name, folder) and times[folder] < until_ms
+        ]
         if began is not None:
-            since_ms = began.at_ms + (_REFRESH_MS if began.since is Since.REFRESHED else 0)
-            own = [one for one in own if times[one] >= since_ms]
-            # In another container, or after old folders were deleted, the first one has keys.
-            if began.since is Since.CREATED and any(
-                is_folder_of(began.predecessor, one) and times[one] < since_ms for one in listed
-            ):
-                own = own[:-1]
-        usable += [one for one in own if one not in lineage.restore_points and one not in usable]
-    aside = [one for one in listed if is_folder_of(hsm, one) and one not in usable]
-    return Backups(tuple(usable), tuple(aside))
+            own = _after_succession(own, began, times)
+        usable += [
+            folder
+            for folder in own
+            if folder not in lineage.restore_points and folder not in usable
+        ]
+    set_aside = [
+        folder for folder in newest_first if is_folder_of(hsm, folder) and folder not in usable
+    ]
+    return Backups(tuple(usable), tuple(set_aside))
+
+
+def _after_succession(own: list[str], began: Succession, times: Mapping[str, int]) -> list[str]:
+    """Return the folders of an HSM that were taken after it got its predecessor's keys.
+
+    Parameters:
+        own: the HSM's folders, the newest first.
+        times: every folder of the container -> when its backup was started.
+    """
+    since_ms = began.at_ms
+    if began.since is Since.REFRESHED:
+        since_ms += _REFRESH_MS
+    later = [folder for folder in own if times[folder] >= since_ms]
+    if began.since is not Since.CREATED:
+        return later
+    # The first backup of an HSM that was created empty is its restore point, but only if the
+    # container has an earlier backup of the predecessor. In another container, or after old folders
+    # were deleted, the first backup has keys.
+    has_predecessor_backup = any(
+        is_folder_of(began.predecessor, folder) and started_ms < since_ms
+        for folder, started_ms in times.items()
+    )
+    return later[:-1] if has_predecessor_backup else later
 
 
 def is_restorable(hsm: str, folder: str, lineage: Lineage) -> bool:
@@ -213,28 +264,30 @@ def is_restorable(hsm: str, folder: str, lineage: Lineage) -> bool:
 
 
 def relative_of(
-    folder: str, relatives: Iterable[Relative], known: Iterable[str]
+    folder: str, relatives: Iterable[Relative], predecessors: Iterable[str]
 ) -> Relative | None:
-    """Return the relative that a folder is a backup of.
+    """Return the relative that a folder is a backup of; None if there is none.
 
     Parameters:
-        known: the recorded predecessors, for which the time of the succession decides instead.
+        predecessors: the recorded predecessors. They don't count as relatives, because the time
+            of the succession decides whether their backups are valid.
     """
-    if any(is_folder_of(name, folder) for name in known):
+    if any(is_folder_of(name, folder) for name in predecessors):
         return None
-    return next((one for one in relatives if is_folder_of(one.name, folder)), None)
+    return next((relative for relative in relatives if is_folder_of(relative.name, folder)), None)
 
 
 def doubt_text(hsm: str, folder: str, doubt: Mapping[str, str]) -> tuple[str, str]:
-    """Return the warning about a backup that may be an empty restore point, and what to do."""
+    """Return the warning and the advice for a backup that may be an empty restore point."""
     text = f"BACKUP MAY BE EMPTY: {folder} may be the restore point from before {hsm} got its keys."
     text += f" {doubt['why']}, and {doubt['evidence']}"
     if doubt["instead"]:
         advice = (
             f"Unless you know that it has the keys, plan with --input backup={doubt['instead']}"
         )
-        return text, advice
-    return text, (
-        f"Look in other containers for a backup of {doubt['relative']}, and name it with the inputs"
-        " container_url and backup."
-    )
+    else:
+        advice = (
+            f"Look in other containers for a backup of {doubt['relative']}, and name it with the"
+            " inputs container_url and backup."
+        )
+    return text, advice

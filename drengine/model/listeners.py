@@ -14,8 +14,10 @@ from drengine.model.recorded_text import is_about_missing_key
 from drengine.model.run import LOST_LISTENERS, WORK_LEFT, StepState
 
 DELETED_LISTENERS: Final = "deleted_listeners"
-"""The output of a step that has deleted a group in order to create it again. It is no manual task
-in the evidence, because the run normally restores the listener."""
+"""The output of a step that has deleted a group in order to create it again.
+
+The evidence doesn't list it as a manual task, because the run normally restores the listener.
+"""
 
 WORKING_GROUPS: Final = "working_groups"
 """The output that names the failover groups that a step found to exist, with their seeding done."""
@@ -53,17 +55,17 @@ class LostListener:
         if not is_serving:
             target += " (once its databases are online)"
         use_host = host if is_serving else ""
-        return cls(group, listener, primary, use_host, _task(group, listener, target))
+        return cls(group, listener, primary, use_host, _format_task(group, listener, target))
 
     @classmethod
     def without_primary(cls, group: str, member_host: str) -> LostListener:
         """Return the listener of a group that failed over, so that its last primary is unknown."""
         listener = _listener_host(group, member_host)
         target = "the instance that was the primary after the last failover"
-        return cls(group, listener, "", "", _task(group, listener, target))
+        return cls(group, listener, "", "", _format_task(group, listener, target))
 
     def to_json(self) -> dict[str, str]:
-        """Return it for a journal, or for `-o json`."""
+        """Return the listener for a journal, or for `-o json`."""
         return asdict(self)
 
 
@@ -73,7 +75,7 @@ def _listener_host(group: str, member_host: str) -> str:
     return f"{group}.{zone}" if zone else ""
 
 
-def _task(group: str, listener: str, target: str) -> str:
+def _format_task(group: str, listener: str, target: str) -> str:
     name = listener or f"of {group}"
     return (
         f"{_TEAM}: connect to {target} instead of the listener {name}, which doesn't work until"
@@ -83,7 +85,10 @@ def _task(group: str, listener: str, target: str) -> str:
 
 
 def listener_outputs(listeners: Iterable[LostListener]) -> dict[str, Any]:
-    """Return the outputs by which a step reports lost listeners: results then begin with them."""
+    """Return the outputs with which a step reports lost listeners; empty if there are none.
+
+    A run's result then begins with these listeners.
+    """
     rows = [listener.to_json() for listener in listeners]
     if not rows:
         return {}
@@ -101,10 +106,12 @@ def reported_listeners(
 
 
 def listeners_first(tasks: Iterable[str], listeners: Iterable[LostListener]) -> list[str]:
-    """Return manual tasks as people see them: applications are down while they use a lost listener.
+    """Sort manual tasks for display: missing keys first, then lost listeners, then the rest.
 
-    Only a consumer without its key comes before that.
-    The evidence keeps the order of `manual_tasks`, which earlier verifiers compute, too.
+    Applications are down while they use a lost listener. The evidence keeps the order of
+    `manual_tasks`, which earlier verifiers compute, too.
     """
-    most_urgent = {listener.task for listener in listeners}
-    return sorted(tasks, key=lambda task: (not is_about_missing_key(task), task not in most_urgent))
+    listener_tasks = {listener.task for listener in listeners}
+    return sorted(
+        tasks, key=lambda task: (not is_about_missing_key(task), task not in listener_tasks)
+    )

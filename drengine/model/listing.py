@@ -1,15 +1,13 @@
-"""Read something from several subscriptions, and keep what is known apart from what is not."""
+"""List resources in several subscriptions, and record which subscriptions could not be read."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic
 
 from drengine.errors import AzureError
-from drengine.model.gather import each
-
-T = TypeVar("T")
+from drengine.model.gather import T, each
 
 WITHOUT_RESOURCES: Final = frozenset(
     {
@@ -26,7 +24,9 @@ WITHOUT_RESOURCES: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Listing(Generic[T]):
-    """What some subscriptions contain. One that can hold no such resource is in neither mapping.
+    """The resources of some subscriptions.
+
+    A subscription that can't have such resources is in neither mapping.
 
     Attributes:
         by_subscription: the entries of each subscription that returned a list.
@@ -55,7 +55,7 @@ class Listing(Generic[T]):
 async def read_subscriptions(
     subscriptions: Iterable[str], read: Callable[[str], Awaitable[Sequence[T]]]
 ) -> Listing[T]:
-    """Read each subscription. An error in one of them never hides the others, and isn't raised."""
+    """Read each subscription. An AzureError isn't raised: it becomes a gap of the listing."""
 
     async def attempt(subscription: str) -> Sequence[T] | AzureError:
         try:
@@ -64,10 +64,11 @@ async def read_subscriptions(
             return error
 
     subscriptions = list(subscriptions)
+    responses = await each(attempt, subscriptions)
     entries, gaps = {}, {}
-    for subscription, result in zip(subscriptions, await each(attempt, subscriptions), strict=True):
-        if not isinstance(result, AzureError):
-            entries[subscription] = result
-        elif result.service_code not in WITHOUT_RESOURCES:
-            gaps[subscription] = result
+    for subscription, response in zip(subscriptions, responses, strict=True):
+        if not isinstance(response, AzureError):
+            entries[subscription] = response
+        elif response.service_code not in WITHOUT_RESOURCES:
+            gaps[subscription] = response
     return Listing(entries, gaps)

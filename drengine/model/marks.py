@@ -1,4 +1,4 @@
-"""Name what a plan rests on although no owner has signed it, so that every approver sees it."""
+"""Mark the values that a plan relies on although no owner has signed them, for approvers."""
 
 from __future__ import annotations
 
@@ -53,16 +53,16 @@ class Mark:
 
     @classmethod
     def from_json(cls, doc: PlannedMark) -> Mark:
-        """Return what `to_json` wrote."""
+        """Return the mark that `to_json` wrote."""
         return cls(MarkKind(doc["kind"]), str(doc["name"]), str(doc["value"]))
 
     def to_json(self) -> PlannedMark:
-        """Return it as a plan freezes it."""
+        """Return the mark as a plan stores it."""
         return {"kind": str(self.kind), "name": self.name, "value": self.value}
 
     @property
     def sentence(self) -> str:
-        """What people read."""
+        """The sentence that shows the mark to people."""
         return _SENTENCES[self.kind].format(name=self.name, value=self.value)
 
 
@@ -72,7 +72,10 @@ def marks_in(document: Mapping[str, Any]) -> list[Mark]:
 
 
 def summarize_marks(marks: Collection[Mark]) -> Iterator[str]:
-    """Yield the marks for the operator's one screen. Only gates name each role assignment."""
+    """Yield the lines that summarize the marks for the operator.
+
+    New role assignments are mentioned only as a whole; gates name each one.
+    """
     yield from (mark.sentence for mark in marks if mark.kind in (MarkKind.EDIT, MarkKind.FILE))
     new = [f"{mark.name} {mark.value}" for mark in marks if mark.kind is MarkKind.NEW]
     if any(mark.kind is MarkKind.NEW_ROLE for mark in marks):
@@ -84,12 +87,20 @@ def summarize_marks(marks: Collection[Mark]) -> Iterator[str]:
 def marks_at_gate(
     marks: Iterable[Mark], facts: Collection[str], *, is_first: bool
 ) -> Iterator[Mark]:
-    """Yield the marks that a gate shows. Those of role assignments go with the list of these."""
+    """Yield the marks that a gate shows.
+
+    Parameters:
+        facts: the names of the facts that the gate shows. The marks of role assignments appear only
+            beside a fact that lists role assignments.
+        is_first: whether it is the first gate, which alone shows `NOT_COMPARED` marks.
+    """
     shows_roles = not _FACTS_WITH_ROLES.isdisjoint(facts)
     for mark in marks:
         if mark.kind in (MarkKind.NEW_ROLE, MarkKind.ROLES_NOT_COMPARED):
             is_shown = shows_roles
+        elif mark.kind is MarkKind.NOT_COMPARED:
+            is_shown = is_first
         else:
-            is_shown = is_first or mark.kind is not MarkKind.NOT_COMPARED
+            is_shown = True
         if is_shown:
             yield mark

@@ -23,21 +23,21 @@ _MergedList = Literal[
 ]
 
 
-def _by_id(entry: ResourceEntry) -> str:
+def _id_key(entry: ResourceEntry) -> str:
     return str(entry.get("id")).lower()
 
 
-def _by_properties(entry: ExtensionEntry) -> bytes:
+def _properties_key(entry: ExtensionEntry) -> bytes:
     return encode(entry.get("properties"))
 
 
-_LISTS: Final[Mapping[_MergedList, Callable[[Any], object]]] = {
-    "locks": _by_properties,
-    "diagnostic_settings": _by_properties,
-    "azure_roles": _by_properties,
-    "standbys": _by_id,
-    "failover_groups": _by_id,
-    "consumers": _by_id,
+_MERGED_LISTS: Final[Mapping[_MergedList, Callable[[Any], object]]] = {
+    "locks": _properties_key,
+    "diagnostic_settings": _properties_key,
+    "azure_roles": _properties_key,
+    "standbys": _id_key,
+    "failover_groups": _id_key,
+    "consumers": _id_key,
 }
 """Each list that is merged, with what identifies an entry."""
 
@@ -46,36 +46,48 @@ def with_earlier(inventory: Inventory, earlier: Inventory) -> Inventory:
     """Return the inventory with the protection that only the earlier one records."""
     merged = dict(inventory)
     earlier = _with_log_region(earlier, inventory["hsm"].get("location"))
-    for name, key in _LISTS.items():
-        own = inventory.get(name) or []
-        known = {key(one) for one in own}
-        if more := [one for one in earlier.get(name) or () if key(one) not in known]:
-            merged[name] = [*own, *more]
+    for name, key_of in _MERGED_LISTS.items():
+        entries = inventory.get(name) or []
+        present_keys = {key_of(entry) for entry in entries}
+        only_earlier = [
+            entry for entry in earlier.get(name) or () if key_of(entry) not in present_keys
+        ]
+        if only_earlier:
+            merged[name] = [*entries, *only_earlier]
     for member in ("hsm_settings", "is_locked_above", "retention_known"):
         if earlier.get(member):
             merged[member] = earlier[member]
     regions = inventory["hsm"].get("regions") or earlier["hsm"].get("regions") or []
-    old = {_by_id(one): one for one in earlier.get("instances") or ()}
-    instances = [_instance(one, old.get(_by_id(one))) for one in inventory.get("instances") or ()]
+    earlier_instances = {_id_key(instance): instance for instance in earlier.get("instances") or ()}
+    instances = [
+        _merge_instance(instance, earlier_instances.get(_id_key(instance)))
+        for instance in inventory.get("instances") or ()
+    ]
     hsm: HsmEntry = {**inventory["hsm"], "regions": regions}
     return {**cast("Inventory", merged), "hsm": hsm, "instances": instances}
 
 
 def _with_log_region(earlier: Inventory, later_region: object) -> Inventory:
-    """Mark the diagnostic settings of an HSM in another region, which their destinations share."""
-    region, settings = earlier["hsm"].get("location"), earlier.get("diagnostic_settings")
+    """Add the earlier HSM's region to its diagnostic settings, if the later HSM is elsewhere.
+
+    The regional destinations of these settings are in that region, too.
+    """
+    region = earlier["hsm"].get("location")
+    settings = earlier.get("diagnostic_settings")
     if not region or region == later_region or not settings:
         return earlier
     marked: list[ExtensionEntry] = [{"location": region, **setting} for setting in settings]
     return {**earlier, "diagnostic_settings": marked}
 
 
-def with_given(own: Inventory, given: Inventory, *, is_before_loss: bool) -> Inventory:
-    """Return a recovery's inventory with what another one adds. Nothing is taken away.
+def with_given(own: Inventory, supplied: Inventory, *, is_before_loss: bool) -> Inventory:
+    """Return a recovery's own inventory with what a supplied one adds. Nothing is removed.
 
-    Only one from before the loss can show what the recovery's could not read.
+    Parameters:
+        is_before_loss: whether the supplied inventory was taken before the loss. Only then can it
+            fill in what the recovery's inventory could not read.
     """
-    merged = dict(with_earlier(with_earlier(own, given), own))
+    merged = dict(with_earlier(with_earlier(own, supplied), own))
     if not is_before_loss:
         # A standby built since then replaces a recorded one, and must not count as recorded itself.
         members = {
@@ -83,37 +95,41 @@ def with_given(own: Inventory, given: Inventory, *, is_before_loss: bool) -> Inv
             for name, value in own.items()
         }
         return cast("Inventory", members)
-    if any(one.get("unread") for one in own.get("endpoints") or ()):
-        read = {_by_id(one): one for one in given.get("endpoints") or ()}
+    if any(endpoint.get("unread") for endpoint in own.get("endpoints") or ()):
+        replacements = {_id_key(endpoint): endpoint for endpoint in supplied.get("endpoints") or ()}
         merged["endpoints"] = [
-            read.get(_by_id(one), one) if one.get("unread") else one for one in own["endpoints"]
+            replacements.get(_id_key(endpoint), endpoint) if endpoint.get("unread") else endpoint
+            for endpoint in own["endpoints"]
         ]
-    added = {name: value for name, value in given.items() if merged.get(name) is None}
+    added = {name: value for name, value in supplied.items() if merged.get(name) is None}
     return cast("Inventory", merged | added)
 
 
-def _instance(now: InstanceEntry, before: InstanceEntry | None) -> InstanceEntry:
-    if before is None:
-        return now
-    rotates = now["protector"].get("auto_rotation") or before["protector"].get("auto_rotation")
+def _merge_instance(later: InstanceEntry, earlier: InstanceEntry | None) -> InstanceEntry:
+    """Return an instance with its earlier tags, auto-rotation and retention added."""
+    if earlier is None:
+        return later
+    rotates = later["protector"].get("auto_rotation") or earlier["protector"].get("auto_rotation")
     return {
-        **now,
-        "tags": {**(before.get("tags") or {}), **(now.get("tags") or {})},
-        "protector": {**now["protector"], "auto_rotation": bool(rotates)},
-        "databases": _databases(now["databases"], before["databases"]),
+        **later,
+        "tags": {**(earlier.get("tags") or {}), **(later.get("tags") or {})},
+        "protector": {**later["protector"], "auto_rotation": bool(rotates)},
+        "databases": _merge_databases(later["databases"], earlier["databases"]),
     }
 
 
-def _databases(
-    now: Sequence[DatabaseEntry], before: Sequence[DatabaseEntry]
+def _merge_databases(
+    later: Sequence[DatabaseEntry], earlier: Sequence[DatabaseEntry]
 ) -> list[DatabaseEntry]:
-    """Return the databases with their earlier retention, which a run only ever lengthens."""
-    old = {str(one["name"]).lower(): one for one in before}
-    found: list[DatabaseEntry] = []
-    for one in now:
-        was = old.get(str(one["name"]).lower()) or {}
-        tags = {**(was.get("tags") or {}), **(one.get("tags") or {})}
-        found.append(
-            {**one, "tags": tags, "retention": was.get("retention") or one.get("retention")}
-        )
-    return found
+    """Return the databases with their earlier tags and retention.
+
+    The earlier retention wins, because a run only ever lengthens a retention.
+    """
+    earlier_by_name = {str(database["name"]).lower(): database for database in earlier}
+    merged: list[DatabaseEntry] = []
+    for database in later:
+        previous = earlier_by_name.get(str(database["name"]).lower()) or {}
+        tags = {**(previous.get("tags") or {}), **(database.get("tags") or {})}
+        retention = previous.get("retention") or database.get("retention")
+        merged.append({**database, "tags": tags, "retention": retention})
+    return merged

@@ -1,8 +1,8 @@
-"""Tell the present outage of some databases from earlier ones. Pure.
+"""Distinguish the present outage of some databases from earlier outages.
 
 The activity log still has the entries of an earlier outage, and gets new ones 15 to 30 minutes
-late. A late recovery also leaves secondary databases inaccessible until they are reseeded. Counted
-from either, the auto-heal deadline of a new outage would seem to have passed.
+late. A late recovery also leaves secondary databases inaccessible until they are reseeded. If the
+auto-heal deadline of a new outage were counted from either, it would seem to have passed.
 """
 
 from __future__ import annotations
@@ -77,16 +77,16 @@ def date_losses(
         log: the oldest entry first.
         inventory: empty if there is none.
     """
-    entries = defaultdict(list)
-    for entry in log:
-        if entry.instance == instance.lower():
-            entries[entry.database.lower()].append(entry)
+    losses_by_database = defaultdict(list)
+    for loss in log:
+        if loss.instance == instance.lower():
+            losses_by_database[loss.database.lower()].append(loss)
     statuses, inventory_ms = _recorded_statuses(inventory, instance)
 
     databases = []
     for database in inaccessible:
         recorded_status = statuses.get(database.name.lower())
-        losses = entries[database.name.lower()]
+        losses = losses_by_database[database.name.lower()]
         healed_ms = max((instant_ms(loss.healed_at) or 0 for loss in losses), default=0)
         online_ms = max(healed_ms, inventory_ms if recorded_status == "Online" else 0)
         lost_at, has_window_ended = _last_loss(losses, online_ms)
@@ -105,21 +105,27 @@ def date_losses(
     return databases
 
 
-def _last_loss(entries: Iterable[KeyLoss], online_ms: int) -> tuple[str, bool]:
-    """Return when a database last lost its key, and whether that auto-heal window has ended."""
+def _last_loss(losses: Iterable[KeyLoss], online_ms: int) -> tuple[str, bool]:
+    """Return when a database last lost its key, and whether that auto-heal window has ended.
+
+    The time is empty if the log shows no loss since the database was last online.
+    """
     lost_at, has_window_ended = "", False
-    for entry in entries:
-        if (instant_ms(entry.at) or 0) < online_ms:
+    for loss in losses:
+        if (instant_ms(loss.at) or 0) < online_ms:
             continue  # the database was online again after this entry
-        if not entry.ended:
-            lost_at, has_window_ended = entry.at, False
+        if not loss.ended:
+            lost_at, has_window_ended = loss.at, False
         elif lost_at:
             has_window_ended = True
     return lost_at, has_window_ended
 
 
 def _recorded_statuses(inventory: Inventory, instance: str) -> tuple[dict[str, str], int]:
-    """Return each database's status by its name in lower case, and when they were read."""
+    """Return each database's recorded status by its lower-case name, and when they were read.
+
+    The result is `({}, 0)` if the inventory lacks the instance.
+    """
     for recorded in inventory.get("instances") or ():
         if str(recorded["id"]).rpartition("/")[2].lower() == instance.lower():
             databases = recorded.get("databases") or ()
@@ -129,21 +135,25 @@ def _recorded_statuses(inventory: Inventory, instance: str) -> tuple[dict[str, s
 
 
 def newest_outage(databases: Sequence[InaccessibleDatabase]) -> list[InaccessibleDatabase]:
-    """Return the databases whose deadline counts: those that can still heal, if there are any."""
+    """Return the databases whose auto-heal deadline counts.
+
+    These are the databases that can still heal. If there are none, they are those that aren't left
+    over from an earlier outage, or else all.
+    """
     newly_lost = [database for database in databases if not database.is_left_over]
     in_window = [database for database in newly_lost if not database.has_window_ended]
     return in_window or newly_lost or list(databases)
 
 
 def first_loss(databases: Iterable[InaccessibleDatabase]) -> str:
-    """Return when the first of them lost its key, as UTC text; empty if unknown."""
+    """Return when the first of the databases lost its key, as UTC text; empty if unknown."""
     return min((database.lost_at for database in databases if database.lost_at), default="")
 
 
 def awaits_reseeding(
     database: InaccessibleDatabase, lost_copies: Collection[str], recovered_ms: int
 ) -> bool:
-    """Return whether a database has been down since a recovery, so that it is no new outage.
+    """Return whether a database is a secondary that has been down ever since a recovery.
 
     Parameters:
         lost_copies: the secondary databases that the recovery left inaccessible, in lower case.

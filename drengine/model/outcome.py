@@ -59,7 +59,7 @@ class ConsumerFacts:
 
     @property
     def is_unknown(self) -> bool:
-        """Whether it may have its key."""
+        """Whether it is unknown if the consumer has its key."""
         return self.has_key == HasKey.UNKNOWN
 
     def __str__(self) -> str:
@@ -89,7 +89,7 @@ def qualify_verdict(verdict: str, count: KeyCount | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class UsersFacts:
-    """What the search for the users of the keys found after the switch.
+    """What the search for consumers found after the switch.
 
     Attributes:
         without_primary: the failover groups that have no writable primary.
@@ -107,7 +107,7 @@ class UsersFacts:
 
     @property
     def gaps_with_remedies(self) -> list[str]:
-        """The gaps, each followed by what settles it."""
+        """The gaps, each followed by its remedy if it has one."""
         return [with_remedy(gap) for gap in self.gaps]
 
 
@@ -122,7 +122,10 @@ class MissingFacts:
 
     @property
     def is_whole_comparison(self) -> bool:
-        """Whether there was no inventory to compare with. A missing new inventory has no id."""
+        """Whether the whole comparison is missing, because there was no earlier inventory.
+
+        A missing new inventory has the same kind, but no id.
+        """
         return self.kind == "inventory" and bool(self.id)
 
 
@@ -159,5 +162,10 @@ class ProtectionFacts:
 
 
 def to_reseed(copies: int) -> str:
-    """Return the suffix for a count of databases if copies aren't online. They may still heal."""
-    return f"; {counted(copies, 'secondary', 'secondaries')} may need reseeding" if copies else ""
+    """Return the end of a sentence about secondary databases that aren't online; empty for none.
+
+    It says "may need reseeding", because the secondaries may still heal.
+    """
+    if not copies:
+        return ""
+    return f"; {counted(copies, 'secondary', 'secondaries')} may need reseeding"

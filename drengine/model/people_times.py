@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 ANSWER_MS: Final = 120_000
-"""An approval, or the ceremony once the custodians and the exchange certificate are there."""
+"""The time for an approval, or for a ceremony once its custodians and certificate are ready."""
 
 GATHER_MS: Final = 600_000
-"""From the start of a run, when custodians are called, until they are ready."""
+"""The time from the start of a run, when custodians are called, until they are ready."""
 
 ASSUMPTION: Final = (
     f"Times assume that custodians gather in {GATHER_MS // 60_000} min,"
@@ -17,5 +17,9 @@ ASSUMPTION: Final = (
 
 
 def ceremony_ms(since_start_ms: int) -> int:
-    """Return how long a run waits for a restore blob that it requests so long after its start."""
+    """Return how long a run is expected to wait for a restore blob.
+
+    Parameters:
+        since_start_ms: how long after its start the run requests the blob.
+    """
     return max(GATHER_MS - since_start_ms, 0) + ANSWER_MS

@@ -64,8 +64,8 @@ class DerivedStep:
     """What the planner worked out about a step, in addition to the runbook's text.
 
     It is frozen in the plan, so that a run and its evidence don't depend on the installed version.
-    None means that the text applies. There, a step without `needs` waits only for the step right
-    above it, which is how plans without derived steps were approved.
+    A field that is None means that the runbook's text applies. In the text, a step without `needs`
+    waits only for the step right above it, which is how plans without derived steps were approved.
 
     Attributes:
         needs: the steps that it waits for.
@@ -97,7 +97,8 @@ class DerivedStep:
         """
         step = DerivedStep(**doc)
         texts = (step.id, *(step.needs or ()), step.irreversible or "")
-        if {type(text) for text in texts} != {str} or type(step.expected_ms or 0) is not int:
+        has_only_texts = all(type(text) is str for text in texts)
+        if not has_only_texts or type(step.expected_ms or 0) is not int:
             raise TypeError("a derived step has a value of the wrong type")
         return step if step.needs is None else replace(step, needs=tuple(step.needs))
 
@@ -116,11 +117,11 @@ def with_derived(runbook: Runbook, derived: Sequence[DerivedStep]) -> Runbook:
     """Return a runbook with the values that its plan has derived.
 
     Raises:
-        ValueError: they name a step that the runbook doesn't have.
+        ValueError: the derived values name a step that the runbook doesn't have.
     """
-    by_id = {each.id: each for each in derived}
-    named = {name for each in derived for name in (each.id, *(each.needs or ()))}
-    if unknown := named - {step.id for step in runbook.steps}:
+    by_id = {step.id: step for step in derived}
+    named_ids = {step_id for step in derived for step_id in (step.id, *(step.needs or ()))}
+    if unknown := named_ids - {step.id for step in runbook.steps}:
         raise ValueError(f"the plan names a step {min(unknown)[:64]!r} that the runbook lacks")
     steps = (
         by_id[step.id].applied_to(step) if step.id in by_id else step for step in runbook.steps
@@ -152,7 +153,7 @@ class PlanPart:
 
     def to_json(self) -> dict[str, Json]:
         """Return the part as it is hashed."""
-        return {
+        doc: dict[str, Json] = {
             "runbook": {
                 "name": self.runbook_name,
                 "sha256": self.runbook_sha256,
@@ -162,8 +163,10 @@ class PlanPart:
             "deferred": list(self.deferred),
             "discovery": dict(self.discovery),
             "children": {step: part.to_json() for step, part in self.children.items()},
-            **({"derived": [step.to_json() for step in self.derived]} if self.derived else {}),
         }
+        if self.derived:
+            doc["derived"] = [step.to_json() for step in self.derived]
+        return doc
 
     @staticmethod
     def from_json(doc: Mapping[str, Any]) -> PlanPart:

@@ -19,7 +19,7 @@ PROTECTED: Final = "protected_sha256"
 STANDBY: Final = "standby"
 FAILOVER_GROUP: Final = "failover group"
 _ENDPOINT: Final = "private endpoint"
-_MEMBERS: Final[Mapping[str, OptionalMember]] = {
+_SAFEGUARD_MEMBERS: Final[Mapping[str, OptionalMember]] = {
     Lock.NOUN: Lock.MEMBER,
     DiagnosticSetting.NOUN: DiagnosticSetting.MEMBER,
     _ENDPOINT: "endpoints",
@@ -48,7 +48,7 @@ class Resource:
     @property
     def is_safeguard(self) -> bool:
         """Whether it is a lock, diagnostic setting, private endpoint or failover group."""
-        return self.kind in _MEMBERS
+        return self.kind in _SAFEGUARD_MEMBERS
 
     @property
     def is_consumer(self) -> bool:
@@ -58,12 +58,12 @@ class Resource:
 
 @dataclass(frozen=True, slots=True)
 class Protected:
-    """What a check found, and how far its search reached.
+    """The resources that a daily check found, and how far its search reached.
 
     Attributes:
         moved: id of an instance that has a key of the HSM linked, but another protector -> the
             host of that protector; empty if the key is service-managed.
-        subscriptions: those that were searched completely, in lower case.
+        subscriptions: the subscriptions that were searched completely, in lower case.
         unread: what could not be read.
         listed: the kinds of safeguards that could be read.
     """
@@ -77,10 +77,12 @@ class Protected:
     @property
     def has_consumers(self) -> bool:
         """Whether anything uses the HSM's keys."""
-        return any(one.is_consumer for one in self.resources)
+        return any(resource.is_consumer for resource in self.resources)
 
     def rules_out(self, resource: Resource, harmless: frozenset[str]) -> bool:
-        """Whether the search would have found a resource that it doesn't list.
+        """Whether the search would have found a resource that this result doesn't list.
+
+        If so, the resource is gone or no longer uses the HSM. If not, its absence proves nothing.
 
         Parameters:
             harmless: gaps of the search that last found the resource, so they can't hide it.
@@ -89,13 +91,15 @@ class Protected:
             return False
         if resource.is_safeguard and resource.kind != FAILOVER_GROUP:
             return True  # the HSM lists it, so it doesn't depend on the search
+        if resource.id in self.moved:
+            return True  # the instance was read, and has another protector
         is_searched = part_of_id(resource.id, "subscriptions") in self.subscriptions
-        return resource.id in self.moved or (is_searched and self.unread <= harmless)
+        return is_searched and self.unread <= harmless
 
     def to_json(self) -> dict[str, Any]:
-        """Return it as it is stored. It has no times, so equal results have equal bytes."""
+        """Return the result as it is stored. It has no times, so equal results have equal bytes."""
         return {
-            "resources": [asdict(one) for one in sorted(self.resources)],
+            "resources": [asdict(resource) for resource in sorted(self.resources)],
             "moved": dict(self.moved),
             "subscriptions": sorted(self.subscriptions),
             "unread": sorted(self.unread),
@@ -104,8 +108,10 @@ class Protected:
 
     @classmethod
     def from_json(cls, doc: Any) -> Protected:
-        """Return what `to_json` wrote."""
-        resources = frozenset(Resource(one["id"], one["kind"]) for one in doc["resources"])
+        """Return the result that `to_json` wrote."""
+        resources = frozenset(
+            Resource(resource["id"], resource["kind"]) for resource in doc["resources"]
+        )
         return cls(
             resources,
             doc["moved"],
@@ -117,34 +123,41 @@ class Protected:
 
 def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]) -> Protected:
     """Return the standbys, and the consumers and safeguards of an inventory that was just taken."""
-    found = {Resource(one.lower(), STANDBY) for one in standby_ids}
+    resources = {Resource(standby_id.lower(), STANDBY) for standby_id in standby_ids}
     moved = {}
-    for one in inventory["instances"]:
-        if hsm.holds(uri := one["protector"]["uri"] or ""):
-            found.add(Resource(one["id"].lower(), kind_of(MANAGED_INSTANCE).singular))
+    for instance in inventory["instances"]:
+        uri = instance["protector"]["uri"] or ""
+        if hsm.holds(uri):
+            resources.add(Resource(instance["id"].lower(), kind_of(MANAGED_INSTANCE).singular))
         else:
-            moved[one["id"].lower()] = uri.partition("://")[2].partition("/")[0].partition(":")[0]
+            host = uri.partition("://")[2].partition("/")[0].partition(":")[0]
+            moved[instance["id"].lower()] = host
     for consumer in inventory.get("consumers") or ():
-        found.add(Resource(consumer["id"].lower(), kind_of(consumer["type"]).singular))
-    return Protected(
-        frozenset((*found, *_safeguards(inventory))),
-        moved,
-        frozenset(one.lower() for one in inventory.get("subscriptions") or ()),
-        # An unknown principal hides nothing that a search has found before: deleting a consumer
-        # leaves exactly such a role assignment behind.
-        frozenset(gap for gap in inventory.get("gaps") or () if not principal_of(gap)),
-        frozenset(kind for kind, member in _MEMBERS.items() if inventory.get(member) is not None),
+        resources.add(Resource(consumer["id"].lower(), kind_of(consumer["type"]).singular))
+    resources.update(_safeguards(inventory))
+
+    subscriptions = frozenset(
+        subscription.lower() for subscription in inventory.get("subscriptions") or ()
     )
+    # An unknown principal hides nothing that a search has found before: deleting a consumer
+    # leaves exactly such a role assignment behind.
+    unread = frozenset(gap for gap in inventory.get("gaps") or () if not principal_of(gap))
+    listed = frozenset(
+        kind for kind, member in _SAFEGUARD_MEMBERS.items() if inventory.get(member) is not None
+    )
+    return Protected(frozenset(resources), moved, subscriptions, unread, listed)
 
 
 def _safeguards(inventory: Inventory) -> Iterator[Resource]:
     for kind in (Lock, DiagnosticSetting):
-        for one in inventory.get(kind.MEMBER) or ():
-            path = f"{inventory['hsm']['id']}/providers/{kind.TYPE}/{one['name']}"
+        for extension in inventory.get(kind.MEMBER) or ():
+            path = f"{inventory['hsm']['id']}/providers/{kind.TYPE}/{extension['name']}"
             yield Resource(path.lower(), kind.NOUN)
     for endpoint in inventory.get("endpoints") or ():
         yield Resource(endpoint["id"].lower(), _ENDPOINT)
     for group in inventory.get("failover_groups") or ():
         # Each region has its own id for a group, and a failover must not look like a loss.
-        member = min(group["primary"].lower(), group["secondary"].lower()) or group["id"].lower()
-        yield Resource(f"{member}/failovergroups/{group['name'].lower()}", FAILOVER_GROUP)
+        instance_id = (
+            min(group["primary"].lower(), group["secondary"].lower()) or group["id"].lower()
+        )
+        yield Resource(f"{instance_id}/failovergroups/{group['name'].lower()}", FAILOVER_GROUP)

@@ -17,7 +17,7 @@ from drengine.model.follow_up import ALL_KNOWN, CONSUMERS
 _LATE_COMMAND: Final = re.compile(r" plan sqlmi-repoint (.*?) --out late\.json")
 _INACCESSIBLE: Final = re.compile(r"T02: \d+ (databases? \w+ inaccessible|instances? ha)")
 _CONSUMER: Final = re.compile(r"owner of (?:the [^:]* )?([^: ]+): ")
-_KINDS: Final = {
+_KINDS_BY_WORDS: Final = {
     "az lock create": {"locks"},
     "az monitor diagnostic-settings create": {"diagnostics"},
     "az network private-endpoint create": {"endpoints"},
@@ -37,21 +37,27 @@ _KINDS: Final = {
 
 
 def kinds_by_words(task: str) -> set[str]:
-    """Return what a task is about, if an earlier release or its runbook has recorded no kind."""
-    return {kind for words, kinds in _KINDS.items() if words in task for kind in kinds}
+    """Return the kinds of resources that a manual task is about, judging by its text.
+
+    This is for tasks for which an earlier release, or the runbook, has recorded no kind.
+    """
+    return {kind for words, kinds in _KINDS_BY_WORDS.items() if words in task for kind in kinds}
 
 
 def late_inputs(tasks: Iterable[str]) -> Iterator[dict[str, str]]:
-    """Yield the inputs of each plan that a run's tasks ask for, to switch instances found late."""
+    """Yield the inputs of each `sqlmi-repoint` plan that a run's manual tasks ask for.
+
+    Such a plan switches the instances that were found too late for the run.
+    """
     for match in filter(None, map(_LATE_COMMAND.search, tasks)):
         yield dict(word.split("=", 1) for word in shlex.split(match[1]) if "=" in word)
 
 
 def is_about_missing_key(task: str, consumer: str = "") -> bool:
-    """Return whether a manual task is that of a consumer that a run couldn't give its key.
+    """Return whether a manual task is about a consumer that a run left without its key.
 
     Parameters:
-        consumer: only this one, such as "the storage account files".
+        consumer: if given, the task must be about this one, such as "the storage account files".
     """
     return task.startswith("owner of ") and f"{consumer} has no key: " in task
 
@@ -68,7 +74,7 @@ def repeats_failed_switch(task: str) -> bool:
 
 
 def is_about_retention(not_checked: str) -> bool:
-    """Return whether it is the retention of backups that a comparison has left out."""
+    """Return whether a sentence about what was not compared concerns the retention of backups."""
     return "retention" in not_checked
 
 
@@ -96,7 +102,10 @@ def is_standing_refusal(reason: str) -> bool:
 
 
 def needs_same_home(hint: str, run: str) -> bool:
-    """Return whether an error's hint is about `resume` or `ready`, which need the run's home."""
+    """Return whether an error's hint needs the state directory of the run.
+
+    That is true of hints about `resume` and `ready`.
+    """
     return run in hint or "drengine ready" in hint
 
 
@@ -107,7 +116,7 @@ def unchecked_result(finding: str) -> str:
 
 
 def counts_inaccessible(warning: str) -> bool:
-    """Return whether it is the warning that each step repeats while databases are inaccessible."""
+    """Return whether a warning is the count of inaccessible databases that each step repeats."""
     return _INACCESSIBLE.match(warning) is not None
 
 

@@ -7,7 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Remedy:
-    """What would help, as a clause; and the command that does it, or that shows more."""
+    """What would give a consumer its key.
+
+    Attributes:
+        advice: what would help, as a clause.
+        command: the command that does it, or that shows more.
+    """
 
     advice: str
     command: str

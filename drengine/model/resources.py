@@ -1,4 +1,4 @@
-"""Describe what must happen to a recorded resource so that it is in place again."""
+"""Describe what must happen to restore a resource that an inventory records."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ class Change:
     Attributes:
         id: its resource id.
         title: what it is, such as "the private endpoint pe-hsm".
-        team: who is responsible for it if drengine can't put it back.
+        team: who is responsible for it if drengine can't restore it.
         body: what a PUT sends. It is built from named fields, and never copied from an inventory.
-        permissions: each scope and action that putting it back needs.
-        commands: complete az commands that put it back.
-        last_commands: further ones that may need another person, and so must not block the rest.
+        permissions: each scope and action that is needed to restore it.
+        commands: complete az commands that restore it.
+        last_commands: further commands that may need another person, so they must not block others.
         why: with `Next.PEOPLE`, what differs or why it can't be read.
         parties: the principals, subnets, zones and log destinations that it connects to the HSM.
         deletes: with `Next.DELETE`, the id of what is deleted, if that is another resource.
@@ -59,7 +59,7 @@ class ConsumerChange(Change):
 
     Attributes:
         state: whether it has its key.
-        advice: what would help if it hasn't.
+        advice: what would help if it lacks its key.
     """
 
     state: KeyState
@@ -67,6 +67,7 @@ class ConsumerChange(Change):
 
 
 def one_line(changes: Sequence[Change]) -> str:
-    """Return the commands of several changes as one command line."""
-    first = (line for one in changes for line in one.commands)
-    return " && ".join((*first, *(line for one in changes for line in one.last_commands)))
+    """Return the commands of several changes as one command line, with `last_commands` last."""
+    commands = [line for change in changes for line in change.commands]
+    commands += [line for change in changes for line in change.last_commands]
+    return " && ".join(commands)

@@ -18,12 +18,16 @@ LOCK_LEVELS: Final = {
     "ReadOnly": Permission(("*",), ("*/read", "*/assign/action")),
     "CanNotDelete": Permission(("*/delete",)),
 }
-"""What each level refuses. Assigning an identity is a request to the resource that gets it."""
+"""The actions that each level refuses.
+
+A ReadOnly lock doesn't refuse to assign an identity: that request goes to the resource that gets
+the identity.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Restriction:
-    """A lock or a deny assignment.
+    """A lock or a deny assignment, which refuses a request whatever its sender's roles allow.
 
     Attributes:
         kind: `ReadOnly lock`, `CanNotDelete lock` or `DENY_ASSIGNMENT`.
@@ -45,10 +49,14 @@ class Restriction:
 
 
 def lock_commands(lock: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the commands that remove a lock, and that create it again at whichever scope."""
-    own = {"level": lock["kind"].removesuffix(" lock")}
-    own |= {"notes": lock["notes"]} if lock.get("notes") else {}
-    body = json.dumps({"properties": own}, separators=(",", ":"))
+    """Return the command that removes a lock, and the command that creates it again.
+
+    Both work at any scope.
+    """
+    properties = {"level": lock["kind"].removesuffix(" lock")}
+    if lock.get("notes"):
+        properties["notes"] = lock["notes"]
+    body = json.dumps({"properties": properties}, separators=(",", ":"))
     url = f"{lock['id']}?api-version=2016-09-01"
     return (
         command("az lock delete --ids {}", lock["id"]),

@@ -12,12 +12,14 @@ from typing import Final, cast
 from drengine.model.inventory import RetentionEntry
 
 EVERY: Final = ("weekly", "monthly", "yearly")
+"""The members of a retention that hold the periods of the long-term policy."""
+
 DEFAULT: Final[RetentionEntry] = {"days": 7}
 """The retention of a new database."""
 
 _MOST_DAYS: Final = 35
 _WEEKS: Final = 52
-_SPAN: Final = re.compile(
+_PERIOD: Final = re.compile(
     r"P(?:(\d{1,4})Y)?(?:(\d{1,4})M)?(?:(\d{1,4})W)?(?:(\d{1,4})D)?", re.ASCII
 )
 _TWELFTHS: Final = (12 * 365, 365, 12 * 7, 12)
@@ -28,47 +30,58 @@ def recorded_retention(recorded: object) -> RetentionEntry | None:
     """Return the valid fields of an inventory's entry; None if it records no retention."""
     if not isinstance(recorded, dict):
         return None
-    found = {every: recorded[every] for every in EVERY if _length(recorded.get(every))}
-    if _is_within(recorded.get("days"), _MOST_DAYS):
-        found["days"] = recorded["days"]
-    if "yearly" in found:
+    retention = {
+        frequency: recorded[frequency]
+        for frequency in EVERY
+        if _period_length(recorded.get(frequency))
+    }
+    if _is_int_up_to(recorded.get("days"), _MOST_DAYS):
+        retention["days"] = recorded["days"]
+    if "yearly" in retention:
         week = recorded.get("week_of_year")
-        found["week_of_year"] = week if _is_within(week, _WEEKS) else 1
-    return cast("RetentionEntry", found)
+        retention["week_of_year"] = week if _is_int_up_to(week, _WEEKS) else 1
+    return cast("RetentionEntry", retention)
 
 
-def lengthened(now: RetentionEntry, before: RetentionEntry) -> RetentionEntry:
-    """Return `now` with each field raised to its earlier value; nothing is ever shortened.
+def lengthened(current: RetentionEntry, earlier: RetentionEntry) -> RetentionEntry:
+    """Return `current` with each field raised to its earlier value; nothing is ever shortened.
 
     A period that isn't understood is kept, because it may be the longer one.
     """
-    found: RetentionEntry = {**now}
-    if before.get("days", 0) > now.get("days", 0):
-        found["days"] = before["days"]
-    for every in EVERY:
-        length = _length(now[every]) if every in now else 0
-        if length is not None and (_length(before.get(every)) or 0) > length:
-            found[every] = before[every]
-    if "yearly" in found and "yearly" in before:
-        found.setdefault("week_of_year", before["week_of_year"])
-    return found
+    longest: RetentionEntry = {**current}
+    if earlier.get("days", 0) > current.get("days", 0):
+        longest["days"] = earlier["days"]
+    for frequency in EVERY:
+        length = _period_length(current[frequency]) if frequency in current else 0
+        if length is not None and (_period_length(earlier.get(frequency)) or 0) > length:
+            longest[frequency] = earlier[frequency]
+    if "yearly" in longest and "yearly" in earlier:
+        longest.setdefault("week_of_year", earlier["week_of_year"])
+    return longest
 
 
 def long_term(retention: RetentionEntry) -> dict[str, str]:
     """Return the periods of the long-term policy; empty if there is none."""
-    return {every: retention[every] for every in EVERY if every in retention}
+    return {frequency: retention[frequency] for frequency in EVERY if frequency in retention}
 
 
 def unknown_periods(retention: RetentionEntry) -> list[str]:
     """Return the periods that can't be compared."""
-    return [str(span) for span in long_term(retention).values() if _length(span) is None]
+    return [
+        str(period) for period in long_term(retention).values() if _period_length(period) is None
+    ]
 
 
-def _length(span: object) -> int | None:
-    if not isinstance(span, str) or not (parts := _SPAN.fullmatch(span)):
+def _period_length(period: object) -> int | None:
+    """Return the length of a period such as `P10Y` in twelfths of a day; None if it is invalid."""
+    if not isinstance(period, str):
         return None
-    return sum(int(n or 0) * unit for n, unit in zip(parts.groups(), _TWELFTHS, strict=True))
+    match = _PERIOD.fullmatch(period)
+    if not match:
+        return None
+    counts = (int(count or 0) for count in match.groups())
+    return sum(count * unit for count, unit in zip(counts, _TWELFTHS, strict=True))
 
 
-def _is_within(value: object, most: int) -> bool:
+def _is_int_up_to(value: object, most: int) -> bool:
     return type(value) is int and 1 <= value <= most

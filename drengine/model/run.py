@@ -152,7 +152,9 @@ class GateState:
 
     def suffices(self, required: int) -> bool:
         """Whether the gate has the required number of approvals."""
-        return len(self.approvers) >= (1 if self.break_glass else self.approvals_needed(required))
+        if self.break_glass:
+            return len(self.approvers) >= 1
+        return len(self.approvers) >= self.approvals_needed(required)
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,13 +214,16 @@ WOULD_SEND: Final = "would_send"
 
 
 _RETURNED_OUTAGE_MS: Final = 10_000
-"""What an outage counts when it returns, so that causes that alternate aren't retried forever."""
+"""The waiting time that is added when an outage returns after another one.
+
+Without it, causes that alternate would be retried forever.
+"""
 
 _SERVER_ERROR: Final = 500
 
 
-def _cause_of(error: JsonObject) -> str:
-    """Return what tells one outage from another. All server errors are the same cause."""
+def _outage_cause(error: JsonObject) -> str:
+    """Return the key that distinguishes outages. All server errors have the same cause."""
     status = min(int(error.get("status") or 0), _SERVER_ERROR)
     return f"{error.get('code')} {status} {error['patience_ms']}"
 
@@ -324,7 +329,7 @@ class StepState:
         """
         if "patience_ms" not in error:
             return {"outage_since_ms": None, "outages": {}}
-        cause = _cause_of(error)
+        cause = _outage_cause(error)
         since_ms = at_ms
         if cause not in self.outages:
             waited_ms = 0
@@ -342,7 +347,7 @@ class StepState:
 
     @property
     def is_in_flight(self) -> bool:
-        """Whether its request may be in progress, and hasn't been left to people as a task."""
+        """Whether its request may be in progress, and the step wasn't skipped as a manual task."""
         return self.effect is Effect.IN_FLIGHT and self.status is not StepStatus.SKIPPED
 
     @property
@@ -371,21 +376,25 @@ class StepState:
             return False
         if self.effect is not Effect.NONE:
             return True
-        taken = self.sends - self.refused
+        accepted = self.sends - self.refused
         # Between the parts of a step, or after a restart, earlier requests may have had an effect.
         if self.generation > 0 or self.outputs:
-            return taken > 0
+            return accepted > 0
         # The last request had no effect, but an earlier one that was not refused may have had one.
-        return taken > (0 if self.absent_by is AbsentBy.SERVICE else 1)
+        if self.absent_by is AbsentBy.SERVICE:
+            return accepted > 0  # the last request is among the refused ones
+        return accepted > 1
 
     @property
     def progress(self) -> str:
         """How many custodians of the newest ceremony have contributed; empty if none is known."""
         if not self.attested:
             return ""
-        newest = self.attested[-1][0]
-        have = len({custodian for request, custodian in self.attested if request == newest})
-        return f"{have} of {self.attested_of} contributed"
+        newest_request = self.attested[-1][0]
+        contributed = len(
+            {custodian for request, custodian in self.attested if request == newest_request}
+        )
+        return f"{contributed} of {self.attested_of} contributed"
 
 
 def manual_tasks(steps: Iterable[StepState]) -> list[str]:
@@ -468,15 +477,22 @@ class RunState:
         something to clean up.
         """
         steps: Mapping[str, str] = self.first_record.get("clean_up") or {}
-        if until := self.clean_up_until:
-            is_past = self.steps[until].sends or self.steps[until].status.is_done
-            has_sent = any(st.sends for st in self.steps.values() if st.id not in steps)
-            return {} if is_past or not has_sent else steps
-        return steps
+        until = self.clean_up_until
+        if not until:
+            return steps
+        limit = self.steps[until]
+        if limit.sends or limit.status.is_done:
+            return {}
+        has_sent = any(step.sends for step in self.steps.values() if step.id not in steps)
+        return steps if has_sent else {}
 
     @property
     def clean_up_until(self) -> str:
-        """The step before which only a rejection or cancel cleans up; empty if a failure does."""
+        """The id of the step at whose start the clean-up steps no longer apply.
+
+        If it is set, only a rejection or a cancellation starts the clean-up. If it is empty, a
+        failure does, too.
+        """
         return str(self.first_record.get("clean_up_until", ""))
 
     @property
@@ -484,7 +500,9 @@ class RunState:
         """Whether the run has created something that must be deleted before the run may end."""
         if self.status.is_over or all(self.steps[step].status.is_done for step in self.clean_up):
             return False
-        return any(st.may_have_changed for st in self.steps.values() if st.id not in self.clean_up)
+        return any(
+            step.may_have_changed for step in self.steps.values() if step.id not in self.clean_up
+        )
 
     def outputs(self) -> dict[str, JsonObject]:
         """Return step id -> outputs, for expressions and actions."""

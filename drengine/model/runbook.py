@@ -18,7 +18,7 @@ API_VERSION = "drengine/v1"
 MOST = 1_000
 """The largest number of child runs, or of their failures, that a `foreach` may name."""
 
-_COPY = re.compile(
+_COPY_COMMENT = re.compile(
     r"^\ufeff?# A copy of ([a-z0-9-]+) of drengine \S+(?: \(digest ([0-9a-f]+)\))?", re.MULTILINE
 )
 
@@ -123,7 +123,7 @@ class Delivery:
     ask: str = ""
 
 
-_OUTPUT = re.compile(r"\$\{\s*steps\.([a-z0-9-]+)\.outputs\.(\w+)\s*\}")
+_OUTPUT_REFERENCE = re.compile(r"\$\{\s*steps\.([a-z0-9-]+)\.outputs\.(\w+)\s*\}")
 
 
 class StepOutput(NamedTuple):
@@ -154,12 +154,12 @@ class Foreach:
 
     @property
     def found_by(self) -> StepOutput | None:
-        """The output that has the items if only the run finds them; None if the plan lists them.
+        """The step output that lists the items during the run; None if the plan lists them.
 
         Only a whole output qualifies, so that a verifier can check the children against the journal
         without evaluating an expression.
         """
-        match = _OUTPUT.fullmatch(self.items)
+        match = _OUTPUT_REFERENCE.fullmatch(self.items)
         return StepOutput(*match.groups()) if match else None
 
 
@@ -168,7 +168,7 @@ def leading(items: Iterable[Mapping[str, Json]]) -> list[str]:
 
     Unlike a canary, such an item doesn't block the others when it stops for a person.
     """
-    return [str(item["name"]) for item in items if item.get("first") is True]
+    return [str(child["name"]) for child in items if child.get("first") is True]
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,9 +282,12 @@ class Runbook:
 
     @property
     def copy_of(self) -> tuple[str, str]:
-        """The name and digest of the original that `drengine new --from` noted, or empty texts."""
-        found = _COPY.search(self.text)
-        return (found[1], found[2] or "") if found else ("", "")
+        """The name and digest of the shipped runbook that `drengine new --from` copied.
+
+        Both are empty if this is no copy. The digest is empty if the copy's comment has none.
+        """
+        match = _COPY_COMMENT.search(self.text)
+        return (match[1], match[2] or "") if match else ("", "")
 
     @property
     def origin(self) -> str:
@@ -302,9 +305,9 @@ class Runbook:
         """Return whom to call if a step fails; empty if the runbook doesn't say."""
         return next((step.owner for step in self.steps if step.id == step_id), "") or self.owner
 
-    def name_of(self, known: str) -> str:
+    def name_of(self, standard_name: str) -> str:
         """Return this runbook's name for a standard input, or '' if it doesn't declare it."""
-        names = (name for name, spec in self.inputs.items() if known in (name, spec.means))
+        names = (name for name, spec in self.inputs.items() if standard_name in (name, spec.means))
         return next(names, "")
 
 

@@ -46,10 +46,10 @@ class Secret:
         raise TypeError("a Secret is not written anywhere")
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Secret) and hmac.compare_digest(
-            ascii(self._text),
-            ascii(other._text),  # it refuses other text
-        )
+        if not isinstance(other, Secret):
+            return False
+        # `compare_digest` refuses text that isn't ASCII.
+        return hmac.compare_digest(ascii(self._text), ascii(other._text))
 
     def __hash__(self) -> int:
         return hash(Secret)
@@ -72,7 +72,9 @@ class SecretRef:
     def parse(text: str) -> SecretRef | None:
         """Parse a reference; return None if `text` is not one."""
         scheme, colon, name = text.partition(":")
-        if not colon or scheme not in SECRET_SCHEMES or (not name and scheme != "prompt"):
+        if not colon or scheme not in SECRET_SCHEMES:
+            return None
+        if not name and scheme != "prompt":
             return None
         if scheme == "mint" and text != USER_DELEGATION:
             return None

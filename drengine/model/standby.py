@@ -18,7 +18,7 @@ REFRESHED_TAG: Final = "drengine-standby-refreshed"
 STATE_TAG: Final = "drengine-standby-state"
 
 MONTHLY_COST: Final = "3,500 USD"
-"""Of one HSM in one region: 730 hours at 4.85 USD. Regions differ."""
+"""The cost of one HSM in one region: 730 hours at 4.85 USD. Prices differ by region."""
 
 
 class StandbyState(StrEnum):
@@ -51,19 +51,20 @@ class Standby:
 
 def standby_of(hsm: HsmResource) -> Standby | None:
     """Return an HSM's standby tags; None if it is not a standby."""
-    if not (source := hsm.tags.get(OF_TAG)):
+    source = hsm.tags.get(OF_TAG)
+    if not source:
         return None
     return Standby(source, hsm.tags.get(REFRESHED_TAG, ""), hsm.tags.get(STATE_TAG, ""))
 
 
 def standbys_for(source: str, hsms: Iterable[HsmResource]) -> list[HsmResource]:
     """Return the standbys of an HSM, the most recently refreshed one first."""
-    found = [
-        (standby.refreshed_at, hsm)
-        for hsm in hsms
-        if (standby := standby_of(hsm)) and standby.source.lower() == source.lower()
-    ]
-    return [hsm for _, hsm in sorted(found, key=lambda one: one[0], reverse=True)]
+    standbys = []
+    for hsm in hsms:
+        standby = standby_of(hsm)
+        if standby and standby.source.lower() == source.lower():
+            standbys.append(hsm)
+    return sorted(standbys, key=lambda hsm: hsm.tags.get(REFRESHED_TAG, ""), reverse=True)
 
 
 def inherited_standbys(
@@ -82,5 +83,5 @@ def recorded_standbys(inventory: Inventory) -> dict[str, StandbyEntry]:
 
 def standby_entries(source: str, hsms: Iterable[HsmResource]) -> list[StandbyEntry]:
     """Return what an inventory records of an HSM's standbys."""
-    found = sorted(standbys_for(source, hsms), key=lambda hsm: hsm.id.lower())
-    return [{"id": hsm.id, "name": hsm.name, "location": hsm.location} for hsm in found]
+    standbys = sorted(standbys_for(source, hsms), key=lambda hsm: hsm.id.lower())
+    return [{"id": hsm.id, "name": hsm.name, "location": hsm.location} for hsm in standbys]

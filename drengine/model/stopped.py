@@ -8,7 +8,7 @@ from drengine.model.ids import part_of_id
 from drengine.shell import command
 
 STARTING: Final = "starting"
-_STATES: Final = ("stopping", "stopped", STARTING)
+_STOPPED_STATES: Final = ("stopping", "stopped", STARTING)
 _HSM_HOST: Final = ".managedhsm."
 
 REFUSED_AS_STOPPED: Final = "ManagedInstanceStoppingOrStopped"
@@ -21,7 +21,7 @@ def is_stopped(state: str) -> bool:
     An instance that is starting counts, too: for about 20 minutes it serves no database, and Azure
     refuses the same requests as for a stopped one.
     """
-    return state.lower() in _STATES
+    return state.lower() in _STOPPED_STATES
 
 
 def likely_protector(key_id: str, recorded: str) -> str:

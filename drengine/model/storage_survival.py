@@ -24,7 +24,7 @@ REMEDY: Final = (
 
 
 class Survival(Enum):
-    """What is left of a storage account without a region."""
+    """Whether a storage account can be read after the loss of a region."""
 
     UNAFFECTED = auto()
     READ_ONLY = auto()  # at once, at its secondary endpoint
@@ -34,7 +34,10 @@ class Survival(Enum):
 
 
 def survival_of(account: StorageAccount, lost_region: str) -> Survival:
-    """Return what is left of an account. `sku` is a name such as `Standard_RAGZRS`."""
+    """Return whether an account can be read after the loss of a region.
+
+    The redundancy is the end of its SKU, which is a name such as `Standard_RAGZRS`.
+    """
     if not account.location or not lost_region:
         return Survival.UNKNOWN
     if region_key(account.location) != region_key(lost_region):
@@ -51,7 +54,10 @@ def survival_of(account: StorageAccount, lost_region: str) -> Survival:
 
 
 def why_unreadable(account: StorageAccount, hsm_region: str) -> str:
-    """Return why an account couldn't be read at once without the HSM's region, if that is known."""
+    """Return why an account couldn't be read at once after the loss of the HSM's region.
+
+    The text is empty if the account could be read, or if that is not known.
+    """
     consequences = {
         Survival.LOST: "the account is lost with it",
         Survival.AFTER_FAILOVER: (
@@ -69,8 +75,9 @@ def why_unreadable(account: StorageAccount, hsm_region: str) -> str:
 
 
 def secondary_access_notes(rule: str, account: StorageAccount, hsm_region: str) -> list[Finding]:
-    """Return what wasn't checked of a private account that is read at its secondary endpoint.
+    """Return a note if a private account would have to be read at its secondary endpoint.
 
+    Whether that endpoint can be reached is not checked.
     Source: "Use private endpoints for Azure Storage".
     """
     if not (account.is_private and survival_of(account, hsm_region) is Survival.READ_ONLY):

@@ -1,7 +1,7 @@
 """Choose the tags of a new HSM: those that people give, then those of its source.
 
-An inventory is written by an unattended job, and anyone who could tag the source decided what is
-in it. So no tag that controls a run is copied, and none that would make Azure refuse the HSM.
+An inventory is written by an unattended job, and anyone who could tag the source has decided which
+tags it records. So a tag isn't copied if it controls a run, or would make Azure refuse the HSM.
 """
 
 from __future__ import annotations
@@ -39,33 +39,41 @@ class ChosenTags:
 
 
 def choose_tags(given: object, of_source: object) -> ChosenTags:
-    """Return the given tags and the source's. A given name wins, and with null it removes a tag."""
+    """Return the tags for a new HSM: first the given tags, then the tags of its source.
+
+    A given tag replaces the source's tag of the same name, and removes it if its value is null.
+    An argument that is not a mapping counts as no tags.
+    """
     chosen = ChosenTags({}, [], [])
-    seen: set[str] = set()  # Azure compares names without case
+    seen_names: set[str] = set()  # Azure compares names without case
     for tags, problems in ((given, chosen.refused), (of_source, chosen.left_out)):
-        for name, value in sorted(tags.items()) if isinstance(tags, Mapping) else ():
-            if name.lower() in seen or (problems is chosen.left_out and _is_own(name)):
+        if not isinstance(tags, Mapping):
+            continue
+        is_of_source = problems is chosen.left_out
+        for name, value in sorted(tags.items()):
+            if name.lower() in seen_names or (is_of_source and _is_reserved(name)):
                 continue
-            seen.add(name.lower())
+            seen_names.add(name.lower())
             if value is None:
                 continue
             text = str(value) if type(value) is int else value
-            why = _problem(name, text)
-            if not why and len(chosen.tags) == MOST_TAGS:
-                why = f"an HSM has room for {MOST_TAGS} tags beside drengine's own"
-            if why:
-                problems.append(f"{name[:40]!r}: {why}")
+            problem = _find_problem(name, text)
+            if not problem and len(chosen.tags) == MOST_TAGS:
+                problem = f"an HSM has room for {MOST_TAGS} tags beside drengine's own"
+            if problem:
+                problems.append(f"{name[:40]!r}: {problem}")
             else:
                 chosen.tags[name] = text
     return chosen
 
 
-def _is_own(name: str) -> bool:
+def _is_reserved(name: str) -> bool:
     return name.strip().lower().startswith(_OWN_PREFIX)
 
 
-def _problem(name: str, value: object) -> str:
-    if _is_own(name):
+def _find_problem(name: str, value: object) -> str:
+    """Return why a tag can't be sent; empty if it can."""
+    if _is_reserved(name):
         return f"names that start with {_OWN_PREFIX} are reserved"
     if not name.strip() or len(name) > _LONGEST_NAME or set(name) & set(_FORBIDDEN):
         return f"a name has 1 to {_LONGEST_NAME} characters, and none of {_FORBIDDEN}"

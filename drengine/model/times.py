@@ -72,7 +72,11 @@ def _minute_text(minute: int) -> str:
 
 
 def utc_ms(text: object) -> int:
-    """Return the epoch milliseconds of a text in exactly the form that `utc_text` writes."""
+    """Return the epoch milliseconds of a text in exactly the form that `utc_text` writes.
+
+    Raises:
+        ValueError: the text has any other form, or is before 1970.
+    """
     try:
         if isinstance(text, str):
             return _minute_ms(text[:17]) + _SECONDS[text[17:20]] + _THOUSANDTHS[text[20:]]
@@ -98,22 +102,22 @@ def typed_time(text: str) -> str:
     Raises:
         ValueError: it is not a time, it has no time zone, or it is before 1970.
     """
-    moment = _typed_moment(text)
+    moment = _parse_typed_time(text)
     if moment < _EPOCH:
         raise ValueError("the time is before 1970")
     return f"{moment.isoformat()}Z"
 
 
-def _typed_moment(text: str) -> datetime:
+def _parse_typed_time(text: str) -> datetime:
     """Parse a time that has a time zone, and return it as a naive UTC datetime."""
-    found = _TYPED.fullmatch(" ".join(unquoted(text).split()))
-    if found is None:
+    match = _TYPED.fullmatch(" ".join(unquoted(text).split()))
+    if match is None:
         raise ValueError("expected a UTC time such as 2026-11-22T03:00:00Z")
-    if found[3] is None:
+    if match[3] is None:
         raise ValueError("the time does not say its zone: add Z for UTC, or +01:00 for Berlin")
-    zone = found[3] if found[3][0] in "+-" else "+00:00"
+    zone = match[3] if match[3][0] in "+-" else "+00:00"
     try:
-        moment = datetime.fromisoformat(f"{found[1]}T{found[2]}{zone}").astimezone(UTC)
+        moment = datetime.fromisoformat(f"{match[1]}T{match[2]}{zone}").astimezone(UTC)
         return moment.replace(tzinfo=None)
     except OverflowError:
         raise ValueError("the time is out of range") from None
@@ -125,7 +129,7 @@ def typed_ms(text: str) -> int:
     Raises:
         ValueError: it is not a time, or it has no time zone.
     """
-    return (_typed_moment(text) - _EPOCH) // _MILLISECOND
+    return (_parse_typed_time(text) - _EPOCH) // _MILLISECOND
 
 
 def instant_ms(value: object) -> int | None:
@@ -133,13 +137,13 @@ def instant_ms(value: object) -> int | None:
 
     Services write 0001-01-01 for an unknown time, so any time before 1970 gives None.
     """
-    found = _INSTANT.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+    match = _INSTANT.fullmatch(value) if isinstance(value, str) else None
+    if match is None:
         return None
     try:
-        whole = datetime.fromisoformat(f"{found[1]}T{found[2]}")
+        moment = datetime.fromisoformat(f"{match[1]}T{match[2]}")
     except ValueError:
         return None
-    fraction = int((found[3] or "0")[:3].ljust(3, "0"))
-    ms = (whole - _EPOCH) // _MILLISECOND + fraction
+    fraction = int((match[3] or "0")[:3].ljust(3, "0"))
+    ms = (moment - _EPOCH) // _MILLISECOND + fraction
     return ms if ms >= 0 else None

@@ -1,7 +1,4 @@
-"""Mark a run that someone drove with a kit, but without an operator's admitted key.
-
-That person could be one of the approvers, so the next gate needs a second admitted person.
-"""
+"""Mark a run that someone drove with a kit, but without an operator's admitted key."""
 
 from __future__ import annotations
 
@@ -29,19 +26,26 @@ NOT_INDEPENDENT: Final = (
 
 @dataclass(frozen=True, slots=True)
 class UnverifiedOperator:
-    """What such a person says about themselves; `keyid` is empty if they have no key."""
+    """Someone who drives a run with a kit, but without an admitted operator's key.
+
+    That person could be one of the approvers, so the next gate needs a second admitted person.
+    The person states `name` and `keyid` themselves; `keyid` is empty if they have no key.
+    """
 
     name: str
     keyid: str = ""
 
     def to_json(self) -> RecordedOperator:
-        """Return it as it is recorded."""
+        """Return the operator as a record has it."""
         return {"name": self.name, "keyid": self.keyid}
 
 
 @dataclass(frozen=True, slots=True)
 class UnverifiedMark:
-    """The record at which such a person began to drive a run; `holder` is as in `RunState`."""
+    """The record at which an unverified operator began to drive a run.
+
+    `holder` is the value of `RunState.holder` at that record.
+    """
 
     operator: UnverifiedOperator
     seq: int
@@ -49,7 +53,7 @@ class UnverifiedMark:
 
 
 def unverified_operator(body: Mapping[str, Any]) -> UnverifiedOperator | None:
-    """Return the mark in the body of a record, if it has one."""
+    """Return the unverified operator that the body of a record names; None if it names none."""
     mark = body.get(UNVERIFIED)
     if not isinstance(mark, Mapping):
         return None
