@@ -20,7 +20,12 @@ from drengine.model.known import known_in
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """Unsigned content; `hsm` and `inventory` are None if they weren't read."""
+    """The unsigned content of a kit's next version.
+
+    Attributes:
+        domain_file: the security domain file, if the kit is to store it.
+        hsm, inventory: None if they weren't read.
+    """
 
     content: Content
     domain_file: bytes | None
@@ -29,21 +34,21 @@ class Draft:
 
 
 def from_files(setup: Setup, content: Content, kit: Kit | None) -> Draft:
-    """Return the content with what the options and the local files say."""
-    config = given.with_options(
-        replace(content.config, **(kit.edits if kit else {})), setup.request
-    )
+    """Return a draft: the content, changed by the command's options and the local files."""
+    edits = kit.edits if kit else {}
+    config = given.with_options(replace(content.config, **edits), setup.request)
     content = replace(content, config=config, runbooks=given.own_runbooks(setup, config, kit))
     content = replace(content, people=with_folders(setup, content.people, kit))
-    return Draft(*given.with_domain(setup, content, kit))
+    content, domain_file = given.with_domain(setup, content, kit)
+    return Draft(content, domain_file)
 
 
 def with_folders(setup: Setup, people: People, kit: Kit | None) -> People:
-    """Return the people with those of `--trust` and `--register`."""
+    """Return the people, merged with the folders of `--trust` and `--register`."""
     if folder := setup.request.trust:
         people = with_trust(people, folder, setup.warn)
     if folder := setup.request.register:
-        earlier = [one.content.people for one in kit.chain] if kit else []
+        earlier = [version.content.people for version in kit.chain] if kit else []
         people = with_register(people, folder, earlier, setup.warn)
     return people
 
@@ -61,18 +66,23 @@ def with_inventory(
 
 def require_same_hsm(setup: Setup, kit: Kit) -> None:
     """Refuse `--hsm` for another estate's HSM."""
-    name, own = hsm_name(setup.request.hsm.strip()), kit.content.config.hsm_name
-    edited = hsm_name(kit.edits.get("hsm", ""))
-    if name and name.lower() not in map(str.lower, (own, edited, serving_hsm(kit))):
+    name = hsm_name(setup.request.hsm.strip())
+    signed_hsm = kit.content.config.hsm_name
+    edited_hsm = hsm_name(kit.edits.get("hsm", ""))
+    if name and name.lower() not in map(str.lower, (signed_hsm, edited_hsm, serving_hsm(kit))):
         raise InputError(
-            f"this kit protects {own}, not {name}; nothing was changed",
+            f"this kit protects {signed_hsm}, not {name}; nothing was changed",
             hint="Each HSM needs its own folder and kit. If it replaces this one, change 'hsm' in"
             f" {setup.request.path}.",
         )
 
 
 def with_azure(setup: Setup, draft: Draft, kit: Kit) -> Draft:
-    """Return the draft with today's estate. An owner can also sign while the HSM is lost."""
+    """Return the draft with the HSM, its standby and an inventory as they are in Azure now.
+
+    An owner must be able to sign while the HSM is lost. So a failed read is only a warning, unless
+    `drengine.yaml` names another HSM.
+    """
     config = draft.content.config
     if config.container_url != kit.content.config.container_url:
         place.require_backup_container(setup, config.container_url)

@@ -31,46 +31,50 @@ T = TypeVar("T")
 
 
 def read(setup: Setup, what: str, work: Callable[[SignedIn], Awaitable[T]]) -> T:
-    """Return the result of `work`, in a session of its own: questions come in between."""
+    """Run `work` in a read-only Azure session, and return its result.
 
-    async def reading() -> T:
-        session = signed_in(setup.home, setup.sign_in, setup.reporter, only_reads=True)
-        async with session as one, setup.reporter.reading(what):
-            return await work(one)
+    Each call has its own session, because `init` asks questions between its reads.
+    """
 
-    return run_in_loop(reading())
+    async def sign_in_and_work() -> T:
+        signing_in = signed_in(setup.home, setup.sign_in, setup.reporter, only_reads=True)
+        async with signing_in as session, setup.reporter.reading(what):
+            return await work(session)
+
+    return run_in_loop(sign_in_and_work())
 
 
 def active_hsms(setup: Setup) -> HsmSurvey:
-    """Return the activated HSMs of every readable subscription, and what can't be read."""
+    """Return the activated HSMs of every readable subscription, and warn of unchecked scopes."""
 
-    async def listed(session: SignedIn) -> HsmSurvey:
+    async def list_active(session: SignedIn) -> HsmSurvey:
         survey = await session.cloud.hsms.survey()
         for error in survey.gaps.values():
             setup.warn(f"Not searched for HSMs: {gap_text(error)}")
         active = [hsm for hsm in survey.live if hsm.activation_status == "Active"]
         return replace(survey, live=active)
 
-    return read(setup, "searching for Managed HSMs", listed)
+    return read(setup, "searching for Managed HSMs", list_active)
 
 
 def is_standby(hsm: HsmResource) -> bool:
     """Return whether an HSM is a standby that hasn't taken over."""
-    return (tags := standby_of(hsm)) is not None and tags.state != StandbyState.TAKEN_OVER
+    standby = standby_of(hsm)
+    return standby is not None and standby.state != StandbyState.TAKEN_OVER
 
 
 def named_hsm(survey: HsmSurvey, typed: str) -> HsmResource:
-    """Return the HSM with a name, URL or id, or raise `InputError`."""
+    """Return the HSM with a name, URL or id; raise `InputError` if it is missing or a standby."""
     name = hsm_name(typed.strip())
     hsm = find_named(survey.live, name)
     if hsm is None:
-        raise _not_found(survey, name)
+        raise _not_found_error(survey, name)
     if is_standby(hsm):
         raise InputError(f"{hsm.name} is a standby", hint="Name the HSM whose keys it has.")
     return hsm
 
 
-def _not_found(survey: HsmSurvey, name: str) -> InputError:
+def _not_found_error(survey: HsmSurvey, name: str) -> InputError:
     message = f"no subscription that you can read has an activated Managed HSM {name}".strip()
     advice = "You need the role Reader on it. If it is lost: drengine recover"
     if survey.gaps:
@@ -84,11 +88,14 @@ def _not_found(survey: HsmSurvey, name: str) -> InputError:
 
 
 def with_hsm(config: Config, hsm: HsmResource, hsms: Sequence[HsmResource]) -> Config:
-    """Return the configuration for an HSM, with its standby unless another one is named."""
-    found = (one.name for one in standbys_for(hsm.name, hsms) if is_standby(one))
-    kept = config.standby if config.standby.lower() != hsm.name.lower() else ""
-    own = config.hsm if is_same_id(config.hsm, hsm.id) else hsm.id
-    return replace(config, hsm=own, standby=kept or next(found, ""))
+    """Return the configuration with this HSM and its standby.
+
+    A standby that is already configured stays, unless it is this HSM itself.
+    """
+    standbys = (other.name for other in standbys_for(hsm.name, hsms) if is_standby(other))
+    configured_standby = config.standby if config.standby.lower() != hsm.name.lower() else ""
+    hsm_id = config.hsm if is_same_id(config.hsm, hsm.id) else hsm.id
+    return replace(config, hsm=hsm_id, standby=configured_standby or next(standbys, ""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +116,7 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
 
     async def search(session: SignedIn) -> BackupSearch:
         await session.cloud.hsms.locate([], [hsm.id])
-        found = await read_restore_options(
+        options = await read_restore_options(
             session.cloud,
             hsm.name,
             lineage=lineage_of_tags(hsm.name, hsm.tags),
@@ -119,9 +126,9 @@ def find_backups(setup: Setup, hsm: HsmResource) -> BackupSearch:
             needs_identity=len(hsm.identities) > 1,
         )
         # An HSM backs up only with an identity that is attached to it.
-        attached = sorted(hsm.identities, key=lambda one: one != found.storage_identity)
-        unread = list(dict.fromkeys(found.unread))
-        return BackupSearch(primary_url(found.container_url), next(iter(attached), ""), unread)
+        attached = sorted(hsm.identities, key=lambda identity: identity != options.storage_identity)
+        unread = list(dict.fromkeys(options.unread))
+        return BackupSearch(primary_url(options.container_url), next(iter(attached), ""), unread)
 
     return read(setup, f"searching for backups of {hsm.name}", search)
 
@@ -132,12 +139,17 @@ def take_inventory(setup: Setup, content: Content, previous: Inventory | None) -
     with tempfile.TemporaryDirectory() as folder:
         request = InventoryRequest(config.hsm, Path(folder, "new"), None, config.container_url)
         try:
-            taken = write_inventory(setup.home, request, setup.sign_in, setup.reporter, previous)
+            inventory = write_inventory(
+                setup.home, request, setup.sign_in, setup.reporter, previous
+            )
         except AzureError as error:
             why = error.message.rstrip(".")
             setup.warn(f"No inventory was taken: {why}. Correct that, and repeat this command.")
             return None
-    for note in taken.notes:
+    for note in inventory.notes:
         setup.warn(with_remedy(note))
-    setup.outcome.inventory = taken.counts
-    return {**taken.document, "security_domain": cast("SecurityDomainEntry", dict(content.domain))}
+    setup.outcome.inventory = inventory.counts
+    return {
+        **inventory.document,
+        "security_domain": cast("SecurityDomainEntry", dict(content.domain)),
+    }

@@ -25,21 +25,27 @@ from drengine.shell import command
 WRITER: Final = "Storage Blob Data Contributor"
 _ASSIGN: Final = "az role assignment create --assignee-object-id {} --role {} --scope"
 
-_Gaps = AsyncIterator[tuple[str, list[str]]]
+_MissingPermissions = AsyncIterator[tuple[str, list[str]]]
+"""For each missing permission, a description and the commands that grant it."""
 
 
 async def blob_role_command(session: SignedIn, role: str, url: str, principal: str = "") -> str:
     """Return the command that gives a role on a container, by default to the caller."""
-    start = command(_ASSIGN, principal or session.where.principal, role)
+    assign = command(_ASSIGN, principal or session.where.principal, role)
     account, _ = await try_read(session.cloud.subscription.storage_account(account_of(url)))
-    find = command('"$(az storage account show -n {} --query id -o tsv)"', account_of(url))
+    id_lookup = command('"$(az storage account show -n {} --query id -o tsv)"', account_of(url))
     container = command("/blobServices/default/containers/{}", url.rpartition("/")[2])
-    return f"{start} {command('{}', account.id) if account else find}{container}"
+    account_id = command("{}", account.id) if account else id_lookup
+    return f"{assign} {account_id}{container}"
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What to check; `role` is the name of the custom role in `role_file`, which covers `needs`."""
+    """Checks the permissions of the operator and of the HSM's identity.
+
+    Attributes:
+        role: the name of the custom role in `role_file`, which covers `needs`.
+    """
 
     setup: Setup
     config: Config
@@ -49,51 +55,73 @@ class Access:
     role_file: Path
 
     async def missing(self, session: SignedIn) -> list[dict[str, Any]]:
-        """Return what is known to be missing, and warn of what can't be read."""
-        found: list[dict[str, Any]] = []
-        for check in (self._in_azure, self._inside_hsm, self._on_backups, self._of_identity):
+        """Return each missing permission with its commands, and warn of a check that fails."""
+        missing: list[dict[str, Any]] = []
+        for check in (
+            self._check_azure_roles,
+            self._check_hsm_roles,
+            self._check_backup_access,
+            self._check_storage_identity,
+        ):
             try:
-                found += [{"what": what, "command": lines} async for what, lines in check(session)]
+                missing += [
+                    {"what": what, "command": commands} async for what, commands in check(session)
+                ]
             except AzureError as error:
                 self.setup.warn(f"Some permissions were not checked: {error.message}")
-        return found
+        return missing
 
-    async def _in_azure(self, session: SignedIn) -> _Gaps:
-        scopes, me = sorted(self.needs, key=str.lower), session.where.principal
+    async def _check_azure_roles(self, session: SignedIn) -> _MissingPermissions:
+        scopes = sorted(self.needs, key=str.lower)
+        me = session.where.principal
         allowed = await each(session.cloud.subscription.permissions, scopes, at_once=16)
-        roles: dict[str, str] = {}
-        for scope, has in zip(scopes, allowed, strict=True):
-            lacks = lacking(has, self.needs[scope])
-            if lacks and roles.get(group_of(scope)) != self.role:
-                roles[scope] = "Reader" if all(x.endswith("/read") for x in lacks) else self.role
-        lines = [command(_ASSIGN + " {}", me, role, scope) for scope, role in roles.items()]
-        if self.role in roles.values():
+        role_by_scope: dict[str, str] = {}
+        for scope, permissions in zip(scopes, allowed, strict=True):
+            missing_actions = lacking(permissions, self.needs[scope])
+            if not missing_actions:
+                continue
+            if role_by_scope.get(group_of(scope)) == self.role:
+                continue  # the assignment on the resource group covers this scope
+            only_reads = all(action.endswith("/read") for action in missing_actions)
+            role_by_scope[scope] = "Reader" if only_reads else self.role
+        commands = [
+            command(_ASSIGN + " {}", me, role, scope) for scope, role in role_by_scope.items()
+        ]
+        if self.role in role_by_scope.values():
             create = "az role definition create --role-definition {}"
-            lines.insert(0, command(create, f"@{self.role_file}"))
-        if lines:
-            places = named([one.rpartition("/")[2] for one in roles])
-            yield f"You lack permissions for a recovery on {places}", lines
+            commands.insert(0, command(create, f"@{self.role_file}"))
+        if commands:
+            places = named([scope.rpartition("/")[2] for scope in role_by_scope])
+            yield f"You lack permissions for a recovery on {places}", commands
 
-    async def _inside_hsm(self, session: SignedIn) -> _Gaps:
-        me, groups = session.where.principal, await session.cloud.identity.groups()
-        what = f"You lack roles inside {self.hsm.name}"
+    async def _check_hsm_roles(self, session: SignedIn) -> _MissingPermissions:
+        me = session.where.principal
+        groups = await session.cloud.identity.groups()
+        description = f"You lack roles inside {self.hsm.name}"
         try:
-            assigned = await session.cloud.hsm(self.hsm.uri).role_assignments()
+            assignments = await session.cloud.hsm(self.hsm.uri).role_assignments()
         except NotAuthorized:
-            assigned, what = (), f"{what}, or its firewall refuses this machine"
-        ids = {one.lower() for one in (me, *(groups or ()))}
-        held = {one.role for one in assigned if one.principal.lower() in ids}
+            assignments = ()
+            description = f"{description}, or its firewall refuses this machine"
+        my_principals = {principal.lower() for principal in (me, *(groups or ()))}
+        my_roles = {
+            assignment.role
+            for assignment in assignments
+            if assignment.principal.lower() in my_principals
+        }
         text = "az keyvault role assignment create --hsm-name {} --role {} --assignee-object-id {}"
-        lines = [
+        commands = [
             command(text + " --scope {}", self.hsm.name, BUILT_IN[role][0], me, scope)
             for role, scope in ((ADMINISTRATOR, "/"), (CRYPTO_USER, "/keys"))
-            if role not in held
+            if role not in my_roles
         ]
-        if lines:
-            is_sure = groups is not None and held <= BUILT_IN.keys()
-            yield what if is_sure else f"{what}, unless a group or a custom role covers them", lines
+        if commands:
+            is_sure = groups is not None and my_roles <= BUILT_IN.keys()
+            if not is_sure:
+                description = f"{description}, unless a group or a custom role covers them"
+            yield description, commands
 
-    async def _on_backups(self, session: SignedIn) -> _Gaps:
+    async def _check_backup_access(self, session: SignedIn) -> _MissingPermissions:
         url = self.config.container_url
         try:
             await session.cloud.storage.list_folders(StorageTarget(url), FOLDER_START)
@@ -102,19 +130,23 @@ class Access:
                 grant = await blob_role_command(session, "Storage Blob Data Reader", url)
                 yield "You can't list the backups", [grant]
 
-    async def _of_identity(self, session: SignedIn) -> _Gaps:
-        identity, url, hsm = self.config.storage_identity, self.config.container_url, self.hsm
+    async def _check_storage_identity(self, session: SignedIn) -> _MissingPermissions:
+        identity = self.config.storage_identity
         if not identity:
             return
-        port, name = session.cloud.subscription, identity.rpartition("/")[2]
-        if (principal := await port.principal_of(identity)) is None:
+        url = self.config.container_url
+        hsm = self.hsm
+        subscription = session.cloud.subscription
+        name = identity.rpartition("/")[2]
+        principal = await subscription.principal_of(identity)
+        if principal is None:
             create = command("az identity create -g {} -n {}", group_of(identity), name)
             yield f"The identity {name} doesn't exist; create it, and repeat this command", [create]
             return
-        if not any(is_same_id(identity, one) for one in hsm.identities):
+        if not any(is_same_id(identity, attached) for attached in hsm.identities):
             text = "az keyvault update-hsm -g {} --hsm-name {} --mi-user-assigned {}"
             attach = command(text, group_of(hsm.id), hsm.name, [*hsm.identities, identity])
             yield f"The identity {name} isn't attached to {hsm.name}", [attach]
-        if not await port.may_write_blobs(principal, url):
+        if not await subscription.may_write_blobs(principal, url):
             grant = await blob_role_command(session, WRITER, url, principal)
             yield f"The identity {name} has no built-in role that writes the backups", [grant]

@@ -1,4 +1,4 @@
-"""Check the places of the kit and the backups before anything is written."""
+"""Check the locations of the kit and of the backups before anything is written."""
 
 from __future__ import annotations
 
@@ -42,9 +42,11 @@ def versions_at(setup: Setup, address: str) -> list[Version]:
 
 
 def is_started_here(setup: Setup, address: str, versions: list[Version]) -> bool:
-    """Return whether a kit has only the version that an `init` in this home has written there."""
+    """Return whether a kit has only a first version, written by an `init` on this machine."""
     me = read_identity(setup.home)
-    if me is None or me.kit != address or [one.number for one in versions] != [1]:
+    if me is None or me.kit != address:
+        return False
+    if [version.number for version in versions] != [1]:
         return False
     keys = versions[0].content.people.job_keys[-1:]
     has_job_key = any(job_key_file(setup.home, key).exists() for key in keys)
@@ -52,11 +54,16 @@ def is_started_here(setup: Setup, address: str, versions: list[Version]) -> bool
 
 
 def with_remedy(setup: Setup, address: str, error: KitUnavailable) -> KitUnavailable:
-    """Return an error with the command that creates the container, or gives access to it."""
+    """Return an error with the commands that create the container or give access to it.
+
+    An error other than a missing or forbidden container is returned unchanged.
+    """
     status = error.__cause__.status if isinstance(error.__cause__, AzureError) else None
     if status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
         return error
-    grant = read(setup, "reading the account", lambda s: blob_role_command(s, WRITER, address))
+    grant = read(
+        setup, "reading the account", lambda session: blob_role_command(session, WRITER, address)
+    )
     if status == HTTPStatus.FORBIDDEN:
         hint = "The account's firewall must admit this machine, and you need this role:"
         return KitUnavailable(error.message, hint=f"{hint}\n{grant}")
@@ -71,10 +78,14 @@ def _create_command(url: str) -> str:
 
 
 def require_backup_container(setup: Setup, url: str) -> None:
-    """Refuse a container that doesn't exist. One that can't be read is reported later."""
+    """Refuse a container that doesn't exist. A container that can't be read is reported later."""
     target = StorageTarget(url)
     try:
-        read(setup, f"reading {url}", lambda s: s.cloud.storage.list_folders(target, FOLDER_START))
+        read(
+            setup,
+            f"reading {url}",
+            lambda session: session.cloud.storage.list_folders(target, FOLDER_START),
+        )
     except AzureError as error:
         if error.status == HTTPStatus.NOT_FOUND:
             raise InputError(f"there is no container {url}", hint=_create_command(url)) from None
@@ -83,19 +94,30 @@ def require_backup_container(setup: Setup, url: str) -> None:
 def check_survival(
     setup: Setup, address: str, hsm: HsmResource | None, backups: str, *, refuses: bool = True
 ) -> None:
-    """Refuse, or warn of, a kit that would be lost with the HSM or with this machine."""
+    """Refuse a kit that would be lost with the HSM or with this machine.
 
-    async def reasons(session: SignedIn) -> list[Finding]:
+    Without `refuses`, a finding is only a warning. So is a local folder in a lab.
+
+    Parameters:
+        backups: the URL of the backup container.
+
+    Raises:
+        GuardError: the kit could be lost.
+    """
+
+    async def read_findings(session: SignedIn) -> list[Finding]:
         if hsm is None:
             return []
         return await why_lost_with_hsm(session.cloud, address, hsm, backups, for_setup=True)
 
     if not is_container(address):
         if not setup.request.synced_folder:
-            found = why_lost_with_machine(Path(address))
-            _report(setup, found, refuses=refuses and setup.home.lab is None)
+            findings = why_lost_with_machine(Path(address))
+            _refuse_or_warn(setup, findings, refuses=refuses and setup.home.lab is None)
     elif hsm:
-        _report(setup, read(setup, "reading the kit's account", reasons), refuses=refuses)
+        _refuse_or_warn(
+            setup, read(setup, "reading the kit's account", read_findings), refuses=refuses
+        )
     elif address.lower() == backups.lower().rstrip("/"):
         raise GuardError("the kit can't be in the backup container", hint="Use another one.")
     else:
@@ -103,10 +125,10 @@ def check_survival(
         setup.warn(f"Without the HSM, {unchecked} were not checked.")
 
 
-def _report(setup: Setup, findings: Iterable[Finding], *, refuses: bool) -> None:
-    for one in findings:
+def _refuse_or_warn(setup: Setup, findings: Iterable[Finding], *, refuses: bool) -> None:
+    for finding in findings:
         # A lifecycle rule takes days to act, and is corrected without moving the kit.
-        if refuses and one.severity is Severity.WARN and one.rule != LIFECYCLE:
-            text = f"{one.message}: the kit could be lost when you need it; nothing was written"
-            raise GuardError(text, hint=one.advice)
-        setup.warn(f"{one.message}. {one.advice}")
+        if refuses and finding.severity is Severity.WARN and finding.rule != LIFECYCLE:
+            text = f"{finding.message}: the kit could be lost when you need it; nothing was written"
+            raise GuardError(text, hint=finding.advice)
+        setup.warn(f"{finding.message}. {finding.advice}")

@@ -1,4 +1,4 @@
-"""Find what a first `init` needs, and ask for the rest."""
+"""Ask for the settings of a first `init` that were neither given nor found in Azure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def name_question(setup: Setup) -> Iterator[Question]:
 
 
 def check_options(setup: Setup) -> None:
-    """Check names, paths and addresses before any question, and have wrong ones typed again."""
+    """Check the given names, paths and addresses first, and ask again for a wrong one."""
     request = setup.request
     checks = (
         ("--name", "Your name", _accept_name, request.name),
@@ -46,9 +46,9 @@ def check_options(setup: Setup) -> None:
         ("--key", "Your key file", _accept_key, request.key),
         ("--notify", _NOTIFY_QUESTION, _accept_notify, request.notify),
     )
-    for flag, text, accept, value in checks:
-        if value:
-            setup.user.check(Question(flag, text, partial(accept, setup)), str(value))
+    for flag, text, accept, option_value in checks:
+        if option_value:
+            setup.user.check(Question(flag, text, partial(accept, setup)), str(option_value))
 
 
 def _accept_name(setup: Setup, text: str) -> None:
@@ -79,7 +79,7 @@ def _accept_notify(setup: Setup, text: str) -> None:
 
 
 def _require_writable(address: str) -> None:
-    """Refuse a folder now, and not after the remaining questions."""
+    """Refuse a folder that can't be written, before the remaining questions are asked."""
     folder = Path(address) if os.path.lexists(address) else Path(address).parent
     if not is_container(address) and not os.access(folder, os.W_OK):
         hint = "Choose a folder in which you may write."
@@ -88,7 +88,13 @@ def _require_writable(address: str) -> None:
 
 @dataclass(slots=True)
 class Interview:
-    """Completes the request. Each answer is checked at once, so a typo loses no other answer."""
+    """Completes the request. Each answer is checked at once, so a typo loses no other answer.
+
+    Attributes:
+        hsm: the HSM to protect, once it is chosen.
+        identity: the HSM's identity for backups; empty if it has none.
+        unread_for_backups: the scopes that the search for backups could not read.
+    """
 
     setup: Setup
     survey: HsmSurvey
@@ -98,20 +104,17 @@ class Interview:
 
     def config(self) -> Config:
         """Ask the questions, and return the configuration."""
-        request, user = self.setup.request, self.setup.user
-        names = [one.name for one in self.survey.live if not find.is_standby(one)]
-        which = Question("--hsm NAME", f"The HSM to protect ({named(names)})", self._hsm)
-        if request.hsm and names:
-            user.check(which, request.hsm)
-        elif len(names) <= 1:
-            self._hsm(request.hsm or "".join(names))
-        else:
-            user.answer([which, *(() if user.can_answer else self._questions())])
+        request = self.setup.request
+        user = self.setup.user
+        self._choose_hsm()
         if self.hsm and request.sd_file:
-            user.check(Question("--sd-file", _DOMAIN_QUESTION, self._domain), str(request.sd_file))
+            user.check(
+                Question("--sd-file", _DOMAIN_QUESTION, self._accept_domain), str(request.sd_file)
+            )
         if request.kit.address:
-            user.check(Question("--kit", _KIT_QUESTION, self._kit), request.kit.address)
-        user.answer(list(self._questions()))
+            user.check(Question("--kit", _KIT_QUESTION, self._accept_kit), request.kit.address)
+        user.answer(list(self._open_questions()))
+
         sas = "" if self.identity else "mint:user-delegation"
         config = given.with_options(
             Config(storage_identity=self.identity, storage_sas=sas), request
@@ -123,37 +126,61 @@ class Interview:
             )
         return find.with_hsm(config, find.named_hsm(self.survey, request.hsm), self.survey.live)
 
-    def _questions(self) -> Iterator[Question]:
+    def _choose_hsm(self) -> None:
+        """Use the HSM in `--hsm`, or else the only HSM, or else ask which one to protect."""
+        request = self.setup.request
+        user = self.setup.user
+        names = [hsm.name for hsm in self.survey.live if not find.is_standby(hsm)]
+        question = Question("--hsm NAME", f"The HSM to protect ({named(names)})", self._accept_hsm)
+        if not names:
+            self._accept_hsm(request.hsm)  # raises the error for a missing HSM or a standby
+        elif request.hsm:
+            user.check(question, request.hsm)
+        elif len(names) == 1:
+            self._accept_hsm(names[0])
+        elif user.can_answer:
+            user.answer([question])
+        else:  # without a terminal, one error names all missing options
+            user.answer([question, *self._open_questions()])
+
+    def _open_questions(self) -> Iterator[Question]:
         request = self.setup.request
         if self.hsm and not request.container_url:
             why = "no backup was found where you have permission to read"
             if self.unread_for_backups:
                 why = "the search for backups is incomplete"
             text = f"The backup container's URL ({why})"
-            yield Question("--container-url URL", text, self._container)
+            yield Question("--container-url URL", text, self._accept_container)
         if not request.sd_file and (self.hsm or not given.find_domain(request.path.parent, "")):
-            yield Question("--sd-file FILE", _DOMAIN_QUESTION, self._domain)
+            yield Question("--sd-file FILE", _DOMAIN_QUESTION, self._accept_domain)
         if not request.kit.address:
-            yield Question("--kit ADDRESS", _KIT_QUESTION, self._kit)
+            yield Question("--kit ADDRESS", _KIT_QUESTION, self._accept_kit)
         yield from name_question(self.setup)
         if request.contact is None:
             text = "How can you be reached at night (optional; for the emergency card)"
-            yield Question("--contact TEXT", text, self._contact, is_optional=True)
+            yield Question("--contact TEXT", text, self._accept_contact, is_optional=True)
         if request.notify is None:
             accept = partial(_accept_notify, self.setup)
             yield Question("--notify", _NOTIFY_QUESTION, accept, is_optional=True)
 
-    def _hsm(self, text: str) -> None:
-        setup, request = self.setup, self.setup.request
+    def _accept_hsm(self, text: str) -> None:
+        """Choose the HSM, and look for its backups and its security domain file."""
+        setup = self.setup
+        request = setup.request
         self.hsm = hsm = find.named_hsm(self.survey, text)
         request.hsm = hsm.name
         setup.reporter.notice(f"Found {hsm.name} in {hsm.location}.")
         if request.container_url:
-            question = Question("--container-url", "The backup container's URL", self._container)
+            question = Question(
+                "--container-url", "The backup container's URL", self._accept_container
+            )
             setup.user.check(question, request.container_url)
         else:
             self._search_backups(hsm)
-        if not request.sd_file and (path := given.find_domain(request.path.parent, hsm.name)):
+        if request.sd_file:
+            return
+        path = given.find_domain(request.path.parent, hsm.name)
+        if path:
             request.sd_file = path
             setup.warn(
                 f"Using {path} as the security domain. If it is another HSM's: --sd-file FILE"
@@ -161,28 +188,30 @@ class Interview:
 
     def _search_backups(self, hsm: HsmResource) -> None:
         search = find.find_backups(self.setup, hsm)
-        self.setup.request.container_url, self.identity = search.container_url, search.identity
+        self.setup.request.container_url = search.container_url
+        self.identity = search.identity
         self.unread_for_backups = search.unread
         # Other teams' accounts always refuse, so that matters only if no backup was found.
         if search.unread and not search.container_url:
             self.setup.reporter.warning(f"⚠ Not searched for backups: {named(search.unread)}")
 
-    def _container(self, text: str) -> None:
+    def _accept_container(self, text: str) -> None:
         url = given.typed("--container-url", InputType.URL, text)
         place.require_backup_container(self.setup, url)
         self.setup.request.container_url = url
         self.identity = find.find_backups(self.setup, self.hsm).identity if self.hsm else ""
 
-    def _domain(self, text: str) -> None:
+    def _accept_domain(self, text: str) -> None:
         describe_domain(read_domain_file(typed_path(text), hsm=self.setup.request.hsm))
         self.setup.request.sd_file = typed_path(text)
 
-    def _kit(self, text: str) -> None:
-        request, address = self.setup.request, kit_address(text)
+    def _accept_kit(self, text: str) -> None:
+        request = self.setup.request
+        address = kit_address(text)
         if not place.versions_at(self.setup, address):
             place.check_survival(self.setup, address, self.hsm, request.container_url)
             _require_writable(address)
         request.kit = replace(request.kit, address=address)
 
-    def _contact(self, text: str) -> None:
+    def _accept_contact(self, text: str) -> None:
         self.setup.request.contact = text

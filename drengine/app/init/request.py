@@ -1,4 +1,4 @@
-"""What `init` is given, whom it asks, and what it reports."""
+"""The options, questions and result of `init`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,12 @@ class InitRequest:
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """Something that wasn't found. `accept` stores an answer, or raises `DrError`."""
+    """A question for a setting that wasn't found.
+
+    Attributes:
+        flag: the option that gives the answer without a terminal.
+        accept: stores an answer, or raises `DrError` if it is wrong.
+    """
 
     flag: str
     text: str
@@ -67,10 +72,10 @@ class User(Protocol):
         """Accept an option's value as the answer. If it is wrong, ask the question or raise."""
 
     def confirm(self, changes: Sequence[str]) -> None:
-        """Show changes, and raise unless they are to be signed."""
+        """Show changes, and raise an error unless the person agrees to sign them."""
 
     def with_key(self, name: str, key_file: Path | None = None) -> Identity:
-        """Return an identity with a given key file, or with this home's own or new one."""
+        """Return an identity with `key_file`, or else with the state directory's own or new key."""
 
     def signer(self, identity: Identity) -> Signer:
         """Open a person's key."""
@@ -78,11 +83,11 @@ class User(Protocol):
 
 @dataclass(slots=True)
 class Outcome:
-    """The result.
+    """The result of `init`.
 
     Attributes:
         result: created, signed, proposed or unchanged.
-        inventory: what was counted; None if the HSM wasn't read.
+        inventory: the counts of the new inventory; None if the HSM wasn't read.
         missing: each permission or setting that is missing, as `what` and `command`.
     """
 
@@ -102,7 +107,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """One call of `init`."""
+    """The context of one run of `init`, and its result so far."""
 
     home: Home
     request: InitRequest

@@ -16,63 +16,84 @@ from drengine.model.catalogue import ActionSpec
 from drengine.model.ids import group_of, part_of_id
 from drengine.model.inventory import Inventory
 
-_WAYS: Final = (ways.UNDELETE, ways.TAKE_OVER, ways.CATCH_UP, ways.REBUILD, ways.FAIL_OVER)
-_OF_OPERATOR: Final = (*_WAYS, ways.TRIAGE, "consumers-repoint", "mhsm-protect-again")
-_OF_JOB: Final = ("mhsm-backup-readiness",)
+_RECOVERY_OPTIONS: Final = (
+    ways.UNDELETE,
+    ways.TAKE_OVER,
+    ways.CATCH_UP,
+    ways.REBUILD,
+    ways.FAIL_OVER,
+)
+_OPERATOR_RUNBOOKS: Final = (
+    *_RECOVERY_OPTIONS,
+    ways.TRIAGE,
+    "consumers-repoint",
+    "mhsm-protect-again",
+)
+_JOB_RUNBOOKS: Final = ("mhsm-backup-readiness",)
 _JOB_ROLE_ID: Final = "5f0c7a52-93d1-4b6e-8c47-d2e1a90b3f68"
 """Fixed, so that `update` creates the role or replaces it. Each `create` would add another."""
 
 
-def _specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
+def _action_specs(kit: Kit, runbooks: Iterable[str]) -> list[ActionSpec]:
+    """Return the specs of the actions that these runbooks and their children use."""
     in_use = map(Runbooks(kit).usable, runbooks)
     # Cleaning up after a cancelled run would need the permission to purge every HSM.
-    actions = {step.action for one in in_use for step in one.steps() if not step.clean_up}
+    actions = {step.action for runbook in in_use for step in runbook.steps() if not step.clean_up}
     return [spec for name, spec in catalogue().actions.items() if name in actions]
 
 
 def operator_needs(kit: Kit, inventory: Inventory) -> Needed:
-    """Return the permissions that the ways to recover this estate need, by scope."""
-    config, specs = kit.content.config, _specs(kit, _OF_OPERATOR)
-    instances, consumers, standbys = (
-        [str(one["id"]) for one in listed or ()]
-        for listed in (
-            inventory.get("instances"),
-            inventory.get("consumers"),
-            inventory.get("standbys"),
-        )
-    )
-    found: Needed = {}
+    """Return the permissions that this estate's recovery options need, by scope."""
+    config = kit.content.config
+    specs = _action_specs(kit, _OPERATOR_RUNBOOKS)
+    instances = [str(instance["id"]) for instance in inventory.get("instances") or ()]
+    consumers = [str(consumer["id"]) for consumer in inventory.get("consumers") or ()]
+    standbys = [str(standby["id"]) for standby in inventory.get("standbys") or ()]
+    needs: Needed = {}
     for hsm in (config.hsm, *standbys):
-        place = {"resource_group": group_of(hsm), "storage_identity": config.storage_identity}
-        found |= needed(specs, place, part_of_id(hsm, "subscriptions"), instances, consumers)
-    failover = [action for spec in specs for action in spec.permissions.instance_groups]
-    for group in {group_of(one["id"]) for one in inventory.get("failover_groups") or ()}:
-        found[group] = (*found.get(group, ()), *failover)
-    return found
+        inputs = {"resource_group": group_of(hsm), "storage_identity": config.storage_identity}
+        needs |= needed(specs, inputs, part_of_id(hsm, "subscriptions"), instances, consumers)
+
+    failover_actions = [action for spec in specs for action in spec.permissions.instance_groups]
+    failover_groups = inventory.get("failover_groups") or ()
+    for scope in {group_of(failover_group["id"]) for failover_group in failover_groups}:
+        needs[scope] = (*needs.get(scope, ()), *failover_actions)
+    return needs
 
 
 def operator_role(config: Config, needs: Needed) -> dict[str, Any]:
-    """Return the file for `az role definition create`.
+    """Return the operator's role definition, for `az role definition create`.
 
-    It has no data action: assigned to a resource group, that would open every blob in it.
+    The role has no data action: assigned to a resource group, that would open every blob in it.
     """
-    changes = {one for some in needs.values() for one in some if not one.endswith("/read")}
+    changing_actions = {
+        action for actions in needs.values() for action in actions if not action.endswith("/read")
+    }
     subscriptions = {part_of_id(scope, "subscriptions").lower() for scope in needs}
     return {
         "Name": f"drengine-operator-{config.hsm_name}",
         "IsCustom": True,
         "Description": f"Recovers {config.hsm_name}, and switches the users of its keys.",
-        "Actions": ["*/read", *sorted(changes)],
+        "Actions": ["*/read", *sorted(changing_actions)],
         "NotActions": [],
-        "AssignableScopes": [f"/subscriptions/{one}" for one in sorted(subscriptions)],
+        "AssignableScopes": [
+            f"/subscriptions/{subscription}" for subscription in sorted(subscriptions)
+        ],
     }
 
 
 def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
-    """Return the file for `az keyvault role definition update`. Outside the HSM the job reads."""
-    actions = {one for spec in _specs(kit, _OF_JOB) for one in spec.permissions.inside_hsm}
+    """Return the daily job's role inside the HSM, for `az keyvault role definition update`.
+
+    Outside the HSM, the job needs no custom role, because it only reads there.
+    """
+    actions = {
+        action
+        for spec in _action_specs(kit, _JOB_RUNBOOKS)
+        for action in spec.permissions.inside_hsm
+    }
     if not kit.content.config.check.get("check_restore", True):  # this role also allows a restore
-        actions = {one for one in actions if not one.startswith("restore/")}
+        actions = {action for action in actions if not action.startswith("restore/")}
     if not needs_signing(inventory):
         actions.discard("keys/sign/action")
     actions.add("roleDefinitions/read/action")  # without it, every custom role is a gap
@@ -82,6 +103,6 @@ def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
         "description": "Takes backups and inventories.",
         "actions": [],
         "notActions": [],
-        "dataActions": [f"Microsoft.KeyVault/managedHsm/{one}" for one in sorted(actions)],
+        "dataActions": [f"Microsoft.KeyVault/managedHsm/{action}" for action in sorted(actions)],
         "notDataActions": [],
     }

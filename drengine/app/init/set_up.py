@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -32,34 +33,65 @@ from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
 from drengine.model.inventory import Inventory
 from drengine.shell import command
+from drengine.trust.signatures import Signer
 
 
 def set_up(setup: Setup) -> Outcome:
-    """Do what `init` is asked for. After an interruption, the same call completes it."""
+    """Run `drengine init`: create the estate's first kit, unless it already has a kit.
+
+    With an existing kit, this signs the changes or, with `--new-kit`, starts a new kit from it.
+    After an interruption, the same command completes the work.
+    """
+    # Check the options, so that a mistake is reported before any search.
     request = setup.request
     if not request.path.parent.is_dir():
         raise InputFileError(f"there is no folder {request.path.parent}", hint="Create it first.")
     require_unambiguous(request.kit.config_path)
     setup = _in_tenant_of(setup, configured_hsm(request.kit.config_path, request.hsm))
     check_options(setup)
-    given.with_options(Config(), request)  # a mistyped option is named before any search
+    given.with_options(Config(), request)  # raises for a mistyped option
+
+    # Continue with an existing kit, if there is one.
     if request.new_kit:
-        _start_over(setup)
-    elif request.path.exists() or request.kit.words or _has_kit(setup):
-        _update(setup)
-    else:
-        interview = Interview(setup, find.active_hsms(setup))
-        content = Content(interview.config(), People(), is_lab=setup.home.lab is not None)
-        if _has_kit(setup):  # at the address that was just typed
-            _update(setup)
-        else:
-            draft = drafts.from_files(setup, content, None)
-            _create(setup, drafts.with_inventory(setup, draft, interview.hsm), None)
+        _start_new_kit(setup)
+        return setup.outcome
+    if request.path.exists() or request.kit.words or _has_kit(setup):
+        _update_kit(setup)
+        return setup.outcome
+
+    # Find the HSM and its backups, and ask for the remaining settings.
+    interview = Interview(setup, find.active_hsms(setup))
+    config = interview.config()
+    if _has_kit(setup):  # at the address that was just typed
+        _update_kit(setup)
+        return setup.outcome
+
+    # Draft the first version from the local files and an inventory.
+    content = Content(config, People(), is_lab=setup.home.lab is not None)
+    draft = drafts.from_files(setup, content, None)
+    draft = drafts.with_inventory(setup, draft, interview.hsm)
+
+    # Refuse a location at which the kit would be lost with the HSM or this machine.
+    address = kit_address(request.kit.address)
+    place.check_survival(setup, address, draft.hsm, draft.content.config.container_url)
+
+    # Make this person the only owner.
+    me = _own_identity(setup)
+    content = replace(draft.content, people=_with_only_owner(setup, draft.content.people, me))
+    signer = setup.user.signer(me)
+
+    # Sign the first version, and write the files that follow from it.
+    with _create_with_job_key(setup, address, content, me, signer) as kit:
+        finish(setup, kit, draft, me)
     return setup.outcome
 
 
 def _has_kit(setup: Setup) -> bool:
-    """Return whether `--kit` has a kit. One that an interrupted call wrote needs no words."""
+    """Return whether there is a kit at the address in `--kit`.
+
+    If an interrupted `init` on this machine wrote that kit, its words are added to the request, so
+    that nobody has to type them.
+    """
     request = setup.request
     address = request.kit.address and kit_address(request.kit.address)
     versions = place.versions_at(setup, address) if address else []
@@ -69,54 +101,72 @@ def _has_kit(setup: Setup) -> bool:
 
 
 def _in_tenant_of(setup: Setup, estate_hsm: str) -> Setup:
+    """Return the setup with a sign-in for the tenant of the HSM, as far as that is known."""
     sign_in = follow_hsm(setup.sign_in, setup.request.hsm, setup.reporter, estate_hsm)
     return replace(setup, sign_in=sign_in)
 
 
-def _identity(setup: Setup) -> Identity:
-    request, before = setup.request, read_identity(setup.home)
-    name = valid_name(request.name or (before.name if before else setup.home.user))
-    if before and before.name.lower() != name.lower():
+def _own_identity(setup: Setup) -> Identity:
+    """Return this machine's identity, or a new one if there is none or `--key` is given.
+
+    Raises:
+        UsageError: `--name` isn't the name of the existing identity.
+    """
+    request = setup.request
+    existing = read_identity(setup.home)
+    default_name = existing.name if existing else setup.home.user
+    name = valid_name(request.name or default_name)
+    if existing and existing.name.lower() != name.lower():
         raise UsageError(
-            f"the key in {setup.home.folder} belongs to {before.name}, not to {name}",
+            f"the key in {setup.home.folder} belongs to {existing.name}, not to {name}",
             hint="Leave --name out, or use your own DRENGINE_HOME.",
         )
-    return before if before and not request.key else setup.user.with_key(name, request.key)
+    if existing and not request.key:
+        return existing
+    return setup.user.with_key(name, request.key)
 
 
 def _with_only_owner(setup: Setup, people: People, me: Identity) -> People:
-    now_ms, person = setup.home.clock().now_ms(), people.named(me.name)
-    if (holder := people.register.owner_of(me.key.keyid)) and holder[0] is not person:
-        raise InputError(f"this key belongs to {holder[0].name}", hint="Correct --name or --key.")
-    has_another = person and not holder and any(k.kind == me.kind for k in signing_keys(person))
-    if has_another and not setup.request.new_kit:  # admitting would retire that key
-        raise InputError(
-            f"{me.name} is in the trust folder with another key; no kit was created",
-            hint="Give that key with --key FILE, or choose another --name.",
-        )
-    others = (
-        replace(one, roles=tuple(role for role in one.roles if role != OWNER))
-        for one in people.register.people
-    )
-    people = replace(people, register=replace(people.register, people=tuple(others)))
-    # With their login listed, they can't approve a run that they have started.
-    logins, contact = (setup.home.user,), (setup.request.contact or "").strip()
+    """Return the people with `me` as an operator and as the only owner.
+
+    Raises:
+        InputError: the key is another person's, or the trust folder has another key for `me`.
+    """
+    now_ms = setup.home.clock().now_ms()
+    person = people.named(me.name)
+    owner_and_key = people.register.owner_of(me.key.keyid)
+    if owner_and_key:
+        key_owner, _ = owner_and_key
+        if key_owner is not person:
+            text = f"this key belongs to {key_owner.name}"
+            raise InputError(text, hint="Correct --name or --key.")
+    elif person:
+        has_another_key = any(key.kind == me.kind for key in signing_keys(person))
+        if has_another_key and not setup.request.new_kit:  # admitting would retire that key
+            raise InputError(
+                f"{me.name} is in the trust folder with another key; no kit was created",
+                hint="Give that key with --key FILE, or choose another --name.",
+            )
+
+    without_owners = []
+    for approver in people.register.people:
+        other_roles = tuple(role for role in approver.roles if role != OWNER)
+        without_owners.append(replace(approver, roles=other_roles))
+    people = replace(people, register=replace(people.register, people=tuple(without_owners)))
+
+    # With their login listed, the person can't approve a run that they have started.
+    logins = (setup.home.user,)
+    contact = (setup.request.contact or "").strip()
     people = admit(people, JoinRequest(me.name, me.key, now_ms, (), logins, contact), now_ms)
     return change_roles(people, me.name, now_ms, add=(OWNER, OPERATOR))
 
 
-def _create(
-    setup: Setup, draft: drafts.Draft, before: Content | None, history: History | None = None
-) -> None:
-    home, address, content = setup.home, kit_address(setup.request.kit.address), draft.content
-    place.check_survival(setup, address, draft.hsm, content.config.container_url)
-    me = _identity(setup)
-    people = _with_only_owner(setup, content.people, me)
-    if before:
-        setup.outcome.changes = changes_to_sign(before, replace(content, people=people))
-        new = f"+ a new kit at {address}, and a new job key"
-        setup.user.confirm([new, *setup.outcome.changes, *_carried_people(people)])
-    signer = setup.user.signer(me)
+@contextmanager
+def _create_with_job_key(
+    setup: Setup, address: str, content: Content, me: Identity, signer: Signer
+) -> Iterator[Kit]:
+    """Save the person's identity, create the daily job's key, and create and open the kit."""
+    home = setup.home
     try:
         if not is_container(address):
             Path(address).mkdir(exist_ok=True)
@@ -125,44 +175,51 @@ def _create(
         raise InputFileError(f"creating {address}: {error.strerror}", hint=hint) from None
     save_identity(home, replace(me, kit=address))
     job_key = create_job_key(home)
-    content = replace(content, people=with_job_key(people, job_key, home.clock().now_ms()))
+    content = replace(content, people=with_job_key(content.people, job_key, home.clock().now_ms()))
     try:
         with create_kit(home, address, content, signer, setup.sign_in, setup.reporter) as kit:
             setup.outcome.result = "created"
-            if history:
-                history.carry_to(kit, signer)
-            finish(setup, kit, draft, me)
+            yield kit
     except KitUnavailable as error:
         raise place.with_remedy(setup, address, error) from None
 
 
-def _carried_people(people: People) -> Iterator[str]:
-    """Yield everyone who keeps a key in a new kit, because its only owner now vouches for them."""
+def _describe_carried_people(people: People) -> Iterator[str]:
+    """Yield a line for each person who keeps a key in a new kit, whose owner vouches for them."""
     for person in people.register.people:
         if not all(map(has_end, person.keys)) or person.roles:
             yield f"= {person.name} keeps their key: {', '.join(person.roles) or 'no role'}"
 
 
-def _update(setup: Setup) -> None:
-    home, request = setup.home, setup.request
+def _update_kit(setup: Setup) -> None:
+    """Open the existing kit, and sign the local changes if this person is an owner.
+
+    For anyone else, this only writes `drengine.yaml` and its lock.
+
+    Raises:
+        GuardError: there are changes, and this person isn't an owner.
+    """
+    home = setup.home
+    request = setup.request
     options = replace(request.kit, has_file=request.path.exists())
     with open_kit(home, options, setup.sign_in, Use.CHANGE, setup.reporter) as kit:
         drafts.require_same_hsm(setup, kit)
         require_newest(kit)  # otherwise it would write an older version into the checkout
         setup = _in_tenant_of(setup, kit.config.hsm)
-        me = _identity(setup) if request.key else read_identity(home)
+        me = _own_identity(setup) if request.key else read_identity(home)
         keyid = me.key.keyid if me else ""
-        is_owner = kit.content.people.signer_in_role(keyid, OWNER)
+        owner_name = kit.content.people.signer_in_role(keyid, OWNER)
         if kit.file is None:
             write_config(setup, kit)  # first, because nothing below may block a recovery
             kit.file = load_config(request.path)
+
         draft = drafts.from_files(setup, kit.content, kit)
         if me and request.contact:
             draft = replace(draft, content=_with_contact(draft.content, me.name, request.contact))
-        if me and is_owner:
-            save_identity(home, replace(me, name=is_owner, kit=kit.address))
+        if me and owner_name:
+            save_identity(home, replace(me, name=owner_name, kit=kit.address))
             draft = drafts.with_azure(setup, draft, kit)
-            _sign(setup, kit, draft, me)
+            _sign_changes(setup, kit, draft, me)
             finish(setup, kit, draft, me)
         else:
             if draft.content != kit.content:
@@ -171,24 +228,35 @@ def _update(setup: Setup) -> None:
 
 
 def _with_contact(content: Content, name: str, contact: str) -> Content:
-    """Correct a contact in the configuration, which unlike the people needs only one owner."""
+    """Return the content with a person's contact in the configuration.
+
+    A change of the configuration needs one owner, while a change of the people may need two.
+    """
     contacts = content.config.contacts
-    entry = next((known for known in contacts if known.lower() == name.lower()), name)
-    if contact.strip() == contacts.get(entry, content.people.contacts.get(name, "")):
+    listed_name = next((listed for listed in contacts if listed.lower() == name.lower()), name)
+    if contact.strip() == contacts.get(listed_name, content.people.contacts.get(name, "")):
         return content
-    config = replace(content.config, contacts={**contacts, entry: contact.strip()})
+    config = replace(content.config, contacts={**contacts, listed_name: contact.strip()})
     return replace(content, config=config)
 
 
-def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
-    before, after, outcome = kit.content, draft.content, setup.outcome
-    settings = after.config.changes_from(before.config)
+def _sign_changes(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
+    """Show the draft's changes and, once confirmed, sign them or propose them to a second owner."""
+    before = kit.content
+    after = draft.content
+    changed_settings = after.config.changes_from(before.config)
     if is_container(kit.address):
-        backups, is_moved = after.config.container_url, "container_url" in settings
-        place.check_survival(setup, kit.address, draft.hsm, backups, refuses=is_moved)
-    names = ("domain", "has_domain_file", "runbooks", "known")
-    parts = {
-        one: getattr(after, one) for one in names if getattr(after, one) != getattr(before, one)
+        has_moved_backups = "container_url" in changed_settings
+        place.check_survival(
+            setup, kit.address, draft.hsm, after.config.container_url, refuses=has_moved_backups
+        )
+    if after == before:
+        return
+
+    changed_fields = {
+        field: getattr(after, field)
+        for field in ("domain", "has_domain_file", "runbooks", "known")
+        if getattr(after, field) != getattr(before, field)
     }
 
     def change(content: Content) -> Content:
@@ -196,20 +264,23 @@ def _sign(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
         people = after.people  # as they were shown
         if content.people != before.people:
             people = drafts.with_folders(setup, content.people, kit)
-        config = replace(content.config, **settings)
-        return replace(content, config=config, people=people, **parts)
+        config = replace(content.config, **changed_settings)
+        return replace(content, config=config, people=people, **changed_fields)
 
-    if after == before:
-        return
-    outcome.changes, outcome.result = changes_to_sign(before, after), "proposed"
+    outcome = setup.outcome
+    outcome.changes = changes_to_sign(before, after)
+    outcome.result = "proposed"
     planned = planned_by(kit, require_owner(before, me.key.keyid))
-    if change(planned) != planned or not needs_two(before, after):
-        setup.user.confirm(outcome.changes)
-        if publish(kit, change, setup.user.signer(me)) is None:
-            outcome.result = "signed"
+    if change(planned) == planned and needs_two(before, after):
+        return  # this owner has already proposed these changes
+    setup.user.confirm(outcome.changes)
+    proposal = publish(kit, change, setup.user.signer(me))
+    if proposal is None:
+        outcome.result = "signed"
 
 
-def _start_over(setup: Setup) -> None:
+def _start_new_kit(setup: Setup) -> None:
+    """Create a new kit from the old kit's configuration, people and history: `--new-kit`."""
     request = setup.request
     if not (request.kit.address and request.path.exists()):
         raise UsageError(
@@ -217,40 +288,69 @@ def _start_over(setup: Setup) -> None:
             hint="To write that file again: drengine init --kit OLD --words WORDS",
         )
     address = kit_address(request.kit.address)
-    # By its address, because after an interrupted call this machine has already moved on.
-    old = replace(request.kit, address=load_config(request.path).address, found_by=FoundBy.FILE)
+    # Name the old kit by its address: after an interrupted `init`, this machine has already moved.
+    old_address = load_config(request.path).address
+    old_options = replace(request.kit, address=old_address, found_by=FoundBy.FILE)
     versions = place.versions_at(setup, address)
-    with open_kit(setup.home, old, setup.sign_in, Use.READ, setup.reporter) as kit:
-        serving = serving_hsm(kit)
-        history = History.read(kit, serving)
-        own = {serving.lower(), kit.content.config.hsm_name.lower()}
-        if versions and not (
-            place.is_started_here(setup, address, versions)
-            and versions[0].content.config.hsm_name.lower() in own
-        ):
-            text = f"there is already a kit at {address}; nothing in it was changed"
-            raise KitRefused(text, hint="A new kit needs another address.")
-        for incident in history.work.incidents(serving):
-            option = command("--kit {}", kit.address)
+
+    with open_kit(setup.home, old_options, setup.sign_in, Use.READ, setup.reporter) as old_kit:
+        production_hsm = serving_hsm(old_kit)
+        history = History.read(old_kit, production_hsm)
+        hsm_names = {production_hsm.lower(), old_kit.content.config.hsm_name.lower()}
+        if versions:
+            is_interrupted = (
+                place.is_started_here(setup, address, versions)
+                and versions[0].content.config.hsm_name.lower() in hsm_names
+            )
+            if not is_interrupted:
+                text = f"there is already a kit at {address}; nothing in it was changed"
+                raise KitRefused(text, hint="A new kit needs another address.")
+        for incident in history.work.incidents(production_hsm):
+            option = command("--kit {}", old_kit.address)
             setup.reporter.warning(
                 f"⚠ The recovery {incident.run} is open, and stays with the old kit. Until it ends,"
                 f" whoever has moved adds this to their commands: {option}"
             )
         setup.user.answer(list(name_question(setup)))
-        draft = drafts.with_azure(setup, drafts.from_files(setup, kit.content, kit), kit)
-        if not draft.inventory and (last := next(inventory_files(kit, serving), None)):
-            inventory: Inventory = json.loads(last.read_bytes())
-            config = replace(draft.content.config, hsm=inventory["hsm"]["id"])
-            draft = replace(draft, inventory=inventory)
-            if config.hsm_name.lower() == serving.lower() and "hsm" not in kit.edits:
-                draft = replace(draft, content=replace(draft.content, config=config))
-    if not versions:
-        _create(setup, draft, kit.content, history)
+        draft = drafts.from_files(setup, old_kit.content, old_kit)
+        draft = drafts.with_azure(setup, draft, old_kit)
+        if not draft.inventory:
+            draft = _with_stored_inventory(draft, old_kit, production_hsm)
+
+    if versions:  # an interrupted `init` has already created the new kit
+        new_options = replace(request.kit, words=versions[0].words, has_file=False)
+        with open_kit(setup.home, new_options, setup.sign_in, Use.CHANGE) as new_kit:
+            new_kit.file = old_kit.file if old_kit.id == new_kit.id else None
+            me = _own_identity(setup)
+            if old_kit.id != new_kit.id:
+                history.carry_to(new_kit, setup.user.signer(me))
+            finish(setup, new_kit, draft, me)
         return
-    new = replace(request.kit, words=versions[0].words, has_file=False)
-    with open_kit(setup.home, new, setup.sign_in, Use.CHANGE) as started:  # by an interrupted call
-        started.file = kit.file if kit.id == started.id else None
-        me = _identity(setup)
-        if kit.id != started.id:
-            history.carry_to(started, setup.user.signer(me))
-        finish(setup, started, draft, me)
+
+    place.check_survival(setup, address, draft.hsm, draft.content.config.container_url)
+    me = _own_identity(setup)
+    content = replace(draft.content, people=_with_only_owner(setup, draft.content.people, me))
+    setup.outcome.changes = changes_to_sign(old_kit.content, content)
+    heading = f"+ a new kit at {address}, and a new job key"
+    setup.user.confirm([heading, *setup.outcome.changes, *_describe_carried_people(content.people)])
+    signer = setup.user.signer(me)
+    with _create_with_job_key(setup, address, content, me, signer) as new_kit:
+        history.carry_to(new_kit, signer)
+        finish(setup, new_kit, draft, me)
+
+
+def _with_stored_inventory(draft: drafts.Draft, kit: Kit, production_hsm: str) -> drafts.Draft:
+    """Return the draft with the kit's newest inventory, for when no new one could be taken.
+
+    The inventory also gives the production HSM's resource id, unless `drengine.yaml` has an edit
+    of `hsm`.
+    """
+    inventory_file = next(inventory_files(kit, production_hsm), None)
+    if inventory_file is None:
+        return draft
+    inventory: Inventory = json.loads(inventory_file.read_bytes())
+    config = replace(draft.content.config, hsm=inventory["hsm"]["id"])
+    draft = replace(draft, inventory=inventory)
+    if config.hsm_name.lower() == production_hsm.lower() and "hsm" not in kit.edits:
+        draft = replace(draft, content=replace(draft.content, config=config))
+    return draft

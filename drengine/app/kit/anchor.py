@@ -1,7 +1,7 @@
 """Verify the versions of a kit that is being opened, from the kit and from `drengine.lock`.
 
-Neither source is trusted. The anchor is what this machine has seen, else typed words, else the
-`fingerprint` in `drengine.yaml`.
+Neither source is trusted. Trust starts at an anchor: the versions that this machine has verified
+before, or else words that a person types, or else the `fingerprint` in `drengine.yaml`.
 """
 
 from __future__ import annotations
@@ -32,14 +32,17 @@ from drengine.model.times import utc_seconds
 
 
 def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
-    """Set the kit's chain and anchor. Before, `kit.chain` is what this machine remembers, if any.
+    """Verify the kit's versions, and set `kit.chain` and `kit.anchor`.
+
+    On entry, `kit.chain` has the versions that this machine remembers, if any.
 
     Raises:
         KitRefused, KitUnavailable: the kit itself can't be used. If `kit.chain` isn't empty then,
             it is verified, and a command can continue with it.
     """
-    remembered, lock = kit.chain, read_lock(lock_path(kit.file.path if kit.file else None))
-    stored, outage = _read_stored(kit)
+    remembered = kit.chain
+    lock = read_lock(lock_path(kit.file.path if kit.file else None))
+    stored, outage = _read_stored_versions(kit)
     versions = {**stored, **lock.versions}
     if options.words and stored and not remembered:
         options = replace(options, words=options.corrected(options.words, versions.values()))
@@ -47,12 +50,12 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
         verified = _find_anchor(kit, versions, options, outage)
         if verified.outdated and kit.anchor is not Anchor.SEEN:
             if is_unattended:
-                verified = _until_owners_change(kit, verified)
+                verified = _cut_before_owners_change(kit, verified)
             else:
                 verified = _ask_for_newer_words(kit, versions, options, verified)
         kit.chain = _with_kit_id(kit, verified.chain, lock)
         kit.note_half_signed(versions)
-        _note_unused(lock, verified, kit.half_signed)
+        _note_unused_versions(lock, verified, kit.half_signed)
     finally:
         _report_lock(kit, lock)
     if outage:
@@ -75,27 +78,31 @@ def report_anchor(kit: Kit) -> None:
     """
     if kit.anchor is Anchor.SEEN or kit.anchor_version is None:
         return
-    newest, named = kit.version, kit.anchor_version
+    newest = kit.version
+    anchor_version = kit.anchor_version
     signed_on = utc_seconds(newest.at_ms)[:10]
     lines = [f"The newest version that was found is {newest.number}, signed on {signed_on}."]
-    if named.number < newest.number:
-        lines.append(f"The words are those of version {named.number}. Changed since:")
-        lines += [f"  {change}" for change in describe_changes(named.content, newest.content)]
+    if anchor_version.number < newest.number:
+        lines.append(f"The words are those of version {anchor_version.number}. Changed since:")
+        lines += [
+            f"  {change}" for change in describe_changes(anchor_version.content, newest.content)
+        ]
     kit.reporter.notice("\n".join(lines))
 
 
 def remember_chain(kit: Kit) -> None:
-    """Keep the verified versions, also those of the lock while the kit is down."""
-    # Had it remembered outdated words, the next command would follow the versions after them.
+    """Store the verified versions on this machine, including the lock's while the kit is down."""
+    # If this machine remembered the version of outdated words, the next command would follow the
+    # versions after it.
     chain = () if kit.unconfirmed else kit.chain
     is_first_use = kit.anchor is not Anchor.SEEN
-    is_at_address = kit.problem is None or (
-        is_first_use and isinstance(kit.problem, KitUnavailable)
-    )
-    kit.local.remember(chain, kit.address if is_at_address else "")
+    is_down = isinstance(kit.problem, KitUnavailable)
+    keeps_address = kit.problem is None or (is_first_use and is_down)
+    kit.local.remember(chain, kit.address if keeps_address else "")
 
 
-def _read_stored(kit: Kit) -> tuple[dict[str, Version], KitUnavailable | None]:
+def _read_stored_versions(kit: Kit) -> tuple[dict[str, Version], KitUnavailable | None]:
+    """Return the unverified versions in the kit itself, or no versions and the outage."""
     try:
         return stored_versions(kit.storage, VERSIONS, kit.skip), None
     except KitUnavailable as outage:
@@ -105,30 +112,40 @@ def _read_stored(kit: Kit) -> tuple[dict[str, Version], KitUnavailable | None]:
 def _find_anchor(
     kit: Kit, versions: Mapping[str, Version], options: KitOptions, outage: KitUnavailable | None
 ) -> Verified:
-    """Return the chain from the best anchor, and ask for words if there is none."""
-    waiting = find_half_signed(kit.chain, versions.values()) if kit.chain else None
-    if with_words(versions.values(), options.words) and not _is_among(waiting, options.words):
-        return _from_words(kit, versions, options.words, Anchor.WORDS)
+    """Return the chain from the best available anchor; ask for words if there is no anchor.
+
+    Raises:
+        KitUnavailable: there is no anchor, and the kit is down, archived or empty.
+        KitRefused: no version has the words, or there are no words and no one to ask.
+    """
+    half_signed = find_half_signed(kit.chain, versions.values()) if kit.chain else None
+    words_match = with_words(versions.values(), options.words)
+    if words_match and not _names_half_signed(half_signed, options.words):
+        return _verify_from_words(kit, versions, options.words, Anchor.WORDS)
     if kit.chain:
         return verify_chain(versions, seen=kit.chain)
     fingerprint = kit.file.config.fingerprint if kit.file and not options.words else ""
     if with_words(versions.values(), fingerprint):
-        return _from_words(kit, versions, fingerprint, Anchor.FINGERPRINT)
-    if outage:  # what the lock lacks may well be in the kit
+        return _verify_from_words(kit, versions, fingerprint, Anchor.FINGERPRINT)
+
+    # Nothing matches so far.
+    if outage:  # the kit may have the version that the lock lacks
         raise outage
     can_ask = bool(versions and options.ask_words and not options.words)
-    if not can_ask and (archived := kit.archived_versions()):
-        raise archived
+    if not can_ask:
+        archive_error = kit.archived_versions()
+        if archive_error:
+            raise archive_error
     if not versions:
         hint = "Check the address, and that a share is mounted."
         raise KitUnavailable(f"there is no kit at {kit.address}", hint=hint)
     if options.words:
-        return _from_words(kit, versions, options.words, Anchor.WORDS)
+        return _verify_from_words(kit, versions, options.words, Anchor.WORDS)
     if options.ask_words:
-        if archived := kit.archived_versions():  # the words may name one of them
-            kit.reporter.warning(f"⚠ {archived.message}. {archived.hint}")
+        if archive_error := kit.archived_versions():  # the words may name one of them
+            kit.reporter.warning(f"⚠ {archive_error.message}. {archive_error.hint}")
         words = options.corrected(options.ask_words(), versions.values())
-        return _from_words(kit, versions, words, Anchor.WORDS)
+        return _verify_from_words(kit, versions, words, Anchor.WORDS)
     why = "this machine hasn't used the kit before"
     if kit.file:
         why += f", and the kit lacks the version that {kit.file.path} names"
@@ -146,7 +163,7 @@ def _ask_for_newer_words(
     if options.ask_words:
         kit.reporter.warning(f"⚠ Newer words are needed: {verified.outdated}.")
         words = options.corrected(options.ask_words(), versions.values())
-        verified = _from_words(kit, versions, words, Anchor.WORDS)
+        verified = _verify_from_words(kit, versions, words, Anchor.WORDS)
     if verified.outdated:
         whose = "these are" if kit.anchor is Anchor.WORDS else "the fingerprint has"
         text = f"{whose} the words of version {verified.anchor.number}, and newer ones are needed"
@@ -154,46 +171,64 @@ def _ask_for_newer_words(
     return verified
 
 
-def _from_words(kit: Kit, versions: Mapping[str, Version], words: str, anchor: Anchor) -> Verified:
-    """Return the chain that words name. What this machine has seen of that kit takes precedence."""
+def _verify_from_words(
+    kit: Kit, versions: Mapping[str, Version], words: str, anchor: Anchor
+) -> Verified:
+    """Return the chain that the words name, and set `kit.anchor`.
+
+    If this machine has verified versions of the same kit before, those take precedence.
+    """
     verified = verify_chain(versions, words=words)
     is_typed = anchor is Anchor.WORDS
     if is_typed and verified.outdated and kit.file:
         verified = _with_fingerprint(verified, versions, kit.file.config.fingerprint)
-    named = _with_kit_id(kit, verified.chain, None)
-    if seen := related_chain(kit.home, named):
+    named_chain = _with_kit_id(kit, verified.chain, None)
+    seen_chain = related_chain(kit.home, named_chain)
+    if seen_chain:
         # Whoever edits the fingerprint must not be able to choose a branch.
-        continued = verify_chain(versions, seen=seen, words=words if is_typed else "")
-        if not (is_typed and _may_skip_gap(kit, continued.chain, named)):
+        continued = verify_chain(versions, seen=seen_chain, words=words if is_typed else "")
+        skips_gap = is_typed and _may_skip_gap(kit, continued.chain, named_chain)
+        if not skips_gap:
             kit.anchor = Anchor.SEEN
             return continued
-    kit.anchor, kit.anchor_version = anchor, verified.anchor
+    kit.anchor = anchor
+    kit.anchor_version = verified.anchor
     return verified
 
 
-def _with_fingerprint(typed: Verified, versions: Mapping[str, Version], words: str) -> Verified:
-    """Let a checkout that names a later version of the same chain stand in for a newer card."""
-    if with_words(since(typed.chain, typed.anchor), words) is None:
+def _with_fingerprint(
+    typed: Verified, versions: Mapping[str, Version], fingerprint: str
+) -> Verified:
+    """Judge outdated typed words by the fingerprint, if it names a later version of their chain.
+
+    An up-to-date checkout then replaces a newer emergency card.
+    """
+    if with_words(since(typed.chain, typed.anchor), fingerprint) is None:
         return typed
-    return replace(typed, outdated=verify_chain(versions, words=words).outdated)
+    return replace(typed, outdated=verify_chain(versions, words=fingerprint).outdated)
 
 
-def _may_skip_gap(kit: Kit, seen: Chain, named: Chain) -> bool:
+def _may_skip_gap(kit: Kit, seen_chain: Chain, named_chain: Chain) -> bool:
     """Return whether typed words may move this machine past versions that no longer exist.
 
     Anyone can sign a version that claims a kit's id, so this needs the kit's known address too.
     """
-    if not kit.chain or kit.id != seen[-1].kit_id or named[0].number <= seen[-1].number + 1:
+    last_seen = seen_chain[-1]
+    newest = named_chain[-1]
+    if not kit.chain or kit.id != last_seen.kit_id:
+        return False  # this machine doesn't know the kit at this address
+    if named_chain[0].number <= last_seen.number + 1:
+        return False  # there is no gap
+    if newest.kit_id != kit.id:
         return False
-    if named[-1].kit_id != kit.id:
-        return False
-    return not revives_a_key(seen[-1].content.people, named[-1].content.people)
+    return not revives_a_key(last_seen.content.people, newest.content.people)
 
 
-def _until_owners_change(kit: Kit, verified: Verified) -> Verified:
-    """Return the part of a chain that a job follows when there is no one to ask for newer words.
+def _cut_before_owners_change(kit: Kit, verified: Verified) -> Verified:
+    """Cut a chain before the first change of owners, for a job that can't ask for newer words.
 
-    It follows the loss of a key or role, because stopping would keep a revoked key valid.
+    The job does follow the loss of a key or role, because stopping there would keep a revoked key
+    valid. `kit.unconfirmed` is set to the number of versions that were cut off.
     """
     last = verified.chain[-1]
     for before, after in pairwise(since(verified.chain, verified.anchor)):
@@ -207,14 +242,17 @@ def _until_owners_change(kit: Kit, verified: Verified) -> Verified:
 
 
 def _with_kit_id(kit: Kit, chain: Chain, lock: Lock | None) -> Chain:
-    """Return a chain with its id, which an earlier release's later versions don't show.
+    """Return a chain with the kit's id, which an earlier release stored only in the first versions.
+
+    The id comes from the chain, or else from a signed record, or else from the lock. Without a
+    `lock`, an id that can't be found stays empty.
 
     Raises:
-        KitRefused: nothing shows it, not even the lock.
+        KitRefused: a lock was given, and none of the three shows the id.
     """
     if chain[-1].kit_id:
         return chain
-    kit_id = _id_in_records(kit, chain[-1])
+    kit_id = _find_id_in_records(kit, chain[-1])
     if lock and not kit_id:
         kit_id = lock.kit_id if chain[-1] in lock.versions.values() else ""
         if not kit_id:
@@ -225,8 +263,8 @@ def _with_kit_id(kit: Kit, chain: Chain, lock: Lock | None) -> Chain:
     return tuple(replace(version, kit_id=kit_id) for version in chain)
 
 
-def _id_in_records(kit: Kit, newest: Version) -> str:
-    """Return the id in a record that a current key signed; empty if the kit has none.
+def _find_id_in_records(kit: Kit, newest: Version) -> str:
+    """Return the kit id in a record that a current key has signed; empty if there is none.
 
     An operator's key may also be used in another kit, so it counts only for this HSM's inventories.
     """
@@ -243,14 +281,15 @@ def _id_in_records(kit: Kit, newest: Version) -> str:
     return ""
 
 
-def _is_among(waiting: HalfSigned | None, words: str) -> bool:
-    """Return whether words name a half-signed version, or one that waits behind it."""
-    return waiting is not None and with_words(waiting.versions, words) is not None
+def _names_half_signed(half_signed: HalfSigned | None, words: str) -> bool:
+    """Return whether words name a half-signed version, or a later version that it blocks."""
+    return half_signed is not None and with_words(half_signed.versions, words) is not None
 
 
-def _note_unused(lock: Lock, verified: Verified, waiting: HalfSigned | None) -> None:
+def _note_unused_versions(lock: Lock, verified: Verified, half_signed: HalfSigned | None) -> None:
+    """Report the lock's first unused version in `lock.problem`, unless that is already set."""
     for name, version in lock.versions.items():
-        if waiting and version in waiting.versions:
+        if half_signed and version in half_signed.versions:
             continue
         if name in verified.unused and not lock.problem:
             fault = "is forked" if name in verified.forks else "has a version that isn't used"
@@ -258,6 +297,7 @@ def _note_unused(lock: Lock, verified: Verified, waiting: HalfSigned | None) -> 
 
 
 def _report_lock(kit: Kit, lock: Lock) -> None:
+    """Store the lock in `kit.lock`, and warn if the file has a problem."""
     if kit.file is None:
         return  # a lock in the current folder may then be that of another estate
     kit.lock = lock
@@ -268,23 +308,27 @@ def _report_lock(kit: Kit, lock: Lock) -> None:
 
 
 def _require_version(kit: Kit, words: str, named_by: str) -> None:
-    """Refuse a kit that lacks a version, unless that may be one of its deleted earlier ones."""
-    if (
-        not words
-        or kit.unconfirmed
-        or with_words(kit.chain, words)
-        or _is_among(kit.half_signed, words)
-    ):
+    """Check that the kit has the version with these words.
+
+    If the kit's first versions were deleted, the version may be one of them, so this only warns.
+
+    Raises:
+        KitUnavailable: the version is missing, and the kit has archived versions.
+        KitRefused: the version is missing from a complete chain.
+    """
+    if not words or kit.unconfirmed:
         return
-    if archived := kit.archived_versions():
-        raise archived
-    first = kit.chain[0].number
-    if first == 1:
+    if with_words(kit.chain, words) or _names_half_signed(kit.half_signed, words):
+        return
+    if archive_error := kit.archived_versions():
+        raise archive_error
+    first_number = kit.chain[0].number
+    if first_number == 1:
         raise KitRefused(
             f"the kit is older, forked or foreign: it lacks the version {named_by}",
             hint="Check the address, the words, and that the checkout is up to date.",
         )
     kit.reporter.warning(
-        f"⚠ The kit lacks the version {named_by}. It may be a deleted one before version {first},"
-        f" or a withheld one after version {kit.version.number}: ask an owner."
+        f"⚠ The kit lacks the version {named_by}. It may be a deleted one before version"
+        f" {first_number}, or a withheld one after version {kit.version.number}: ask an owner."
     )

@@ -1,7 +1,7 @@
-"""Open the kit of an approver, custodian or combiner, who may have only a carried request.
+"""Open the kit for an approver, custodian or combiner, who may have only a request file.
 
-Such a request brings the kit's versions. They are verified like those in the kit itself, against
-typed words, and are then remembered.
+A request that arrives by offline transfer includes the kit's versions. They are verified against
+typed words, like the versions in the kit itself, and this machine then remembers them.
 """
 
 from __future__ import annotations
@@ -49,26 +49,26 @@ def open_with_files(
     *,
     offline: bool = False,
 ) -> Iterator[Kit]:
-    """Open the kit, else this machine's copy, else the versions in a carried request.
+    """Open the kit, or else this machine's copy, or else the versions in a request file.
 
     Parameters:
-        files: what the person was sent. The caller reads the call in them.
-        offline: don't contact the kit. `--kit` is still read once: it can be a carried copy.
+        files: the files that the person was sent. The caller reads the request in them.
+        offline: don't contact the kit. `--kit` is still read once: it can be a transferred copy.
 
     Raises:
         UsageError: the machine knows no kit, and none of the files is an operator's request.
         KitRefused, KitUnavailable: as `open_kit`, or the words don't match the request.
     """
-    request = _first_request(files)
-    named = _kit_with_address(home, options, reporter, request)
+    request = _read_first_request(files)
+    kit_options = _find_kit_options(home, options, reporter, request)
     with ExitStack() as stack:
-        if named is None:
+        if kit_options is None:
             kit = _copy_without_address(home, reporter, request)
-        elif offline and not (named.address and named.found_by is FoundBy.FLAG):
-            kit = _copy_at_address(home, named, reporter)
+        elif offline and not (kit_options.address and kit_options.found_by is FoundBy.FLAG):
+            kit = _copy_at_address(home, kit_options, reporter)
         else:
             try:
-                kit = stack.enter_context(open_kit(home, named, sign_in, Use.READ, reporter))
+                kit = stack.enter_context(open_kit(home, kit_options, sign_in, Use.READ, reporter))
             except KitUnavailable as outage:
                 if request is None:
                     outage.hint += f"\nIf you can't reach the kit: {_ASK_FOR_REQUEST}"
@@ -80,27 +80,31 @@ def open_with_files(
                 kit.problem = KitRefused(_OFFLINE)
         if kit is None:
             if request is None:
-                raise _no_kit(files, is_joined=named is not None)
-            kit = _from_request(home, options, reporter, request)
+                raise _no_kit_error(files, is_joined=kit_options is not None)
+            kit = _open_from_request(home, options, reporter, request)
         yield kit
 
 
-def _first_request(files: Sequence[Path]) -> CallFile | None:
+def _read_first_request(files: Sequence[Path]) -> CallFile | None:
+    """Return the first file that is an operator's request, unverified; None if no file is."""
     for path in files:
         with suppress(InputFileError):  # the caller names the files that it can't use
             return unpack_call_file(path)
     return None
 
 
-def _kit_with_address(
+def _find_kit_options(
     home: Home, options: KitOptions, reporter: Reporter, request: CallFile | None
 ) -> KitOptions | None:
-    """Return what `find_kit` returns, except that a request says which joined kit is meant."""
+    """Return options that name the kit to open; None if this machine knows no address for it.
+
+    This works like `find_kit`, except that a request decides which of the known kits is meant.
+    """
     if options.address or options.config_path:
         return options
-    known = _kits_in_use(home) if request else []
-    if request and known:
-        for kit in known:
+    kits_in_use = _kits_in_use(home) if request else []
+    if request and kits_in_use:
+        for kit in kits_in_use:
             if kit.copy.id == request.kit_id and kit.address:
                 found_by = FoundBy.JOIN if kit.is_joined else FoundBy.EARLIER_USE
                 return options.at(kit.address, found_by)
@@ -114,9 +118,10 @@ def _kits_in_use(home: Home) -> list[KnownKit]:
     return [kit for kit in known_kits(home) if not kit.is_replaced]
 
 
-def _copy_at_address(home: Home, named: KitOptions, reporter: Reporter) -> Kit | None:
-    file = _config_file(named)
-    address = file.address if file else named.address
+def _copy_at_address(home: Home, options: KitOptions, reporter: Reporter) -> Kit | None:
+    """Return this machine's copy of the kit that the options name; None if it has no copy."""
+    file = _load_config_file(options)
+    address = file.address if file else options.address
     chain = remembered_chain(home, address, "")
     if not chain:
         return None
@@ -124,7 +129,10 @@ def _copy_at_address(home: Home, named: KitOptions, reporter: Reporter) -> Kit |
 
 
 def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | None) -> Kit | None:
-    """Return this machine's copy of the request's kit or, without a request, of its only kit."""
+    """Return this machine's copy of the request's kit or, without a request, of its only kit.
+
+    Returns None unless exactly one copy fits.
+    """
     chains: list[Chain] = [
         kit.copy.chain
         for kit in _kits_in_use(home)
@@ -132,7 +140,7 @@ def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | No
     ]
     if len(chains) != 1:
         return None
-    kit = Kit(home, "", None, Folder(home.folder), reporter, chains[0], _only_files())
+    kit = Kit(home, "", None, Folder(home.folder), reporter, chains[0], _files_only_error())
     reporter.notice(
         f"Using this machine's copy of the kit for {kit.content.config.hsm_name} (checked against"
         f" {kit.anchor.value})"
@@ -141,40 +149,42 @@ def _copy_without_address(home: Home, reporter: Reporter, request: CallFile | No
     return kit
 
 
-def _from_request(home: Home, options: KitOptions, reporter: Reporter, request: CallFile) -> Kit:
-    """Verify a request's versions as if they were in the kit, and remember them."""
-    known = known_kits(home)
+def _open_from_request(
+    home: Home, options: KitOptions, reporter: Reporter, request: CallFile
+) -> Kit:
+    """Return a kit from the versions in a request, after verifying and remembering them."""
+    used_kits = known_kits(home)
     reporter.notice("Using the copy of the kit that the request brings")
-    if known:
+    if used_kits:
         reporter.warning("⚠ The request belongs to another kit than this machine has used so far.")
-    kit = Kit(home, "", _config_file(options), _CarriedVersions(request), reporter)
+    kit = Kit(home, "", _load_config_file(options), _CarriedVersions(request), reporter)
     try:
         verify_kit(kit, options, is_unattended=False)
     except (KitRefused, KitUnavailable) as error:
         error.hint += "\nIf your words are right and current, ask the operator for a newer request."
         raise
-    kit.problem = _only_files()
+    kit.problem = _files_only_error()
     require_same_world(kit)
-    kit.local.remember((), "")  # only its folders, until the kit is admitted
-    admit_kit(kit, known, options)
+    kit.local.remember((), "")  # creates only the folders: the kit isn't admitted yet
+    admit_kit(kit, used_kits, options)
     report_anchor(kit)
     remember_chain(kit)
     reporter.notice(f"✓ The request's kit matches {kit.anchor.value}. This machine remembers it.")
     return kit
 
 
-def _config_file(options: KitOptions) -> ConfigFile | None:
+def _load_config_file(options: KitOptions) -> ConfigFile | None:
     return load_config(options.config_path) if options.config_path else None
 
 
-def _only_files() -> KitRefused:
+def _files_only_error() -> KitRefused:
     return KitRefused(
         "this machine knows the kit only from files",
         hint="If you have access to the kit, run 'drengine join ADDRESS'.",
     )
 
 
-def _no_kit(files: Sequence[Path], *, is_joined: bool) -> KitRefused | UsageError:
+def _no_kit_error(files: Sequence[Path], *, is_joined: bool) -> KitRefused | UsageError:
     hint = _ASK_FOR_REQUEST
     if files:
         hint = f"{files[0]} doesn't bring a copy of the kit, or is damaged. {hint}"
@@ -188,7 +198,7 @@ def _no_kit(files: Sequence[Path], *, is_joined: bool) -> KitRefused | UsageErro
 
 @dataclass(frozen=True, slots=True)
 class _CarriedVersions:
-    """A read-only `Storage` that has only the versions of a request."""
+    """A read-only `Storage` that has only the versions in a request file."""
 
     request: CallFile
 

@@ -10,12 +10,18 @@ from drengine.errors import KitUnavailable
 
 
 def copy_closures(kit: Kit) -> list[str]:
-    """Copy the closures to this machine, where lists of tasks read them; return their names."""
+    """Copy the kit's closures of manual tasks to this machine, and return their file names.
+
+    Lists of tasks read the closures from this machine's copy.
+    """
     return [record.name for record in kit.records(CLOSURES, with_revoked=True)]
 
 
 def queue_missing_closures(kit: Kit) -> None:
-    """Queue for `Kit.flush` what someone has deleted from the kit, so that no machine misses it."""
+    """Queue for `Kit.flush` the closures that someone has deleted from the kit.
+
+    Other machines would otherwise miss them. Does nothing while the kit can't be used.
+    """
     if kit.problem:
         return
     with suppress(KitUnavailable):  # `flush` finds the outage

@@ -19,11 +19,11 @@ from drengine.runbook.yaml import Tree, parse_yaml
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """A valid file.
+    """A valid `drengine.yaml`.
 
     Attributes:
-        address: its kit's, with a relative path resolved.
-        ambiguities: what was read, but was probably meant differently.
+        address: the kit's address, with a relative path resolved.
+        ambiguities: the values that could be read, but were probably meant differently.
     """
 
     path: Path
@@ -40,7 +40,7 @@ def load_config(path: Path) -> ConfigFile:
         InputError: it is missing or invalid; the message has the line.
     """
     data = read_file(path, "the configuration", if_missing="'drengine init' writes one.")
-    tree, in_addresses = _expand_notify(parse_yaml(data, str(path)), path.parent)
+    tree, notify_ambiguities = _expand_notify(parse_yaml(data, str(path)), path.parent)
     config = read_config(tree)
     for index, recipient in enumerate(config.notify):
         if why := address_problem(recipient):
@@ -51,25 +51,28 @@ def load_config(path: Path) -> ConfigFile:
         address = resolve_address(config.kit, path.parent)
     except InputError as error:
         refuse(tree, ("kit",), error.message, error.hint)
-    return ConfigFile(path, config, address, tree, (*ambiguities_in(tree), *in_addresses))
+    return ConfigFile(path, config, address, tree, (*ambiguities_in(tree), *notify_ambiguities))
 
 
 def _expand_notify(tree: Tree, folder: Path) -> tuple[Tree, list[InputError]]:
-    """Replace what `init --notify` takes by its addresses; also return what is unclear in them."""
+    """Replace each short form under `notify`, as `init --notify` takes it, with its addresses.
+
+    Also returns the ambiguous values in those addresses, and the address files that can't be read.
+    """
     if not isinstance(tree.value, dict):
         return tree, []
-    written = tree.value.get("notify")
-    entries = [written] if isinstance(written, str) else written
-    if not isinstance(entries, list):
+    notify = tree.value.get("notify")
+    recipients = [notify] if isinstance(notify, str) else notify
+    if not isinstance(recipients, list):
         return tree, []
     addresses: list[Json] = []
     problems: list[InputError] = []
-    for index, entry in enumerate(entries):
-        if not isinstance(entry, str):
-            addresses.append(entry)
+    for index, recipient in enumerate(recipients):
+        if not isinstance(recipient, str):
+            addresses.append(recipient)
             continue
         try:
-            expanded, ambiguities = expand_short_form(entry.strip(), folder)
+            expanded, ambiguities = expand_short_form(recipient.strip(), folder)
         except InputFileError as error:  # a missing file of addresses must not block a recovery
             problems.append(error)
         except InputError as error:
@@ -89,11 +92,11 @@ def require_unambiguous(path: Path | None) -> None:
 def warn_of_misreading(file: ConfigFile | None, address: str, reporter: Reporter) -> None:
     """Warn of ambiguous values in the file, and of an address that is taken for a local folder."""
     warn_of_ambiguities(file.ambiguities if file else (), reporter)
-    written = file.config.kit if file and file.address == address else address
-    if mistake := find_address_mistake(written):
-        move = "To move a kit out of that folder, see: drengine explain kit"
+    written_address = file.config.kit if file and file.address == address else address
+    if mistake := find_address_mistake(written_address):
+        how_to_move = "To move a kit out of that folder, see: drengine explain kit"
         text = f"⚠ The kit's address is read as a local folder: {mistake.message}. {mistake.hint}"
-        reporter.notice(f"{text} {move}")
+        reporter.notice(f"{text} {how_to_move}")
 
 
 def save_config(path: Path, config: Config) -> bool:
@@ -107,7 +110,11 @@ def save_config(path: Path, config: Config) -> bool:
 
 
 def configured_hsm(config_path: Path | None, hsm: str = "") -> str:
-    """Return the resource id in `drengine.yaml`; empty without one, or if `hsm` is another HSM."""
+    """Return the HSM's resource id from `drengine.yaml`.
+
+    Returns an empty string if the file is missing or invalid, or if `hsm` is given and names
+    neither the configured HSM nor its standby.
+    """
     if config_path is None:
         return ""
     try:

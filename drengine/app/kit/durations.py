@@ -16,7 +16,7 @@ from drengine.trust.signatures import Signer
 _FOLDER: Final = "durations"
 
 Measured = dict[str, tuple[int, str]]
-"""Action -> how long it took, and in which run."""
+"""Action -> its duration in milliseconds, and the run in which that was measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,21 +34,27 @@ def record_durations(
 ) -> None:
     """Queue the durations of a finished run and its children for `Kit.flush`."""
     states = [fold(store.read(row.run)) for row in store.runs(run)]
-    actions: dict[str, int] = {}
+    longest_ms: dict[str, int] = {}
     for state in states:
         for name, action in state.first_record.get("actions", {}).items():
             step = state.steps[name]
             if step.status is StepStatus.SUCCEEDED and step.intent_at_ms and step.ended_ms:
-                actions[action] = max(step.ended_ms - step.intent_at_ms, actions.get(action, 0))
+                longest_ms[action] = max(
+                    step.ended_ms - step.intent_at_ms, longest_ms.get(action, 0)
+                )
     is_lab = bool(states[0].first_record["cloud"].get("lab"))
-    if actions:
-        kit.put_record(_FOLDER, asdict(Durations(run, list(hsms), is_lab, actions)), signer)
+    if longest_ms:
+        kit.put_record(_FOLDER, asdict(Durations(run, list(hsms), is_lab, longest_ms)), signer)
 
 
 def measured(kit: Kit, hsm: str) -> Measured:
-    """Return the last recorded time of each action. A lab says nothing about a real estate."""
-    found: Measured = {}
-    for one in kit.parsed(_FOLDER, lambda record: Durations(**record.body)):
-        if hsm.lower() in one.hsms and one.is_lab == kit.content.is_lab:
-            found = {action: (ms, one.run) for action, ms in one.actions.items()} | found
-    return found
+    """Return the most recently recorded duration of each action for an HSM.
+
+    Durations from a lab count only for a lab's kit, and durations from Azure only for a real one.
+    """
+    newest: Measured = {}
+    for durations in kit.parsed(_FOLDER, lambda record: Durations(**record.body)):
+        if hsm.lower() in durations.hsms and durations.is_lab == kit.content.is_lab:
+            older = {action: (ms, durations.run) for action, ms in durations.actions.items()}
+            newest = older | newest
+    return newest

@@ -1,4 +1,4 @@
-"""Find a command's kit: by its flags, by `drengine.yaml`, or as the one that this machine joined.
+"""Find a command's kit: from its flags, from `drengine.yaml`, or among the joined kits.
 
 Nothing is contacted. On a machine without a kit, no further module is loaded.
 """
@@ -15,7 +15,7 @@ from drengine.errors import UsageError
 from drengine.shell import command
 
 
-class _Joined(NamedTuple):
+class _JoinedKit(NamedTuple):
     address: str
     hsm: str = "an unknown HSM"
     estate: frozenset[str] = frozenset()
@@ -38,12 +38,12 @@ def find_kit(
         return next(iter(candidates.values()), None)
     if options.ask_which:
         return candidates[options.ask_which(list(candidates))]
-    typed = reporter.command_line()
-    commands = (
-        command("\n  drengine {} --kit {}" if typed else "\n  {}--kit {}", typed, kit.address)
-        + f"   # {name.partition(' (')[0]}"
-        for name, kit in candidates.items()
-    )
+    command_line = reporter.command_line()
+    template = "\n  drengine {} --kit {}" if command_line else "\n  {}--kit {}"
+    commands = []
+    for description, candidate in candidates.items():
+        hsm_name = description.partition(" (")[0]
+        commands.append(command(template, command_line, candidate.address) + f"   # {hsm_name}")
     raise UsageError(
         "this machine has joined several kits", hint=f"Name one of them:{''.join(commands)}"
     )
@@ -63,16 +63,18 @@ def candidate_kits(home: Home, options: KitOptions, hsm: str = "") -> dict[str, 
 
 
 def require_kit(home: Home, options: KitOptions, reporter: Reporter = SILENT) -> KitOptions:
-    """Return what `find_kit` returns, for a command that can't work without a kit.
+    """Return options that name the kit to use, for a command that can't work without a kit.
 
     Raises:
-        UsageError: there is none, or no one can say which.
+        UsageError: there is no kit, or there are several and no one to ask.
     """
-    if named := find_kit(home, options, reporter):
-        return named
-    if options.uses_joined and options.has_file and (elsewhere := _joined_kits(home)):
-        # A lab's kit outside the lab, or the reverse. Opening it says so.
-        return replace(options, address=elsewhere[0].address)
+    if kit_options := find_kit(home, options, reporter):
+        return kit_options
+    if options.uses_joined and options.has_file:
+        joined_kits = _joined_kits(home)
+        if joined_kits:
+            # This is a lab's kit outside the lab, or the reverse. Opening it reports that.
+            return replace(options, address=joined_kits[0].address)
     raise UsageError(
         f"there is no {CONFIG_FILE} in this folder",
         hint="Give --config FILE or --kit ADDRESS. To use a kit from any folder: drengine join"
@@ -80,14 +82,15 @@ def require_kit(home: Home, options: KitOptions, reporter: Reporter = SILENT) ->
     )
 
 
-def _joined_kits(home: Home) -> list[_Joined]:
+def _joined_kits(home: Home) -> list[_JoinedKit]:
+    """Return the kits that this machine has joined and still uses, sorted by their HSM."""
     if not any((home.folder / name).is_dir() for name in ("kits", "me")):
         return []
     from drengine.app.kit import known  # noqa: PLC0415 - loads cryptography
 
     kits = known.known_kits(home)
     joined = [
-        _Joined(
+        _JoinedKit(
             kit.address,
             kit.copy.content.config.hsm_name,
             kit.hsms | known.estate_hsms(kit.copy),
@@ -98,5 +101,5 @@ def _joined_kits(home: Home) -> list[_Joined]:
     ]
     address = known.last_joined_address(home)
     if address and all(kit.address != address for kit in kits):  # its copy was deleted
-        joined.append(_Joined(address))
+        joined.append(_JoinedKit(address))
     return sorted(joined, key=lambda kit: (kit.hsm, kit.address))

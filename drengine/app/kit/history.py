@@ -1,16 +1,16 @@
 """Assess an HSM's readiness from its history. Every command that shows findings gets them here.
 
-A history has two sources. `History.read` takes it from a kit, where each result carries the state
-of the checks before it, so that a runner needs no state of its own. `app.evidence.readiness` takes
-it from the runs of a home.
+A history has two possible sources. `History.read` takes it from a kit, where each result includes
+the state of the earlier checks, so that a runner needs no state of its own.
+`app.evidence.readiness` takes it from the runs in a state directory.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
@@ -56,8 +56,10 @@ from drengine.model.times import DAY_MS, HOUR_MS
 from drengine.shell import command
 from drengine.trust.signatures import Signer
 
+T = TypeVar("T")
+
 WAY_RULE: Final = "if-"
-"""Starts the rule of a finding about the way back from a loss, such as `if-purged`."""
+"""The prefix of the rule of a finding about a recovery option, such as `if-purged`."""
 
 CHECK_EVERY_MS: Final = 26 * HOUR_MS
 YEAR_MS: Final = 365 * DAY_MS
@@ -69,11 +71,12 @@ _REHEARSE: Final = "drengine explain mhsm-rehearsal"
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What is known about an HSM.
+    """The checks of an HSM, and the outcomes of the runs that concern it.
 
     Attributes:
-        hsm: in lower case.
+        hsm: the HSM's name, in lower case.
         checks: what each check found, whether it is accepted or not; the oldest first.
+        followed: the resources that earlier checks have recorded, and those that are missing.
         work: the outcomes of runs, and the acceptances that count.
         kit: the estate's kit; None if the HSM has none.
         lost_runs: the kit's runs without a usable journal. Only `--accept` reads them.
@@ -89,11 +92,12 @@ class History:
 
     @classmethod
     def read(cls, kit: Kit, hsm: str) -> History:
-        """Read it for the HSM that serves now, which inherits its predecessor's consumers."""
+        """Read the production HSM's history from a kit. It inherits its predecessor's consumers."""
         hsm = hsm.lower()
-        last, followed = next(_results(kit), (None, Followed()))
+        last, followed = next(_read_results(kit), (None, Followed()))
         if last and last.hsm.lower() != hsm:
-            last, followed = replace(last, gaps=None, open_gaps=()), followed.handed_to(hsm)
+            last = replace(last, gaps=None, open_gaps=())
+            followed = followed.handed_to(hsm)
         checks = (last,) if last else ()
         return cls(hsm, checks, followed, OpenWork.read(kit), kit.home.clock().now_ms(), kit)
 
@@ -103,26 +107,29 @@ class History:
         return self.checks[-1] if self.checks else None
 
     def with_check(self, check: Check) -> History:
-        """Return it with a newer check."""
+        """Return the history with a newer check, which is compared with the previous check."""
         return replace(self, checks=(*self.checks, compared(check, self.last)))
 
-    def follow(self, check: Check, seen: Protected) -> None:
+    def follow(self, check: Check, resources: Protected) -> None:
         """Note which resources a newer check has found, and which it has missed."""
-        self.followed.forget(declared_gone(self._kept(), self.work.accepted))
-        self.followed.compare(check, seen)
+        self.followed.forget(declared_gone(self._unreadable_resources(), self.work.accepted))
+        self.followed.compare(check, resources)
 
     def assess(self, drill_every_ms: int = YEAR_MS) -> HsmReadiness:
         """Return the findings with their remedies and acceptances. There must be a check."""
         checks = (*self.checks, *self._unchecked_recovery())
         last = checks[-1]
-        observed = [self._identify(todo, last) for todo in last.todo]
+        observed = [self._as_acceptable(todo, last) for todo in last.todo]
+
         # A new unknown principal is both a finding and a remark of the runbook.
         repeated = tuple(f"{todo.message}. " for todo in observed if todo.is_gap)
         remarks = [remark for remark in last.known if not remark.startswith(repeated)]
         if any(map(self._is_unchecked, self.work.incidents(self.hsm))):
-            remarks = []  # such as what a purge would cost, which may have happened by now
-        findings, accepted = list[Todo](), list[Accepted]()
-        for todo in self._with_accept_commands([*self._lasting(), *observed]):
+            remarks = []  # they describe, for example, a purge that may have happened by now
+
+        findings: list[Todo] = []
+        accepted: list[Accepted] = []
+        for todo in self._with_accept_commands([*self._lasting_findings(), *observed]):
             if not isinstance(todo, Acceptable):
                 findings.append(todo)
             elif acceptance := self.work.accepted.get(todo.key):
@@ -131,6 +138,7 @@ class History:
                 findings.append(todo)
             else:
                 remarks.append(f"{todo.message}. {todo.advice}")
+
         if rehearsal := self._next_rehearsal(last.hsm, drill_every_ms):
             if rehearsal.since_ms <= max(self.now_ms, last.at_ms):
                 findings.append(rehearsal)
@@ -138,63 +146,75 @@ class History:
                 remarks.append(
                     f"rehearse a recovery by {utc(rehearsal.since_ms)[:10]}: {_REHEARSE}"
                 )
+
         replaces: tuple[str, ...] = ()
-        if self.kit and (configured := self.kit.config.hsm_name.lower()) != self.hsm:
-            replaces = (configured,)
-            update = "an owner updates drengine.yaml with: drengine init"
-            remarks.append(f"{last.hsm} has replaced {configured}; {update}")
+        if self.kit:
+            configured_hsm = self.kit.config.hsm_name.lower()
+            if configured_hsm != self.hsm:
+                replaces = (configured_hsm,)
+                update = "an owner updates drengine.yaml with: drengine init"
+                remarks.append(f"{last.hsm} has replaced {configured_hsm}; {update}")
+
         findings.sort(key=lambda todo: not todo.stops)
-        has_unknowns = last.has_unknowns or any(each.finding.is_gap for each in accepted)
+        has_accepted_gap = any(accepted_todo.finding.is_gap for accepted_todo in accepted)
+        has_unknowns = last.has_unknowns or has_accepted_gap
         last = replace(last, todo=tuple(findings), has_unknowns=has_unknowns)
-        unique = tuple(dict.fromkeys(remarks))
+        unique_remarks = tuple(dict.fromkeys(remarks))
         return HsmReadiness(
-            last.hsm, (*checks[:-1], last), last.todo, replaces, unique, tuple(accepted)
+            last.hsm, (*checks[:-1], last), last.todo, replaces, unique_remarks, tuple(accepted)
         )
 
     def acceptable(self) -> list[Acceptable]:
-        """Return whatever `--accept` takes, also if it is accepted already."""
-        findings = self._lasting()
+        """Return every finding that `--accept` takes, including those that are already accepted."""
+        findings = self._lasting_findings()
         if last := self.last:
-            # The gaps include those that a check has stopped too early to find again.
+            # This includes the unchecked scopes that a check stopped too early to find again.
             findings += [self._gap_finding(gap, "") for gap in last.open_gaps or ()]
-            findings += [self._risk(todo) for todo in last.todo if _is_risk(todo)]
-        for resource, key in gone_keys(self._kept()).items():
+            findings += [self._risk_finding(todo) for todo in last.todo if _is_risk(todo)]
+        for resource, key in gone_keys(self._unreadable_resources()).items():
             text = f"{resource.rpartition('/')[2]} can't be read; remove it from the next inventory"
             findings.append(Acceptable("kept", text, "", id=resource, key=key, until="it is read"))
         for run in self.lost_runs:
-            text, key = f"the journal of run {run} is lost", lost_journal_id(run)
+            text = f"the journal of run {run} is lost"
+            key = lost_journal_id(run)
             findings.append(Acceptable("journal", text, "", id=key, key=key, until="it is copied"))
         return findings
 
-    def _kept(self) -> Mapping[str, str]:
-        """Return the recorded resources that can't be read, with when each last was."""
+    def _unreadable_resources(self) -> Mapping[str, str]:
+        """Return the recorded resources that can't be read now, with when each was last read."""
         if self.kit:
             return kept_resources(newest_inventory(self.kit, self.hsm))
         return next((check.kept for check in reversed(self.checks) if check.protected), {})
 
     def _unchecked_recovery(self) -> Iterator[Check]:
-        """Yield a stand-in for the next check, if the last one began before a recovery ended."""
+        """Yield a placeholder for the next check if the last one began before a recovery ended."""
         last = self.checks[-1]
-        later = [
+        later_recoveries = [
             outcome
             for outcome in self.work.outcomes
             if outcome.is_recovery and self.hsm in outcome.hsms and outcome.ended_ms > last.at_ms
         ]
-        if later or last.hsm.lower() != self.hsm:
-            run, at_ms = (later[0].run, later[0].ended_ms) if later else ("", last.at_ms)
-            advice = "Run: drengine check" if self.kit else rename_advice(self.hsm)
-            yield until_checked(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
+        if later_recoveries:
+            run = later_recoveries[0].run
+            at_ms = later_recoveries[0].ended_ms
+        elif last.hsm.lower() != self.hsm:  # the last check is that of a replaced HSM
+            run = ""
+            at_ms = last.at_ms
+        else:
+            return
+        advice = "Run: drengine check" if self.kit else rename_advice(self.hsm)
+        yield until_checked(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
 
-    def _identify(self, todo: Todo, check: Check) -> Todo:
-        """Return a check's finding as an `Acceptable`, if it is one."""
+    def _as_acceptable(self, todo: Todo, check: Check) -> Todo:
+        """Return a check's finding as an `Acceptable` if it can be accepted, else unchanged."""
         if _is_risk(todo):
-            return self._risk(todo)
+            return self._risk_finding(todo)
         for gap in check.open_gaps or ():
             if gap.message == todo.message:
                 return self._gap_finding(gap, todo.advice)
         return todo
 
-    def _risk(self, todo: Todo) -> Acceptable:
+    def _risk_finding(self, todo: Todo) -> Acceptable:
         return Acceptable(
             **asdict(todo),
             id=todo.rule,
@@ -212,30 +232,34 @@ class History:
             gap.rule, gap.message, advice, since_ms=gap.since_ms, id=gap.id, key=key, until=until
         )
 
-    def _lasting(self) -> list[Acceptable]:
-        """Return the findings that no single check shows, accepted or not."""
+    def _lasting_findings(self) -> list[Acceptable]:
+        """Return the findings that no single check shows, whether they are accepted or not."""
         work = replace(self.work, accepted={})
         return [
             *self._missing_protection(work),
             *self._refused_recoveries(),
             *(loss.finding() for _, loss in sorted(self.followed.missing.items())),
-            *self._copies(),
+            *self._leftover_hsms(),
             *self._open_incidents(work),
             *(unsigned_findings(self.kit) if self.kit else ()),
         ]
 
     def _missing_protection(self, work: OpenWork) -> Iterator[Acceptable]:
+        """Yield what is still missing to protect this HSM after each recovery that led to it."""
         outcomes = work.unprotected(self.hsm)
-        covered = {run for outcome in outcomes for run in outcome.covers}
+        covered_runs = {run for outcome in outcomes for run in outcome.covers}
         for outcome in outcomes:
-            if outcome.recovery in covered:  # a later follow-up has its findings, too
+            if outcome.recovery in covered_runs:  # a later follow-up run has these findings
                 continue
-            take = command(IMPORT, outcome.recovery)
+            import_command = command(IMPORT, outcome.recovery)
             for todo in missing_since(outcome):
                 advice = todo.advice
                 if outcome.hsms[-1] != self.hsm:  # its commands are for an HSM that was replaced
-                    advice = f"Run '{take}', then plan mhsm-protect-again for the latest recovery"
-                elif self.kit and outcome.unprotected:  # a task has each item's own command
+                    advice = (
+                        f"Run '{import_command}', then plan mhsm-protect-again for the latest"
+                        " recovery"
+                    )
+                elif self.kit and outcome.unprotected:  # the manual tasks show each command
                     advice = f"{_SEE_TASKS} {CONTINUE_RECOVERY}"
                 yield Acceptable(
                     **asdict(replace(todo, advice=advice)),
@@ -245,10 +269,10 @@ class History:
                 )
 
     def _refused_recoveries(self) -> Iterator[Acceptable]:
-        """Yield the recoveries away from this HSM whose succession the kit has refused."""
-        followed = daily_check_follows(self.kit) if self.kit else {}
+        """Yield a finding for each recovery from this HSM whose succession the kit has refused."""
+        is_followed = daily_check_follows(self.kit) if self.kit else {}
         for outcome in self.work.outcomes:
-            if not followed.get(RunId(outcome.run), True) and outcome.hsms[0] == self.hsm:
+            if not is_followed.get(RunId(outcome.run), True) and outcome.hsms[0] == self.hsm:
                 missing = not_followed(outcome.hsms[-1])
                 yield Acceptable(
                     PROTECTION,
@@ -262,17 +286,18 @@ class History:
                     offer="If the recovered HSM isn't used:",
                 )
 
-    def _copies(self) -> Iterator[Acceptable]:
+    def _leftover_hsms(self) -> Iterator[Acceptable]:
+        """Yield a finding for each HSM that a run has left behind and not yet purged."""
         for outcome in self.work.outcomes:
-            if left := outcome.copy:
-                cost = f"about {left.cost(self.now_ms):.0f} USD so far"
+            if leftover := outcome.copy:
+                cost = f"about {leftover.cost(self.now_ms):.0f} USD so far"
                 yield Acceptable(
                     "copy",
-                    f"{left.name} may hold {left.holds}, and costs money: {cost}",
-                    left.command,
-                    since_ms=left.since_ms,
-                    id=left.name.lower(),
-                    key=f"{outcome.run} {left.name}",
+                    f"{leftover.name} may hold {leftover.holds}, and costs money: {cost}",
+                    leftover.command,
+                    since_ms=leftover.since_ms,
+                    id=leftover.name.lower(),
+                    key=f"{outcome.run} {leftover.name}",
                     until="its run has purged it",
                     offer="If it is already purged:",
                 )
@@ -293,26 +318,29 @@ class History:
             )
 
     def _is_unchecked(self, incident: Outcome) -> bool:
-        """Return whether the last check fails to show the HSM as it is during an open incident."""
+        """Return whether no complete check has run since an open incident began."""
         return not self.last or self.last.at_ms < incident.open_ms or self.last.has_stopped
 
     def _with_accept_commands(self, findings: Sequence[Todo]) -> Iterator[Todo]:
-        """Yield the findings. The remedy of each acceptable one ends with the command for that."""
+        """Yield the findings, with the `--accept` command added to the advice where it applies."""
         ids = {todo.id for todo in findings if isinstance(todo, Acceptable)}
-        names = Counter(map(_short_name, ids))
+        name_counts = Counter(map(_short_name, ids))
         for todo in findings:
             if not isinstance(todo, Acceptable):
                 yield todo
                 continue
-            name = _short_name(todo.id) if names[_short_name(todo.id)] == 1 else todo.id
-            accepting = command(ACCEPT if self.kit else _ACCEPT_IN_HOME, name)
-            yield replace(todo, advice=todo.remedy(accepting))
+            name = _short_name(todo.id) if name_counts[_short_name(todo.id)] == 1 else todo.id
+            accept_command = command(ACCEPT if self.kit else _ACCEPT_IN_HOME, name)
+            yield replace(todo, advice=todo.remedy(accept_command))
 
     def _next_rehearsal(self, hsm: str, every_ms: int) -> Todo | None:
-        """Return the finding that a rehearsal is due. A new kit's first one is in the future."""
+        """Return the finding that a rehearsal is due; None if the last one is recent enough.
+
+        For a new kit, the finding's `since_ms` is in the future.
+        """
         advice = f"Rehearse one next to the running HSM: {_REHEARSE}"
-        own = (outcome for outcome in self.work.outcomes if self.hsm in outcome.hsms)
-        last_ms = max((outcome.practised_ms for outcome in own), default=0)
+        outcomes = (outcome for outcome in self.work.outcomes if self.hsm in outcome.hsms)
+        last_ms = max((outcome.practised_ms for outcome in outcomes), default=0)
         if not last_ms:
             due_ms = self.checks[0].at_ms
             if self.kit:
@@ -325,17 +353,17 @@ class History:
         return Todo("drill", text, advice, since_ms=last_ms + every_ms)
 
     def carry_to(self, kit: Kit, signer: Signer) -> None:
-        """Queue it for a new kit, so that starting over clears no finding."""
+        """Queue this history for a new kit, so that starting a new kit clears no finding."""
         self.work.carry_to(kit, signer)
-        if self.last and not any(_results(kit)):
+        if self.last and not any(_read_results(kit)):
             self.put_result(kit, b"", signer)
 
     def put_result(self, kit: Kit, journal: bytes, signer: Signer) -> None:
         """Queue the last check, with the state for the next one, for `Kit.flush`."""
         last = asdict(self.checks[-1])
         # Earlier releases show the member `todo` as it is, so it has the findings that count.
-        counting = [_plain(todo) for todo in replace(self, kit=kit).assess().todo]
-        check = {**last, "todo": counting, "observed": last["todo"]}
+        assessed = [_to_plain_json(todo) for todo in replace(self, kit=kit).assess().todo]
+        check = {**last, "todo": assessed, "observed": last["todo"]}
         result = {"check": check, "followed": self.followed.to_json()}
         body = {
             "result": kit.put_object(canonical(result)),
@@ -346,11 +374,12 @@ class History:
 
 
 def _is_risk(todo: Todo) -> bool:
-    """Whether a finding is about a way to recover, which an estate may knowingly leave as it is."""
+    """Return whether a finding is about a recovery option, which an estate may do without."""
     return todo.rule.startswith(WAY_RULE) or todo.rule == NEEDS_FAILOVER
 
 
-def _plain(todo: Todo) -> dict[str, Any]:
+def _to_plain_json(todo: Todo) -> dict[str, Any]:
+    """Return a finding as JSON, with only the fields that every release can read."""
     return asdict(Todo(todo.rule, todo.message, todo.advice, todo.stops, todo.since_ms))
 
 
@@ -358,41 +387,48 @@ def _short_name(finding_id: str) -> str:
     return finding_id.rpartition("/")[2]
 
 
-def _results(kit: Kit) -> Iterator[tuple[Check, Followed]]:
+def _read_results(kit: Kit) -> Iterator[tuple[Check, Followed]]:
+    """Yield the kit's check results with their state, newest first; skip malformed records."""
     for record in kit.records(CHECKS, by_job=True):
         try:
             with untrusted():
                 # A machine that couldn't read the kit may have missed what others have found.
                 if record.body["offline"] and kit.problem is None:
                     continue
-                if (data := kit.get_object(record.body["result"])) is not None:
+                data = kit.get_object(record.body["result"])
+                if data is not None:
                     doc = parse_strict(data.decode())
-                    yield _check(doc["check"]), Followed.from_json(doc["followed"])
+                    yield _parse_check(doc["check"]), Followed.from_json(doc["followed"])
         except ValueError as error:
             kit.skip(record.name, str(error))
 
 
-def _check(doc: Any) -> Check:
+def _parse_check(doc: Any) -> Check:
     # An earlier release has stored the findings that `assess` adds among those of the check.
-    added = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
-    own = [todo for todo in doc["todo"] if not todo["rule"].startswith(added)]
-    gaps, open_gaps = doc["gaps"], doc.get("open_gaps")
+    added_rules = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
+    own_findings = [todo for todo in doc["todo"] if not todo["rule"].startswith(added_rules)]
+    gaps = doc["gaps"]
+    open_gaps = doc.get("open_gaps")
     return Check(
         run=str(doc["run"]),
         hsm=str(doc["hsm"]),
         is_lab=doc["is_lab"],
         at_ms=int(doc["at_ms"]),
-        todo=tuple(Todo(**todo) for todo in doc.get("observed", own)),
+        todo=tuple(Todo(**todo) for todo in doc.get("observed", own_findings)),
         inventory=str(doc["inventory"]),
         fine=tuple(doc["fine"]),
         known=tuple(doc["known"]),
         ended_ms=int(doc["ended_ms"]),
-        gaps=None if gaps is None else tuple(Todo(**gap) for gap in gaps),
+        gaps=_parse_optional_list(gaps, lambda gap: Todo(**gap)),
         has_unknowns=bool(doc.get("has_unknowns")),
-        open_gaps=None if open_gaps is None else tuple(map(Gap.from_json, open_gaps)),
+        open_gaps=_parse_optional_list(open_gaps, Gap.from_json),
         subjects=dict(doc.get("subjects", {})),
         exceptions=str(doc.get("exceptions", "")),
     )
+
+
+def _parse_optional_list(docs: Any, parse: Callable[[Any], T]) -> tuple[T, ...] | None:
+    return None if docs is None else tuple(map(parse, docs))
 
 
 def choose_findings(names: Sequence[str], histories: Sequence[History]) -> list[Acceptable]:
@@ -402,27 +438,29 @@ def choose_findings(names: Sequence[str], histories: Sequence[History]) -> list[
         InputError: a name matches no finding, or those of several resources.
     """
     acceptable = [todo for history in histories for todo in history.acceptable()]
-    accepted = {key for history in histories for key in history.work.accepted}
+    accepted_keys = {key for history in histories for key in history.work.accepted}
     chosen: dict[str, Acceptable] = {}
     for name in (name.strip().lower() for name in names):
-        same = [todo for todo in acceptable if name in (todo.id, _short_name(todo.id))]
-        if len({todo.id for todo in same}) == 1:
-            chosen |= {todo.key: todo for todo in same}
+        matching = [todo for todo in acceptable if name in (todo.id, _short_name(todo.id))]
+        if len({todo.id for todo in matching}) == 1:
+            chosen |= {todo.key: todo for todo in matching}
             continue
-        if same:
+        if matching:
             raise InputError(
-                f"--accept {name} matches {len(same)} findings; nothing was recorded",
-                hint=f"Give one of these ids:{_listed(same)}",
+                f"--accept {name} matches {len(matching)} findings; nothing was recorded",
+                hint=f"Give one of these ids:{_format_choices(matching)}",
             )
         hint = "No finding can be accepted now. Any that the check shows must be repaired."
-        if choices := _listed([todo for todo in acceptable if todo.key not in accepted]):
+        if choices := _format_choices(
+            [todo for todo in acceptable if todo.key not in accepted_keys]
+        ):
             hint = f"Only these can be accepted; any other finding must be repaired:{choices}"
         text = f"--accept {name} matches no finding that can be accepted; nothing was recorded"
         raise InputError(text, hint=hint)
     return list(chosen.values())
 
 
-def _listed(findings: Sequence[Acceptable]) -> str:
+def _format_choices(findings: Sequence[Acceptable]) -> str:
     return "".join(dict.fromkeys(f"\n  {todo.id}: {todo.message}" for todo in findings))
 
 
@@ -434,7 +472,12 @@ def accept(
     signer: Signer,
     lost_runs: Sequence[str] = (),
 ) -> list[Acceptable]:
-    """Accept the kit's findings with these names, and return them. Raises as the two steps do."""
+    """Accept the kit's findings with these names, and return them.
+
+    Raises:
+        InputError: a name doesn't match exactly one finding, or the signer is no operator.
+        DrError: the kit can't be written.
+    """
     chosen = choose_findings(names, [replace(History.read(kit, hsm), lost_runs=lost_runs)])
     sign_acceptances(kit, chosen, note, signer)
     return chosen
@@ -447,7 +490,8 @@ def sign_acceptances(kit: Kit, findings: Sequence[Acceptable], note: str, signer
         InputError: the signer is no operator.
         DrError: the kit can't be written; the next command that writes to it catches up.
     """
-    if not (operator := kit.content.people.signer_in_role(signer.keyid, OPERATOR)):
+    operator = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
+    if not operator:
         hint = "An owner gives that role: drengine people --role NAME=operator"
         raise InputError("only an operator can accept a finding; nothing was recorded", hint=hint)
     for finding in findings:

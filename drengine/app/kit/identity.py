@@ -1,4 +1,4 @@
-"""Keep the name and signing key of the person who works in this home, in its folder `me/`."""
+"""Store the name and signing key of this machine's user, in `me/` of the state directory."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class Identity:
     """A person on their own machine.
 
     Attributes:
-        kind: `p256` or `ssh`.
-        key_file: the private key, or the public half of a key in an SSH agent.
-        kit: the address of the kit that they joined last.
+        kind: the key's type, `p256` or `ssh`.
+        key_file: the file with the private key, or with the public half of a key in an SSH agent.
+        kit: the address of the kit that the person joined last.
     """
 
     name: str
@@ -45,8 +45,13 @@ def own_folder(home: Home) -> Path:
 
 
 def read_identity(home: Home) -> Identity | None:
-    """Return who has joined in this home, if anyone."""
-    if not (path := own_folder(home) / "identity.json").exists():
+    """Return the person who has joined in this state directory; None if nobody has.
+
+    Raises:
+        InputFileError: the file is unreadable or damaged.
+    """
+    path = own_folder(home) / "identity.json"
+    if not path.exists():
         return None
     try:
         return Identity(**parse_strict(read_text(path, "your identity")))
@@ -56,8 +61,10 @@ def read_identity(home: Home) -> Identity | None:
 
 
 def save_identity(home: Home, identity: Identity) -> None:
-    """Record who works in this home."""
-    replace_file(_created(home) / "identity.json", canonical(asdict(identity)), "your identity")
+    """Record who works in this state directory."""
+    replace_file(
+        _create_own_folder(home) / "identity.json", canonical(asdict(identity)), "your identity"
+    )
 
 
 def default_key_file(home: Home) -> Path:
@@ -66,10 +73,10 @@ def default_key_file(home: Home) -> Path:
 
 
 def valid_name(typed: str) -> str:
-    """Return a person's name without pasted blanks.
+    """Return a typed name without surrounding whitespace.
 
     Raises:
-        InputError: a trust folder can't have it.
+        InputError: the name isn't allowed in a trust folder.
     """
     if not NAME.fullmatch(typed.strip()):
         raise InputError(not_a_name(typed), hint="Use a name such as ada or ada.lovelace.")
@@ -77,17 +84,20 @@ def valid_name(typed: str) -> str:
 
 
 def identity_with_key(home: Home, name: str, key_file: Path | None, passphrase: Secret) -> Identity:
-    """Return a person with an existing key file or, without one, this home's own or new key."""
+    """Return an identity with the key in `key_file`.
+
+    Without `key_file`, the state directory's own key is used, and is created if it is missing.
+    """
     if key_file is None:
         key_file = default_key_file(home)
         if not key_file.exists():
-            _created(home)
+            _create_own_folder(home)
             create_key(key_file, passphrase)
     public = public_pem(load_key(key_file, passphrase.reveal().encode()))
     return Identity(name, "p256", str(key_file.absolute()), public)
 
 
-def _created(home: Home) -> Path:
+def _create_own_folder(home: Home) -> Path:
     try:
         for folder in (home.folder, own_folder(home)):
             folder.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)

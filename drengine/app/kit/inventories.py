@@ -23,13 +23,15 @@ def inventory_files(kit: Kit, hsm: str) -> Iterator[Path]:
     """Yield local files with an HSM's verified inventories, lazily and newest first."""
     for record in kit.records(f"inventories/{hsm.lower()}", by_job=True):
         sha256 = record.body.get("sha256") if isinstance(record.body, dict) else ""
-        if (data := kit.get_object(str(sha256))) is not None:
+        data = kit.get_object(str(sha256))
+        if data is not None:
             yield kit.local.unpacked("inventory", {"inventory.json": data}) / "inventory.json"
 
 
 def is_signed_inventory(kit: Kit, inventory: Inventory, sha256: str) -> bool:
     """Return whether an operator or the daily job has signed the file with this content."""
-    hsm, taken_ms = str(inventory["hsm"].get("name")), instant_ms(inventory.get("taken_at")) or 0
+    hsm = str(inventory["hsm"].get("name"))
+    taken_ms = instant_ms(inventory.get("taken_at")) or 0
     if not hsm.replace("-", "").isalnum():  # it becomes part of a path
         return False
     for record in kit.records(f"inventories/{hsm.lower()}", by_job=True):

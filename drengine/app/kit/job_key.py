@@ -1,6 +1,7 @@
-"""Create and open the daily job's key: its one stored secret.
+"""Create and open the daily job's key, which is the job's only stored secret.
 
-It has no passphrase, which would have to be stored beside it. It signs only the job's own records.
+The key has no passphrase, because that would have to be stored beside it. It signs only the job's
+own records.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _HINT: Final = (
 
 
 def job_key_file(home: Home, key: TrustedKey) -> Path:
-    """Return where the machine that created a key has it; not beside the files that go into git."""
+    """Return a job key's path on the machine that created it, away from the files kept in git."""
     return own_folder(home) / f"job-{key.keyid[:12]}.key"
 
 
@@ -46,25 +47,28 @@ def create_job_key(home: Home) -> TrustedKey:
 
 def with_job_key(people: People, key: TrustedKey, now_ms: int) -> People:
     """Return the people with a new job key; the previous one is retired."""
-    old = (one if has_end(one) else replace(one, not_after_ms=now_ms) for one in people.job_keys)
-    return replace(people, job_keys=(*old, key))
+    retired_keys = [
+        old_key if has_end(old_key) else replace(old_key, not_after_ms=now_ms)
+        for old_key in people.job_keys
+    ]
+    return replace(people, job_keys=(*retired_keys, key))
 
 
 def job_signer(home: Home, people: People, reference: str = "") -> Signer:
-    """Open the current job key from `env:NAME` or `file:PATH`, by default from this home.
+    """Open the current job key from `env:NAME` or `file:PATH`, or else from the state directory.
 
     Raises:
-        DrError: it is missing, or isn't the kit's current one.
+        DrError: the key is missing, or isn't the kit's current job key.
     """
-    current = people.job_keys[-1]
-    if not reference and not job_key_file(home, current).exists():
+    current_key = people.job_keys[-1]
+    if not reference and not job_key_file(home, current_key).exists():
         raise InputError("the daily job's key isn't on this machine", hint=_HINT)
-    reference = reference or f"file:{job_key_file(home, current)}"
+    reference = reference or f"file:{job_key_file(home, current_key)}"
     text = SecretResolver().whole(reference).reveal()
     try:
         key = serialization.load_pem_private_key(text.encode(), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         key = None
-    if not isinstance(key, PrivateKey) or public_pem(key) != current.public:
+    if not isinstance(key, PrivateKey) or public_pem(key) != current_key.public:
         raise InputError(f"{reference} isn't the current key of this kit's daily job", hint=_HINT)
     return key_signer(key)

@@ -1,4 +1,4 @@
-"""Ask to join a kit. Run again by a custodian, it is the yearly proof of key and domain file."""
+"""Ask to join a kit. A custodian repeats this yearly, to prove their key and domain file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,12 @@ from drengine.trust.keys import PUBLIC_SUFFIX
 
 @dataclass(frozen=True, slots=True)
 class Custodian:
-    """What a custodian brings; without `signing_key`, this home's own or a new one is used."""
+    """A custodian's keys and files.
+
+    Attributes:
+        holder: the key for which the custodian's share is encrypted.
+        signing_key: None to use the state directory's own signing key, or to create one.
+    """
 
     holder: KeySource | TokenSource
     signing_key: Path | None
@@ -35,7 +40,7 @@ def shown_domain(kit: Kit | None, path: Path) -> SecurityDomain:
     """Read a custodian's copy of the security domain.
 
     Raises:
-        DomainError: it isn't the file that the kit describes.
+        DomainError: the file's digest isn't the one that the kit has.
     """
     expected = kit.content.domain["sha256"] if kit else ""
     # An editor may have changed the encoding or line ends of this copy, or of the one init read.
@@ -53,42 +58,51 @@ def shown_domain(kit: Kit | None, path: Path) -> SecurityDomain:
 def prove_custody(
     home: Home, kit: Kit | None, request: JoinRequest, custodian: Custodian, passphrase: Secret
 ) -> Custody:
-    """Let the custodian's key open a challenge, never a share, and sign the register entry.
+    """Prove that a custodian has their key, and sign their entry for the register.
 
-    Raises:
-        ShareError: a key can't be opened, or has no share of the security domain.
+    The key decrypts a challenge, never a share.
     """
-    secret, domain = passphrase.reveal().encode(), custodian.domain
-    signing = custodian.signing_key or signing_key_file(home)
-    if custodian.signing_key is None and not signing.exists():
-        make_keys(request.name, NewKeys(signing), None, secret)
-    entry, proof = enroll(
-        Keys(custodian.holder, KeySource(signing, None, secret)),
+    secret = passphrase.reveal().encode()
+    domain = custodian.domain
+    signing_key = custodian.signing_key or signing_key_file(home)
+    if custodian.signing_key is None and not signing_key.exists():
+        make_keys(request.name, NewKeys(signing_key), None, secret)
+    enrolment, proof = enroll(
+        Keys(custodian.holder, KeySource(signing_key, None, secret)),
         name=request.name,
         location=custodian.location or "not stated",
         contact=request.contact or "not stated",
         at_ms=request.at_ms,
     )
-    holders = kit.content.domain["custodians"] if kit else domain.custodians if domain else None
-    if holders is not None and not entry.is_among(holders):
+    if kit:
+        holders = kit.content.domain["custodians"]
+    elif domain:
+        holders = domain.custodians
+    else:
+        holders = None
+    if holders is not None and not enrolment.is_among(holders):
         raise ShareError(
-            f"your certificate {entry.x5t_256} has no share of this estate's security domain",
+            f"your certificate {enrolment.x5t_256} has no share of this estate's security domain",
             hint="Give the key whose certificate was used when the security domain was downloaded.",
         )
-    return Custody(entry, proof, domain.sha256 if domain else "")
+    return Custody(enrolment, proof, domain.sha256 if domain else "")
 
 
 def signing_key_file(home: Home) -> Path:
-    """Return the key with which this home's custodian signs in a ceremony."""
+    """Return the path of the key with which this machine's custodian signs in a ceremony."""
     return own_folder(home) / "signing.key"
 
 
 def set_keys_aside(home: Home) -> None:
-    """Rename this home's keys, so that new ones are created. They may still open something."""
-    key, mark = default_key_file(home), home.clock().now_ms()
-    for path in (key, key.with_suffix(PUBLIC_SUFFIX), signing_key_file(home)):
+    """Rename this person's key files, so that new keys are created.
+
+    The files aren't deleted, because the old keys may still be needed to open something.
+    """
+    key_file = default_key_file(home)
+    now_ms = home.clock().now_ms()
+    for path in (key_file, key_file.with_suffix(PUBLIC_SUFFIX), signing_key_file(home)):
         if path.exists():
-            path.rename(path.with_name(f"old-{mark}-{path.name}"))
+            path.rename(path.with_name(f"old-{now_ms}-{path.name}"))
 
 
 def request_name(request: JoinRequest) -> str:
@@ -97,10 +111,11 @@ def request_name(request: JoinRequest) -> str:
 
 
 def submit(kit: Kit, data: bytes, what: str = "the request") -> JoinRequest:
-    """Put a signed request into the kit.
+    """Write a signed request to join into the kit, and return it.
 
     Raises:
-        InputError: it is not one, or its key can't be admitted.
+        InputError: the data isn't such a request, or its key is retired or another person's.
+        KitRefused: the kit has a file with the request's name and other content.
     """
     try:
         request = read_request(data)
@@ -109,14 +124,15 @@ def submit(kit: Kit, data: bytes, what: str = "the request") -> JoinRequest:
             f"{what} is not a request to join ({error})",
             hint="'drengine join --out FILE' writes one.",
         ) from None
-    if known := kit.content.people.register.owner_of(request.key.keyid):
-        person, key = known
+    if owner_and_key := kit.content.people.register.owner_of(request.key.keyid):
+        person, key = owner_and_key
         if has_end(key):
             text = f"this key of {person.name} was retired, or has an end date"
             raise InputError(text, hint="Create a new one: drengine join --new-key")
         if person.name != request.name:
             text = f"the kit knows this key under the name {person.name}"
             raise InputError(text, hint=f"Join with --name {person.name}.")
-    if not kit.storage.create(name := request_name(request), data):
+    name = request_name(request)
+    if not kit.storage.create(name, data):
         raise KitRefused(f"{name} in the kit has other content", hint="Run 'drengine join' again.")
     return request

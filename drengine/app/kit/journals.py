@@ -39,12 +39,12 @@ from drengine.shell import command
 from drengine.trust.signatures import Signer
 
 _RUNS: Final = "runs"
-"""Repeats each holder's first and last head, so that listing runs doesn't list every head."""
+"""The folder that repeats each holder's first and last head, so that listing runs is quick."""
 
 _PARTS_AT_ONCE: Final = 16
 _MAX_LISTED_PARTS: Final = 1_000
 _MAX_LISTED_PART_BYTES: Final = 256 * 1024
-"""No signature covers a listing, so only this much is downloaded because of one."""
+"""No signature covers a listing, so these limits apply to the parts that it makes us download."""
 
 _SECRET_MARKS: Final = (b"EncData", b"PRIVATE KEY-----")
 """Every security domain and every restore blob has the member `EncData`."""
@@ -52,13 +52,13 @@ _SECRET_MARKS: Final = (b"EncData", b"PRIVATE KEY-----")
 
 @dataclass(frozen=True, slots=True)
 class CopyHead:
-    """What an operator signed about the copy of a run.
+    """What an operator has signed about the journal copy of a run.
 
     Attributes:
-        holder: as in `RunState`; it changes with each take-over.
+        holder: as in `RunState`; it changes whenever another machine continues the run.
         part: the digest of the newest part.
         chains: run or child run -> number and digest of its last record.
-        documents: the files of the documents in the copy.
+        documents: the file names of the documents in the copy.
         by, is_retired: as in `KitRecord`.
     """
 
@@ -76,35 +76,41 @@ class CopyHead:
 
 
 def holder_rank(holder: str) -> tuple[int, str]:
-    """Return the key that orders the holders of a run: the last take-over is the greatest."""
+    """Return the sort key for the holders of a run. The latest holder is the greatest."""
     return int(holder.partition(".")[0]), holder
 
 
 def _read_head(record: KitRecord) -> CopyHead:
     body = {**record.body, "by": record.by, "is_retired": record.is_retired}
-    head = CopyHead(**{one.name: body[one.name] for one in fields(CopyHead)})
+    head = CopyHead(**{field.name: body[field.name] for field in fields(CopyHead)})
     holder_rank(head.holder)  # a malformed head must be skipped here, and not fail a run later
     return replace(head, run=RunId(str(head.run)), is_over=bool(head.is_over), at_ms=record.at_ms)
 
 
 def kit_runs(kit: Kit, run: str = "") -> list[CopyHead]:
-    """Return who has each run of the kit, or one run, and since when; the newest first."""
+    """Return the head that names the current holder of each run, or of `run`; the newest first."""
     heads = kit.parsed(f"{_RUNS}/{run}" if run else _RUNS, _read_head)
     # A former operator can backdate a head, so it never outranks that of a current key.
-    ranked = sorted(heads, key=lambda h: (not h.is_retired, holder_rank(h.holder), h.is_over))
-    last = {head.run: head for head in ranked}
-    return sorted(last.values(), key=lambda head: -head.at_ms)
+    ranked = sorted(
+        heads, key=lambda head: (not head.is_retired, holder_rank(head.holder), head.is_over)
+    )
+    best_by_run = {head.run: head for head in ranked}
+    return sorted(best_by_run.values(), key=lambda head: -head.at_ms)
 
 
 def newest_head(kit: Kit, listed: CopyHead) -> CopyHead:
-    """Return the newest head of a run from `kit_runs`."""
+    """Return the newest head that the holder in `listed`, a result of `kit_runs`, has signed.
+
+    A head of a retired key counts only if `listed` is also from a retired key.
+    """
     heads = kit.parsed(f"journals/{listed.run}/{listed.holder}", _read_head)
-    found = next((one for one in heads if listed.is_retired or not one.is_retired), listed)
-    return max(found, listed, key=lambda head: head.at_ms)
+    eligible = (head for head in heads if listed.is_retired or not head.is_retired)
+    newest = next(eligible, listed)
+    return max(newest, listed, key=lambda head: head.at_ms)
 
 
 def doubts_about(kit: Kit, head: CopyHead) -> Iterator[str]:
-    """Yield what someone who imports a copy must know about retired keys."""
+    """Yield the warnings about retired keys for someone who imports a journal copy."""
     if head.is_retired:
         yield (
             f"The key with which {head.by} signed this copy is retired. Whoever has it could have"
@@ -112,12 +118,14 @@ def doubts_about(kit: Kit, head: CopyHead) -> Iterator[str]:
             " someone who took part."
         )
     others = kit.parsed(f"{_RUNS}/{head.run}", _read_head)
-    if later := next(
-        (one for one in others if holder_rank(one.holder) > holder_rank(head.holder)), None
-    ):
-        done = "ended" if later.is_over else "continued"
+    later_heads = (
+        other for other in others if holder_rank(other.holder) > holder_rank(head.holder)
+    )
+    later = next(later_heads, None)
+    if later:
+        verb = "ended" if later.is_over else "continued"
         yield (
-            f"According to a retired key, {later.by} has {done}"
+            f"According to a retired key, {later.by} has {verb}"
             " this run since. That copy isn't used, so find out first what was done."
         )
 
@@ -134,10 +142,12 @@ def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
         KitRefused: a part is missing or was changed.
     """
     _download_parts(kit, head.run)
-    parts, sha256 = [], head.part
+    parts = []
+    sha256 = head.part
     while sha256:
         name = part_name(head.run, sha256)
-        if (data := kit.read_by_digest(name, sha256)) is None:
+        data = kit.read_by_digest(name, sha256)
+        if data is None:
             raise KitRefused(f"{name} is missing or was changed")
         parts.append(ZipFile(io.BytesIO(data)))
         sha256 = parts[-1].comment.decode()
@@ -150,25 +160,31 @@ def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
 
 
 def _download_parts(kit: Kit, run: RunId) -> None:
-    """Copy a run's parts to this machine in parallel. Following their chain reads one at a time."""
+    """Download a run's parts in parallel, because following their chain reads one at a time."""
 
     def download(name: str) -> None:
         kit.read_by_digest(name, PurePosixPath(name).stem, _MAX_LISTED_PART_BYTES)
 
     folder = f"journals/{run}/parts"
-    kept = set(kit.local.files.names(folder))
+    local_names = set(kit.local.files.names(folder))
     listed = islice(kit.names(folder), _MAX_LISTED_PARTS)
-    missing = [name for name in listed if name == part_name(run, PurePosixPath(name).stem)]
-    missing = [name for name in missing if name not in kept]
+    well_formed = [name for name in listed if name == part_name(run, PurePosixPath(name).stem)]
+    missing = [name for name in well_formed if name not in local_names]
     for start in range(0, len(missing), _PARTS_AT_ONCE):
         list(DaemonThreads().map(download, missing[start : start + _PARTS_AT_ONCE]))
 
 
 class KitCopy:
-    """The copy of one run and its children. Without a signer it only notices a take-over."""
+    """The journal copy of one run and its children in the kit.
+
+    Without a signer it writes nothing, and only detects that another machine has continued the run.
+    """
 
     def __init__(self, kit: Kit, store: JournalStore, run: RunId, signer: Signer | None) -> None:
-        self._kit, self._store, self._run, self._signer = kit, store, run, signer
+        self._kit = kit
+        self._store = store
+        self._run = run
+        self._signer = signer
         self._holder = ""
         self._last: CopyHead | None = None
         self._listed: CopyHead | None = None
@@ -179,7 +195,8 @@ class KitCopy:
         """Check that no other machine has continued the run, as far as the kit can be read.
 
         Raises:
-            HandedOver, JournalError: it was taken over, or its copy has more records.
+            HandedOver: the kit names a later holder of the run.
+            JournalError: the kit's copy has records that this machine lacks.
         """
         if not self._holder and self._store.exists(self._run):
             self._holder = fold(self._store.read(self._run)).holder
@@ -188,31 +205,34 @@ class KitCopy:
         if listed is None or (listed.is_retired and self._holder):
             self._listed = self._last = None
             return
-        take = command("drengine journal import {} --take-over REASON", self._run)
+        import_command = command("drengine journal import {} --take-over REASON", self._run)
         if self._holder and holder_rank(listed.holder) > holder_rank(self._holder):
             raise HandedOver(
                 f"according to the kit, {listed.by} has taken over run {self._run}; this machine"
                 " sends nothing more for it",
-                hint=f"Continue there. If that machine has failed: DRENGINE_HOME=NEW_FOLDER {take}",
+                hint="Continue there. If that machine has failed: DRENGINE_HOME=NEW_FOLDER"
+                f" {import_command}",
             )
         if self._is_compared or self._holder not in ("", listed.holder):
             return
         head = newest_head(self._kit, listed)
-        if not all(self._has(run, *end) for run, end in head.chains.items()):
+        if not all(self._has_record(run, *end) for run, end in head.chains.items()):
             raise JournalError(
                 f"the kit's copy of run {self._run}, signed by {head.by}, has records that this"
                 " machine doesn't have; nothing was sent",
-                hint=f"Continue on the machine that has the run. If that has failed: {take}",
+                hint="Continue on the machine that has the run. If that has failed:"
+                f" {import_command}",
             )
-        self._last, self._is_compared = head, self._kit.problem is None
+        self._last = head
+        self._is_compared = self._kit.problem is None
 
-    def _has(self, run: RunId, seq: int, sha256: str) -> bool:
+    def _has_record(self, run: RunId, seq: int, sha256: str) -> bool:
         if not self._store.exists(run) or self._store.head(run).seq < seq:
             return False
         return next(iter(self._store.read(run, seq - 1))).sha256 == sha256
 
     def update(self, *, whole: bool = False) -> None:
-        """Copy what is new or, to replace a damaged copy, everything.
+        """Copy the new records to the kit or, with `whole`, all records, to replace a damaged copy.
 
         Raises:
             StoreFailed: the kit can't be used now.
@@ -233,21 +253,27 @@ class KitCopy:
 
     def _write(self, base: CopyHead | None, signer: Signer) -> None:
         # One query gives every head, so each child record that a parent names is in the copy.
+        """Write a part with everything that is newer than `base`, and sign its head."""
         rows = {row.run: row for row in self._store.runs() if root_of(row.run) == self._run}
         files = {name: data for row in rows.values() for name, data in self._new_files(row, base)}
-        head, known = base, self._digests if base else set()
+        head = base
+        copied_digests = self._digests if base else set()
         if files or head is None:
-            named = {one for data in files.values() for one in digests_in(data)} - known
-            part = _zipped(files | self._objects(named), base.part if base else "")
-            head = self._head(rows, files, sha256_hex(part), base)
+            named_digests = {sha256 for data in files.values() for sha256 in digests_in(data)}
+            new_digests = named_digests - copied_digests
+            part = _zip_part(files | self._public_objects(new_digests), base.part if base else "")
+            head = self._make_head(rows, files, sha256_hex(part), base)
             self._create(part_name(self._run, head.part), part)
             self._sign(f"journals/{self._run}/{head.holder}", head, signer)
-            self._last, self._digests, self._is_compared = head, known | named, True
+            self._last = head
+            self._digests = copied_digests | new_digests
+            self._is_compared = True
         listed = self._listed
         if listed is None or (listed.holder, listed.is_over) != (head.holder, head.is_over):
             self._sign(f"{_RUNS}/{self._run}", head, signer)
 
     def _new_files(self, row: RunRow, base: CopyHead | None) -> Iterator[tuple[str, bytes]]:
+        """Yield the name and content of a run's records and documents that `base` doesn't cover."""
         seq = base.chains[row.run][0] if base and row.run in base.chains else -1
         if row.head.seq > seq:
             lines = islice(self._store.lines(row.run, seq), row.head.seq - seq)
@@ -259,21 +285,34 @@ class KitCopy:
             if base is None or file not in base.documents:
                 yield file, canonical(self._store.get_document(row.run, name))
 
-    def _objects(self, named: set[str]) -> dict[str, bytes]:
-        found = {one: self._store.get_object(one) for one in named if self._store.has_object(one)}
-        domain = domain_input(self._store.get_document(self._run, "plan")) if found else ""
-        return {
-            f"objects/{sha256}": data
-            for sha256, data in found.items()
-            if (sha256 != domain or DESCRIPTION_SCHEMA.encode() in data) and not _is_secret(data)
+    def _public_objects(self, digests: set[str]) -> dict[str, bytes]:
+        """Return the stored objects with these digests by file name, without any secret."""
+        objects = {
+            sha256: self._store.get_object(sha256)
+            for sha256 in digests
+            if self._store.has_object(sha256)
         }
+        if not objects:
+            return {}
+        domain_sha256 = domain_input(self._store.get_document(self._run, "plan"))
+        files = {}
+        for sha256, data in objects.items():
+            if sha256 == domain_sha256 and DESCRIPTION_SCHEMA.encode() not in data:
+                continue  # of the security domain, only the public description may be copied
+            if _is_secret(data):
+                continue
+            files[f"objects/{sha256}"] = data
+        return files
 
-    def _head(
+    def _make_head(
         self, rows: dict[RunId, RunRow], files: dict[str, bytes], part: str, base: CopyHead | None
     ) -> CopyHead:
         lines = files.get(f"journals/{run_file_name(self._run)}", b"").splitlines(keepends=True)
         has_ended = any(b'"run.' in line and kind_of(line) in ENDINGS for line in lines)
         documents = [name for name in files if name.startswith("documents/")]
+        earlier_documents = base.documents if base else ()
+        # Heads are ordered by their time, and a clock can be set back.
+        earliest_ms = self._last.at_ms + 1 if self._last else 0
         return CopyHead(
             run=self._run,
             title=rows[self._run].title,
@@ -282,9 +321,8 @@ class KitCopy:
             is_over=has_ended or bool(base and base.is_over),
             part=part,
             chains={run: [row.head.seq, row.head.sha256] for run, row in rows.items()},
-            documents=[*(base.documents if base else ()), *documents],
-            # Heads are ordered by their time, and a clock can be set back.
-            at_ms=max(self._kit.home.clock().now_ms(), self._last.at_ms + 1 if self._last else 0),
+            documents=[*earlier_documents, *documents],
+            at_ms=max(self._kit.home.clock().now_ms(), earliest_ms),
         )
 
     def _sign(self, folder: str, head: CopyHead, signer: Signer) -> None:
@@ -300,9 +338,11 @@ def _is_secret(data: bytes) -> bool:
     return any(mark in text for mark in _SECRET_MARKS)
 
 
-def _zipped(files: Mapping[str, bytes], previous: str) -> bytes:
-    with ZipFile(buffer := io.BytesIO(), "w", ZIP_DEFLATED, compresslevel=1) as part:
-        part.comment = previous.encode()
+def _zip_part(files: Mapping[str, bytes], previous_sha256: str) -> bytes:
+    """Return a part: a zip file whose comment is the digest of the previous part."""
+    buffer = io.BytesIO()
+    with ZipFile(buffer, "w", ZIP_DEFLATED, compresslevel=1) as part:
+        part.comment = previous_sha256.encode()
         for name, data in files.items():
             part.writestr(name, data)
     return buffer.getvalue()

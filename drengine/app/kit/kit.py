@@ -63,7 +63,7 @@ _REPAIR: Final = "'drengine explain kit' says how to repair a kit from this mach
 
 
 class Anchor(Enum):
-    """Why this machine trusts a kit's versions. A value continues "verified against"."""
+    """Why this machine trusts a kit's versions. Each value completes "checked against ..."."""
 
     SEEN = "what this machine has seen"
     WORDS = "the typed words"
@@ -75,13 +75,13 @@ class Kit:
     """The result of `open_kit`.
 
     Attributes:
-        file: the local `drengine.yaml`, if there is one.
+        file: the local `drengine.yaml`; None if there is none.
         storage: the kit itself. What is read from it directly is not verified.
-        problem: why the kit itself isn't used now; None if it is.
+        problem: why only this machine's copy is used now; None while the kit itself is used.
         unconfirmed: how many newer versions are ignored, because no one has confirmed their words.
         skipped: name -> why that file is not used.
         anchor_version: the version that the words or the fingerprint name, if one is the anchor.
-        lock: what was read of the `drengine.lock` beside `file`.
+        lock: the unverified content of the `drengine.lock` beside `file`.
         deleted: the verified versions that the kit itself lacked. `flush` puts them back.
         half_signed: the version that waits for a second signature, if there is one.
     """
@@ -100,9 +100,9 @@ class Kit:
     lock: Lock | None = None
     deleted: Chain = ()
     half_signed: HalfSigned | None = None
-    _stripped: Chain = ()
-    _names_of_copies: frozenset[str] = frozenset()
-    _put_back: set[str] = field(default_factory=set)
+    _stripped: Chain = ()  # the versions whose files in the kit lack a signature
+    _names_of_copies: frozenset[str] = frozenset()  # the valid files of the chain's versions
+    _put_back: set[str] = field(default_factory=set)  # the digests that were written again
 
     @property
     def id(self) -> str:
@@ -116,7 +116,7 @@ class Kit:
 
     @property
     def content(self) -> Content:
-        """What the newest verified version says."""
+        """The configuration, people and runbooks in the newest verified version."""
         return self.version.content
 
     @property
@@ -127,7 +127,7 @@ class Kit:
 
     @property
     def local(self) -> LocalCopy:
-        """This machine's copy."""
+        """This machine's copy of the kit."""
         return LocalCopy(self.home, self.id)
 
     @property
@@ -142,11 +142,11 @@ class Kit:
             return {}
         edited = self.file.config.changes_from((self.file_version or self.version).content.config)
         unsigned = self.file.config.changes_from(self.content.config)
-        return {name: value for name, value in edited.items() if name in unsigned}
+        return {name: setting for name, setting in edited.items() if name in unsigned}
 
     @property
     def effective_edits(self) -> dict[str, Any]:
-        """Those of the edits that count without a signature."""
+        """The edits in the local file that take effect without a signature."""
         return effective_edits(self.content.config, self.edits)
 
     @property
@@ -156,7 +156,7 @@ class Kit:
         return replace(signed, **self.effective_edits)
 
     def skip(self, name: str, why: str) -> None:
-        """Name a bad file, once."""
+        """Report that a file of the kit isn't used, and record a bad file in `skipped` once."""
         if name in self.storage.archived():
             self.reporter.notice(f"⚠ {name} in the kit is archived. {REHYDRATE}")
         elif name not in self.skipped:
@@ -169,8 +169,12 @@ class Kit:
         return (name for name, _ in groupby(merged))
 
     def unverified(self, name: str) -> bytes | None:
-        """Return a message of this machine's copy or the kit, as UTF-8; None in an outage."""
-        data = self.local.files.read(name) or self._remote(name, MAX_ENVELOPE_BYTES)
+        """Return a file from this machine's copy or the kit, unverified and as UTF-8.
+
+        The result is empty if the file is missing. It is None if only the kit itself could have
+        the file, and the kit can't be used.
+        """
+        data = self.local.files.read(name) or self._read_remote(name, MAX_ENVELOPE_BYTES)
         return None if data is None else utf8_bytes(data)
 
     def records(
@@ -179,7 +183,8 @@ class Kit:
         """Yield a folder's records that `verify_record` accepts, lazily and the newest first."""
         now_ms = self.home.clock().now_ms()
         for name in self.names(folder):
-            if (data := self.unverified(name)) is None:
+            data = self.unverified(name)
+            if data is None:
                 continue
             try:
                 record = verify_record(
@@ -201,40 +206,48 @@ class Kit:
     def parsed(
         self, folder: str, read: Callable[[KitRecord], T], *, with_revoked: bool = False
     ) -> Iterator[T]:
-        """Yield what `read` returns for each record of an operator; skip the malformed ones."""
+        """Yield what `read` returns for each operator's record in a folder, the newest first.
+
+        A malformed record is skipped, and reported unless its key is revoked.
+        """
         for record in self.records(folder, with_revoked=with_revoked):
             try:
                 with untrusted():
-                    found = read(record)
+                    content = read(record)
             except (ValueError, JournalError) as error:
                 if not record.is_revoked:
                     self.skip(record.name, str(error))
             else:
-                yield found
+                yield content
 
     def get_object(self, sha256: str) -> bytes | None:
         """Return the content with a digest; None if it is missing or damaged."""
         if not re.fullmatch("[0-9a-f]{64}", sha256):
             return None
         name = f"{_OBJECTS}/{sha256}"
-        if (data := self.read_by_digest(name, sha256)) is None and self.problem is None:
+        data = self.read_by_digest(name, sha256)
+        if data is None and self.problem is None:
             self.skip(name, "it is missing, or was changed")
         return data
 
     def read_by_digest(
         self, name: str, sha256: str, max_bytes: int = MAX_OBJECT_BYTES
     ) -> bytes | None:
-        """Return a file with a digest, and keep it on this machine; None if there is none."""
-        for read in (self.local.files.read, self._remote):
-            if (data := read(name, max_bytes)) is not None and sha256_hex(data) == sha256:
+        """Return a file if its content has this digest, and keep it on this machine; else None."""
+        for read in (self.local.files.read, self._read_remote):
+            data = read(name, max_bytes)
+            if data is not None and sha256_hex(data) == sha256:
                 self.local.keep(name, data)
                 return data
         return None
 
     def lacks_object(self, sha256: str) -> bool:
-        """Return whether the kit itself lacks an object, whatever this machine's copy has."""
+        """Return whether an object is missing or changed in the kit itself.
+
+        This machine's copy doesn't count. Returns False in an outage, and for an archived object.
+        """
         name = f"{_OBJECTS}/{sha256}"
-        stored = self._remote(name, MAX_OBJECT_BYTES)
+        stored = self._read_remote(name, MAX_OBJECT_BYTES)
         if stored is None or name in self.storage.archived():
             return False
         return sha256_hex(stored) != sha256
@@ -243,7 +256,8 @@ class Kit:
         """Queue content for `flush`, and return the digest by which a record can name it."""
         if len(data) > MAX_OBJECT_BYTES:
             raise LimitExceeded(f"a file of the kit can have at most {MAX_OBJECT_BYTES:,} bytes")
-        self.put_file(f"{_OBJECTS}/{(sha256 := sha256_hex(data))}", data)
+        sha256 = sha256_hex(data)
+        self.put_file(f"{_OBJECTS}/{sha256}", data)
         return sha256
 
     def put_record(
@@ -256,7 +270,7 @@ class Kit:
         return data
 
     def follow(self, versions: Mapping[str, Version]) -> Verified:
-        """Add and remember the unverified versions that fit the chain, wherever they are from."""
+        """Verify versions from any source, and add those that fit to the chain and to the copy."""
         verified = verify_chain(versions, seen=self.chain)
         if verified.chain != self.chain and not self.unconfirmed:
             self.local.remember(verified.chain, "")
@@ -273,7 +287,11 @@ class Kit:
                 self.fall_back(error)
 
     def follow_versions(self) -> None:
-        """Read the kit's versions again, and remember the new ones. Raises as `check_stored`."""
+        """Read the kit's versions again, and remember the new ones.
+
+        Raises:
+            KitRefused, KitUnavailable: as `check_stored`.
+        """
         stored = stored_versions(self.storage, VERSIONS, self.skip)
         verified = self.follow(stored)
         self.note_half_signed(stored)
@@ -281,9 +299,10 @@ class Kit:
 
     def note_half_signed(self, versions: Mapping[str, Version]) -> None:
         """Set `half_signed`, and warn of it once."""
-        known = self.half_signed.versions if self.half_signed else ()  # perhaps only in the lock
-        self.half_signed = find_half_signed(self.chain, [*versions.values(), *known])
-        if self.half_signed and self.half_signed.versions != known:
+        # The versions that were found earlier may exist only in the lock.
+        earlier_versions = self.half_signed.versions if self.half_signed else ()
+        self.half_signed = find_half_signed(self.chain, [*versions.values(), *earlier_versions])
+        if self.half_signed and self.half_signed.versions != earlier_versions:
             self.reporter.warning(f"⚠ The kit's {self.half_signed.describe()}.\n  {SIGN_IT}")
 
     def archived_versions(self) -> KitUnavailable | None:
@@ -301,12 +320,14 @@ class Kit:
             KitUnavailable: nothing of the kit is there, as when a share isn't mounted.
             KitRefused: another kit is there, or a fork may hide a removal.
         """
-        digests = {version.digest for version in stored.values()}
-        deleted = tuple(version for version in self.chain if version.digest not in digests)
-        archived = self.archived_versions()
+        stored_digests = {version.digest for version in stored.values()}
+        deleted = tuple(version for version in self.chain if version.digest not in stored_digests)
+        archive_error = self.archived_versions()
         if len(deleted) == len(self.chain) and not self._has_own_record():
-            if archived:
-                raise self.archived_versions() or archived  # more of them were listed meanwhile
+            # Nothing at the address belongs to this kit.
+            if archive_error:
+                # The search for a record may have listed more archived files.
+                raise self.archived_versions() or archive_error
             if stored:
                 hint = (
                     f"If the owners have started a new kit, give its words with --words. {_REPAIR}"
@@ -315,28 +336,26 @@ class Kit:
                 raise KitRefused(text, hint=hint)
             hint = f"Check the address, and that a share is mounted. {_REPAIR}"
             raise KitUnavailable("there is no kit at this address any more", hint=hint)
-        if archived:
-            self.reporter.notice(f"⚠ {archived.message}. {archived.hint}")
-            names = self.storage.archived()
-            deleted = tuple(version for version in deleted if version_name(version) not in names)
-        # The file with too few signatures stays in the kit beside the copy that has them all.
+
+        if archive_error:
+            self.reporter.notice(f"⚠ {archive_error.message}. {archive_error.hint}")
+            archived_names = self.storage.archived()
+            deleted = tuple(
+                version for version in deleted if version_name(version) not in archived_names
+            )
+
+        # A file with too few signatures stays in the kit beside the copy that has them all.
         valid = {name: version for name, version in stored.items() if name not in verified.unused}
-        explained = {version.digest for version in valid.values()}
+        valid_digests = {version.digest for version in valid.values()}
         self._names_of_copies = frozenset(name for name in valid if valid[name] in self.chain)
-        self._stripped = tuple(link for link in self.chain if link.digest in digests - explained)
-        if self.half_signed:
-            explained.update(version.digest for version in self.half_signed.versions)
-        for name in filter(stored.__contains__, verified.unused):
-            if stored[name].digest in explained:
-                continue
-            if name in verified.forks and name not in self.skipped:
-                self.reporter.warning(
-                    f"⚠ The kit is forked. This machine keeps version {self.version.number}."
-                    " Tell the owners."
-                )
-            self.skip(name, verified.unused[name])
+        stripped_digests = stored_digests - valid_digests
+        self._stripped = tuple(
+            version for version in self.chain if version.digest in stripped_digests
+        )
+        self._report_unused(stored, verified, valid_digests)
         if verified.outdated:
             raise KitRefused(verified.outdated, hint=ASK_AN_OWNER)
+
         if self.version in deleted and self.version not in self.deleted:
             self.reporter.warning(
                 f"⚠ The kit lacks its newest version, {self.version.number}. The verified copy is"
@@ -344,11 +363,28 @@ class Kit:
             )
         self.deleted = deleted
 
+    def _report_unused(
+        self, stored: Mapping[str, Version], verified: Verified, valid_digests: set[str]
+    ) -> None:
+        """Report each stored version that doesn't count, unless it waits or has a valid copy."""
+        expected_digests = set(valid_digests)
+        if self.half_signed:
+            expected_digests.update(version.digest for version in self.half_signed.versions)
+        for name, why in verified.unused.items():
+            if name not in stored or stored[name].digest in expected_digests:
+                continue
+            if name in verified.forks and name not in self.skipped:
+                self.reporter.warning(
+                    f"⚠ The kit is forked. This machine keeps version {self.version.number}."
+                    " Tell the owners."
+                )
+            self.skip(name, why)
+
     def lacks(self, name: str) -> bool:
         """Return whether a file that this machine has uploaded was since removed or changed."""
         if self.local.outbox.read(name) is not None:
             return False
-        stored = self._remote(name, MAX_ENVELOPE_BYTES)
+        stored = self._read_remote(name, MAX_ENVELOPE_BYTES)
         if stored is None:
             return False
         return not is_same_content(name, stored, self.local.files.read(name) or b"")
@@ -360,10 +396,14 @@ class Kit:
         return self.problem is None
 
     def flush(self) -> bool:
-        """Upload what is queued, also by earlier commands; return whether the kit has it all."""
+        """Upload the queued files, including those of earlier commands.
+
+        Returns whether the kit now has them all. An outage or refusal is stored in `problem`.
+        """
         if isinstance(self.problem, KitRefused):
             return False
-        outbox, is_complete = self.local.outbox, True
+        outbox = self.local.outbox
+        is_complete = True
         # Objects go first, so that no record names one that the kit lacks.
         names = sorted(outbox.names(""), key=lambda name: not name.startswith(_OBJECTS))
         try:
@@ -414,8 +454,11 @@ class Kit:
         return False
 
     def _remote_names(self, folder: str) -> Iterator[str]:
+        """Yield the names below a folder of the kit itself; stop when it can't be used."""
+        if self.problem:
+            return
         try:
-            for name in () if self.problem else self.storage.names(folder):
+            for name in self.storage.names(folder):
                 if len(self.skipped) > _MAX_SKIPPED:
                     text = f"the kit has more than {_MAX_SKIPPED} bad files"
                     self.fall_back(KitRefused(text, hint="Remove the files that were named."))
@@ -425,15 +468,18 @@ class Kit:
         except KitUnavailable as error:
             self.fall_back(error)
 
-    def _remote(self, name: str, max_bytes: int) -> bytes | None:
+    def _read_remote(self, name: str, max_bytes: int) -> bytes | None:
+        """Read a file of the kit itself; empty if it is missing, None if the kit can't be used."""
+        if self.problem:
+            return None
         try:
-            return None if self.problem else self.storage.read(name, max_bytes) or b""
+            return self.storage.read(name, max_bytes) or b""
         except KitUnavailable as error:
             self.fall_back(error)
             return None
 
     def fall_back(self, problem: KitRefused | KitUnavailable) -> None:
-        """Stop using the kit itself, and say so: once for an outage, and for each refusal."""
+        """Continue with this machine's copy. Warn once of an outage, and of every refusal."""
         self.problem = problem
         is_outage = isinstance(problem, KitUnavailable)
         if is_outage and not self.reporter.is_news(f"outage of {self.address}"):

@@ -31,10 +31,10 @@ class KnownKit:
     """A kit that this machine has opened.
 
     Attributes:
-        copy: this machine's copy of it.
-        address: empty if an earlier release opened it, and nobody joined it here.
-        is_joined: someone has joined or created it on this machine, or has typed its words.
-        hsms: the names for which this machine has accepted it; none after a move to another kit.
+        copy: this machine's copy of the kit.
+        address: empty if an earlier release opened the kit, and nobody joined it here.
+        is_joined: someone has joined or created the kit on this machine, or has typed its words.
+        hsms: the HSMs for which this machine has accepted the kit; empty after a move to another.
     """
 
     copy: Kit
@@ -48,16 +48,19 @@ class KnownKit:
         return not self.hsms
 
     def gives_way_to(self, kit: Kit) -> bool:
-        """Return whether another kit would replace this one: it has the same HSM or address."""
+        """Return whether `kit` would replace this kit, because it has the same HSM or address."""
         return self.has_address_of(kit) or bool(_production_hsms(self.copy) & _production_hsms(kit))
 
     def has_address_of(self, kit: Kit) -> bool:
-        """Return whether another kit is at the address at which this one was joined."""
+        """Return whether `kit` is at the address at which this kit was joined."""
         return self.is_joined and self.address == kit.address
 
 
 def estate_hsms(kit: Kit) -> frozenset[str]:
-    """Return a kit's HSM, its successor and its standby, by this machine's copy; in lower case."""
+    """Return the lower-case names of a kit's HSM, its successor and its standby.
+
+    Only this machine's copy of the kit is read.
+    """
     standby = kit.content.config.standby.lower()
     return _production_hsms(kit) | ({standby} if standby else set())
 
@@ -71,16 +74,18 @@ def _production_hsms(kit: Kit) -> frozenset[str]:
 
 def known_kits(home: Home) -> list[KnownKit]:
     """Return the kits of which this machine has a copy. Nothing is contacted."""
-    known, unrecorded = [], []
+    known: list[KnownKit] = []
+    unrecorded: list[Kit] = []
     for copy in remembered_kits(home):
-        if recorded := _read(copy):
+        if recorded := _read_record(copy):
             known.append(recorded)
         else:
             unrecorded.append(copy)
     # Earlier releases recorded nothing. Of their copies for one HSM, the newest is the current kit.
     for copy in sorted(unrecorded, key=lambda copy: copy.version.at_ms, reverse=True):
-        is_replaced = any(other.gives_way_to(copy) for other in _current(known, copy))
-        known.append(KnownKit(copy, "", False, frozenset() if is_replaced else estate_hsms(copy)))
+        is_replaced = any(other.gives_way_to(copy) for other in _other_kits_in_use(known, copy))
+        hsms = frozenset[str]() if is_replaced else estate_hsms(copy)
+        known.append(KnownKit(copy, "", False, hsms))
     return _with_last_join(home, known)
 
 
@@ -94,6 +99,7 @@ def last_joined_address(home: Home) -> str:
 
 
 def _with_last_join(home: Home, known: list[KnownKit]) -> list[KnownKit]:
+    """Mark the kit at the address in the person's identity as joined, and return the list."""
     address = last_joined_address(home)
     chain = remembered_chain(home, address, "") if address else ()
     for index, kit in enumerate(known):
@@ -102,73 +108,87 @@ def _with_last_join(home: Home, known: list[KnownKit]) -> list[KnownKit]:
     return known
 
 
-def _current(known: list[KnownKit], besides: Kit) -> list[KnownKit]:
-    """Return the other kits in use. A lab's HSM may have the name of a real one."""
+def _other_kits_in_use(known: list[KnownKit], besides: Kit) -> list[KnownKit]:
+    """Return the kits in use, except `besides`.
+
+    A lab's kits and real kits are kept apart, because a lab's HSM may have the name of a real one.
+    """
     others = (other for other in known if other.copy.id != besides.id and not other.is_replaced)
     return [other for other in others if other.copy.content.is_lab == besides.content.is_lab]
 
 
 def own_entry(known: list[KnownKit], kit: Kit) -> KnownKit | None:
-    """Return what this machine remembers of a kit, if it has opened it before."""
-    return next((entry for entry in known if entry.copy.id == kit.id), None)
+    """Return what this machine remembers of a kit; None if it hasn't opened the kit before."""
+    return next((known_kit for known_kit in known if known_kit.copy.id == kit.id), None)
 
 
 def is_further_kit(known: list[KnownKit], kit: Kit) -> bool:
     """Return whether a kit is new to a machine that already uses another one."""
-    return own_entry(known, kit) is None and bool(_current(known, kit))
+    return own_entry(known, kit) is None and bool(_other_kits_in_use(known, kit))
 
 
 def rival_of(known: list[KnownKit], kit: Kit) -> KnownKit | None:
-    """Return the kit that this machine uses for an HSM which `kit` now claims, too."""
-    entry = own_entry(known, kit)
-    claimed = estate_hsms(kit) - (entry.hsms if entry else frozenset())
-    for other in _current(known, kit):
-        if other.hsms & claimed or (entry is None and other.has_address_of(kit)):
+    """Return the kit that this machine already uses for an HSM or address that `kit` claims.
+
+    Returns None if there is no such conflict.
+    """
+    remembered = own_entry(known, kit)
+    accepted_hsms = remembered.hsms if remembered else frozenset()
+    newly_claimed = estate_hsms(kit) - accepted_hsms
+    for other in _other_kits_in_use(known, kit):
+        if other.hsms & newly_claimed:
+            return other
+        if remembered is None and other.has_address_of(kit):
             return other
     return None
 
 
 def accept_kit(known: list[KnownKit], kit: Kit, *, is_confirmed: bool) -> None:
-    """Record that this machine uses a kit. A home that can't be written fails no command.
+    """Record that this machine uses a kit. A failure to write that record is ignored.
 
     Parameters:
-        known: as it was before the kit was opened.
-        is_confirmed: a person has typed the kit's words, or has created it.
+        known: the known kits from before this kit was opened.
+        is_confirmed: a person has typed the kit's words, or has created the kit.
     """
-    entry = own_entry(known, kit) or KnownKit(kit, "", False, frozenset())
-    address = _address_to_keep(entry, kit)
-    is_joined = bool(address) and (entry.is_joined or is_confirmed)
-    _write(KnownKit(kit, address, is_joined, entry.hsms | estate_hsms(kit)))
-    for other in _current(known, kit):
+    remembered = own_entry(known, kit) or KnownKit(kit, "", False, frozenset())
+    address = _address_to_keep(remembered, kit)
+    is_joined = bool(address) and (remembered.is_joined or is_confirmed)
+    _write_record(KnownKit(kit, address, is_joined, remembered.hsms | estate_hsms(kit)))
+    for other in _other_kits_in_use(known, kit):
         is_replaced = is_confirmed and other.gives_way_to(kit)
         # Each is written, because the next `join` overwrites the address in the person's identity.
-        _write(replace(other, hsms=frozenset()) if is_replaced else other)
+        _write_record(replace(other, hsms=frozenset()) if is_replaced else other)
 
 
-def _address_to_keep(entry: KnownKit, kit: Kit) -> str:
+def _address_to_keep(remembered: KnownKit, kit: Kit) -> str:
+    """Return the address to record for a kit: the remembered one, or the one that was opened."""
     if isinstance(kit.problem, KitRefused):
-        return entry.address
-    if entry.is_joined and not entry.is_replaced:
-        return entry.address  # another one may be a carried or read-only copy
-    return (entry.address or kit.address) if kit.problem else kit.address
+        return remembered.address
+    if remembered.is_joined and not remembered.is_replaced:
+        return remembered.address  # the opened address may be a transferred or read-only copy
+    if kit.problem:  # the kit is down, so the opened address wasn't verified
+        return remembered.address or kit.address
+    return kit.address
 
 
-def _path(kit: Kit) -> Path:
+def _record_path(kit: Kit) -> Path:
     return kit.local.folder / _FILE
 
 
-def _read(copy: Kit) -> KnownKit | None:
+def _read_record(copy: Kit) -> KnownKit | None:
+    """Return what is recorded about a copy; None if the record is missing or damaged."""
     try:
-        stored = parse_strict(_path(copy).read_text(encoding="utf-8"))
+        stored = parse_strict(_record_path(copy).read_text(encoding="utf-8"))
         hsms = frozenset(map(str, stored["hsms"]))
         return KnownKit(copy, primary_address(str(stored["address"])), bool(stored["joined"]), hsms)
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
-def _write(known: KnownKit) -> None:
+def _write_record(known: KnownKit) -> None:
     stored = {"address": known.address, "joined": known.is_joined, "hsms": sorted(known.hsms)}
-    data, path = canonical({"schema": _SCHEMA, **stored}), _path(known.copy)
+    data = canonical({"schema": _SCHEMA, **stored})
+    path = _record_path(known.copy)
     with suppress(OSError, DrError):
         if not path.exists() or path.read_bytes() != data:
             replace_file(path, data)

@@ -1,6 +1,6 @@
-"""Keep what this machine has verified of each kit, in `kits/` of its home.
+"""Store what this machine has verified of each kit, in `kits/` of the state directory.
 
-The copy has the kit's own layout. It is how a machine refuses an older kit, and how it works while
+The copy has the kit's own layout. With it, a machine can refuse an older kit, and can work while
 the kit is down.
 """
 
@@ -29,7 +29,10 @@ VERSIONS: Final = "versions"
 
 
 def version_name(version: Version) -> str:
-    """Return a version's file name. Of two owners who write one number, only one can create it."""
+    """Return a version's file name.
+
+    The name has only the number, so if two owners write the same number, only one succeeds.
+    """
     return f"{VERSIONS}/{version.number:06}.json"
 
 
@@ -38,13 +41,14 @@ def signed_copy_name(version: Version) -> str:
 
     It sorts after that file, because an earlier release keeps the last copy that it reads.
     """
-    mark = sha256_hex(file_bytes(version.envelope))[:12]
-    return f"{VERSIONS}/{version.number:06}.signed-{mark}.json"
+    short_digest = sha256_hex(file_bytes(version.envelope))[:12]
+    return f"{VERSIONS}/{version.number:06}.signed-{short_digest}.json"
 
 
 def stored_versions(storage: Storage, folder: str, skip: Skip) -> dict[str, Version]:
     """Return the unverified versions in a folder of a kit or its copy."""
-    return read_versions(((one, storage.read(one) or b"") for one in storage.names(folder)), skip)
+    files = ((name, storage.read(name) or b"") for name in storage.names(folder))
+    return read_versions(files, skip)
 
 
 class LocalCopy:
@@ -58,22 +62,26 @@ class LocalCopy:
     def __init__(self, home: Home, kit_id: str) -> None:
         self._home = home
         self.folder = kit_copy_folder(home.folder, kit_id)
-        self.files, self.outbox = Folder(self.folder / "files"), Folder(self.folder / "outbox")
+        self.files = Folder(self.folder / "files")
+        self.outbox = Folder(self.folder / "outbox")
 
     def chain(self) -> Chain:
-        """Return the newest version that this machine has seen, after those that lead to it."""
+        """Return the versions that this machine has verified, the newest last; empty if none."""
         return seen_chain(self.folder)
 
     def remember(self, chain: Chain, address: str) -> None:
-        """Keep verified versions, and note which kit is at an address, if one is given."""
-        with self._writing():
+        """Store verified versions and, if `address` isn't empty, record that this kit is there.
+
+        With an empty chain, this only creates the copy's folders.
+        """
+        with self._report_write_errors():
             for folder in (self._home.folder, self.files.root, self.outbox.root):
                 folder.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
         if chain and chain[0].number > 1:
             Folder(self.folder).create(ID_FILE, chain[0].kit_id.encode())
         for version in chain:
             self.keep(version_name(version), file_bytes(version.envelope))
-        if chain and address and _id_at(self._home, address) != self.folder.name:
+        if chain and address and _kit_id_at(self._home, address) != self.folder.name:
             replace_file(_address_file(self._home, address), self.folder.name.encode())
 
     def keep(self, name: str, data: bytes) -> None:
@@ -81,14 +89,21 @@ class LocalCopy:
         if not self.files.create(name, data):
             replace_file(self.files.root / name, data)
 
-    def unpacked(self, what: str, files: Mapping[str, bytes]) -> Path:
-        """Return a folder with exactly these files. Other content gets another folder."""
-        mark = digest({name: sha256_hex(data) for name, data in files.items()})[:12]
-        folder = self.folder / f"{what}-{mark}"
-        with self._writing():
+    def unpacked(self, prefix: str, files: Mapping[str, bytes]) -> Path:
+        """Write files to a folder of their own, unless they are already there, and return it.
+
+        The folder's name includes a digest of the files, so other content gets another folder.
+        """
+        short_digest = digest({name: sha256_hex(data) for name, data in files.items()})[:12]
+        folder = self.folder / f"{prefix}-{short_digest}"
+        with self._report_write_errors():
             if folder.is_dir():
-                found = (path for path in folder.rglob("*") if path.is_file())
-                if {one.relative_to(folder).as_posix(): one.read_bytes() for one in found} == files:
+                existing_files = {
+                    path.relative_to(folder).as_posix(): path.read_bytes()
+                    for path in folder.rglob("*")
+                    if path.is_file()
+                }
+                if existing_files == files:
                     return folder
                 shutil.rmtree(folder)  # someone edited it, and only what owners signed counts
             draft = Folder(Path(tempfile.mkdtemp(dir=self.folder)))
@@ -103,7 +118,7 @@ class LocalCopy:
         return folder
 
     @contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _report_write_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -114,22 +129,33 @@ class LocalCopy:
 
 
 def remembered_chain(home: Home, address: str, words: str) -> Chain:
-    """Return what this machine has seen of the kit with these words or, failing that, address."""
-    for folder in sorted((home.folder / "kits").glob("*/files")) if words else ():
-        if with_words(chain := LocalCopy(home, folder.parent.name).chain(), words):
-            return chain
-    return LocalCopy(home, kit_id).chain() if (kit_id := _id_at(home, address)) else ()
+    """Return the remembered versions of the kit with these words, or else at this address.
+
+    Returns an empty chain if this machine knows neither.
+    """
+    if words:
+        for folder in sorted((home.folder / "kits").glob("*/files")):
+            chain = LocalCopy(home, folder.parent.name).chain()
+            if with_words(chain, words):
+                return chain
+    kit_id = _kit_id_at(home, address)
+    return LocalCopy(home, kit_id).chain() if kit_id else ()
 
 
 def related_chain(home: Home, chain: Chain) -> Chain:
-    """Return what this machine has seen of the kit that has a chain's id or one of its versions."""
-    if chain[-1].kit_id and (seen := LocalCopy(home, chain[-1].kit_id).chain()):
-        return seen
+    """Return the remembered versions of the kit that has a chain's id or one of its versions.
+
+    Returns an empty chain if this machine knows no such kit.
+    """
+    if chain[-1].kit_id:
+        remembered = LocalCopy(home, chain[-1].kit_id).chain()
+        if remembered:
+            return remembered
     digests = {chain[0].previous, *(version.digest for version in chain)}
     for folder in sorted((home.folder / "kits").glob("*/files")):
-        seen = LocalCopy(home, folder.parent.name).chain()
-        if any(version.digest in digests for version in seen):
-            return seen
+        remembered = LocalCopy(home, folder.parent.name).chain()
+        if any(version.digest in digests for version in remembered):
+            return remembered
     return ()
 
 
@@ -137,9 +163,12 @@ def _address_file(home: Home, address: str) -> Path:
     return home.folder / "kits" / f"address-{sha256_hex(address.encode())[:24]}"
 
 
-def _id_at(home: Home, address: str) -> str:
-    # An earlier release remembered a secondary address as it was typed.
-    for form in (address, secondary_url(address)) if is_container(address) else (address,):
+def _kit_id_at(home: Home, address: str) -> str:
+    """Return the id of the kit that this machine last saw at an address; empty if unknown."""
+    forms = [address]
+    if is_container(address):  # an earlier release remembered a secondary address as it was typed
+        forms.append(secondary_url(address))
+    for form in forms:
         with suppress(OSError):
             return _address_file(home, form).read_text()
     return ""

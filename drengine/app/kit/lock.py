@@ -1,7 +1,7 @@
 """Read and write `drengine.lock`, the copy of a kit's versions that belongs in git.
 
 Each version is one line, so a new version only appends, and a damaged line or a merge conflict
-takes nothing else with it. Nothing in the file is trusted: `verify_chain` decides what counts.
+affects no other version. Nothing in the file is trusted: `verify_chain` decides what counts.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ _HEADER: Final = (
 _KIT_LINE: Final = re.compile(rb"kit ([0-9a-f]{64})")
 _MERGE_MARKERS: Final = (b"<<<<<<<", b"|||||||", b"=======", b">>>>>>>")
 _MAX_BYTES: Final = 256 * 1024 * 1024
-_WHAT: Final = "the kit's versions"
+_DESCRIPTION: Final = "the kit's versions"
 
 
 @dataclass(slots=True)
 class Lock:
-    """What a lock file says, unverified.
+    """The unverified content of a lock file.
 
     Attributes:
-        versions: by the file's name and line.
+        versions: `PATH:LINE` -> the version in that line.
         problem: what is wrong with the file, as the end of a sentence; empty if nothing is.
     """
 
@@ -51,20 +51,20 @@ class Lock:
 
 
 def lock_path(config_path: Path | None) -> Path:
-    """Return the lock beside a configuration. Two configurations in one folder have one each."""
+    """Return the path of a configuration's lock, such as `prod.lock` for `prod.yaml`."""
     return (config_path or Path(CONFIG_FILE)).with_suffix(".lock")
 
 
 def is_lock(data: bytes) -> bool:
-    """Return whether a file says that it is a lock, whatever its name."""
+    """Return whether a file's content starts with the header of a lock."""
     return _FORMAT.encode() in utf8_bytes(data)[: 2 * len(_HEADER)]
 
 
 def read_lock(path: Path) -> Lock:
-    """Return what can be read of a lock file. A missing one has no versions and no problem."""
+    """Return the readable versions of a lock file. A missing file has none, and no problem."""
     lock = Lock(path)
     try:
-        data = read_file(path, _WHAT, max_bytes=_MAX_BYTES) if path.exists() else b""
+        data = read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES) if path.exists() else b""
     except (InputFileError, OSError):
         lock.problem = "can't be read"
         return lock
@@ -91,9 +91,9 @@ def write_lock(path: Path, chain: Chain) -> bool:
         parts.append(file_bytes(version.envelope))
     data = b"".join(parts)
     try:
-        if utf8_bytes(read_file(path, _WHAT, max_bytes=_MAX_BYTES)).split() == data.split():
+        if utf8_bytes(read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES)).split() == data.split():
             return False
     except InputFileError:
         pass  # it is missing or unreadable, and is written again
-    replace_file(path, data, _WHAT, mode=0o644)
+    replace_file(path, data, _DESCRIPTION, mode=0o644)
     return True

@@ -44,8 +44,8 @@ class Reply(StrEnum):
 
 
 def queue_call(kit: Kit, call: Call, signer: Signer) -> bytes:
-    """Sign a call, and queue it for `Kit.flush`; return it as a file that can be carried."""
-    # After a take-over, this machine's clock may be behind that of the previous call.
+    """Sign a request and queue it for `Kit.flush`; return it as a file for offline transfer."""
+    # The previous request may be from another machine, whose clock was ahead of this one's.
     previous = newest_call(kit, call.run)
     after_ms = previous.at_ms if previous else 0
     record = kit.put_record(f"{_CALLS}/{call.run}", call.to_json(), signer, after_ms=after_ms)
@@ -53,81 +53,92 @@ def queue_call(kit: Kit, call: Call, signer: Signer) -> bytes:
 
 
 def call_file(kit: Kit, record: bytes) -> bytes:
-    """Return a signed call as a file that can be carried."""
+    """Return a signed request, with the kit's versions, as a file for offline transfer."""
     return pack_call(record, kit.chain)
 
 
 def newest_call(kit: Kit, run: str) -> Call | None:
-    """Return a root run's current call: an operator's, unless a deputy was confirmed since."""
-    signed = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _call_of)), None)
+    """Return a root run's current request; None if it has none.
+
+    This is the operator's newest request, unless approvers have since confirmed an unverified
+    person who drives the run.
+    """
+    operator_call = next(filter(None, kit.parsed(f"{_CALLS}/{run}", _parse_call)), None)
     for call in confirmed_calls(kit, run):
-        # Approvers sign the time of the confirmation, so a deputy can't move it.
-        if signed is None or (call.unverified and call.unverified.confirmed_ms > signed.at_ms):
+        if operator_call is None:
             return call
-    return signed
+        # Approvers sign the time of the confirmation, so the unverified person can't change it.
+        if call.unverified and call.unverified.confirmed_ms > operator_call.at_ms:
+            return call
+    return operator_call
 
 
 def is_call_damaged(kit: Kit, run: str) -> bool:
-    """Return whether the kit lacks the newest call that this machine has of a root run."""
+    """Return whether this machine's newest request of a root run is gone or changed in the kit."""
     name = next(kit.local.files.names(f"{_CALLS}/{run}"), None)
     return name is not None and kit.lacks(name)
 
 
 def has_ended(kit: Kit, run: str) -> bool:
-    """Return whether a run has ended. A retired key can't say so: it could hide requests."""
+    """Return whether a run has ended. A retired key doesn't count: it could hide requests."""
     return any(head.is_over and not head.is_retired for head in kit_runs(kit, run))
 
 
 def open_calls(kit: Kit, *, with_ended_runs: bool = True) -> list[Call]:
-    """Return the current call of each run that needs someone, the newest first."""
+    """Return the current request of each run that needs someone, the newest first."""
     runs = {name.split("/")[1] for name in kit.names(_CALLS)}
     runs |= {call.run for call in confirmed_calls(kit)}
-    if not with_ended_runs:  # an end is final, so one that this machine knows needs no request
+    if not with_ended_runs:  # an end is final, so this machine's copy is enough to know it
         runs = {run for run in runs if not has_ended(offline_view(kit), run)}
-    calls = (call for run in runs if (call := newest_call(kit, run)) and call.is_open)
+    calls = []
+    for run in runs:
+        call = newest_call(kit, run)
+        if call and call.is_open:
+            calls.append(call)
     return sorted(calls, key=lambda call: (-call.at_ms, call.run))
 
 
 def unpack_call_file(path: Path) -> CallFile:
-    """Return what a carried call says, unverified.
+    """Return the unverified content of a request file.
 
     Raises:
-        InputFileError: it is another kind of file, or is damaged.
+        InputFileError: the file is of another kind, or is damaged.
     """
     try:
         return unpack_call(read_file(path, "the operator's request", max_bytes=MAX_CALL_FILE_BYTES))
     except ValueError as error:
-        raise _not_a_call(path, str(error)) from None
+        raise _not_a_call_error(path, str(error)) from None
 
 
 def read_call_file(kit: Kit, path: Path) -> Call:
-    """Verify a carried call, and keep it and its newer versions in this machine's copy of the kit.
+    """Verify a request file, and store the request and any newer versions on this machine.
 
     Raises:
         InputFileError: neither a current operator nor an unverified person has signed it.
         KitRefused: its versions are a fork of those that this machine has seen.
     """
-    carried = unpack_call_file(path)
-    _follow_carried_versions(kit, carried)
-    data = carried.call
+    request_file = unpack_call_file(path)
+    _follow_request_versions(kit, request_file)
+    data = request_file.call
     try:
         with untrusted():
             if is_unverified_call(data):
                 return keep_carried_call(kit, data)
-            name, now_ms = record_name(data), kit.home.clock().now_ms()
-            call = _call_of(verify_record(name, data, kit.chain, now_ms, by_job=False))
+            name = record_name(data)
+            now_ms = kit.home.clock().now_ms()
+            call = _parse_call(verify_record(name, data, kit.chain, now_ms, by_job=False))
     except ValueError as error:
-        raise _not_a_call(path, str(error)) from None
+        raise _not_a_call_error(path, str(error)) from None
     if call is None:
-        raise _not_a_call(path, "its key is no longer an operator's")
+        raise _not_a_call_error(path, "its key is no longer an operator's")
     kit.local.keep(name, data)
     return call
 
 
 def send_reply(kit: Kit, run: str, kind: Reply, data: bytes) -> bool:
-    """Write a reply for a root run to the kit; return False if it must be carried as a file.
+    """Write a response for a root run to the kit; return False if it needs offline transfer.
 
-    It is never queued, so that a decision can't arrive later without its signer knowing.
+    A response is never queued, so that a decision can't arrive later without its signer knowing.
     """
     try:
         name = f"{_REPLIES}/{run}/{kind}/{sha256_hex(data)[:32]}.json"
@@ -138,29 +149,38 @@ def send_reply(kit: Kit, run: str, kind: Reply, data: bytes) -> bool:
 
 
 def new_replies(kit: Kit, run: str, kind: Reply, seen: set[str]) -> Iterator[tuple[str, bytes]]:
-    """Yield the name and unverified content of each reply that isn't in `seen`, and add it."""
+    """Yield the name and unverified content of each response that isn't in `seen`.
+
+    Each yielded name is added to `seen`.
+    """
     for name in kit.names(f"{_REPLIES}/{run}/{kind}"):
-        if name not in seen and (data := kit.unverified(name)):
+        if name in seen:
+            continue
+        data = kit.unverified(name)
+        if data:
             seen.add(name)
             yield name, data
 
 
-def _follow_carried_versions(kit: Kit, carried: CallFile) -> None:
-    """Continue the chain even if the kit can be read: a read-only replica may lag behind."""
-    if kit.follow(carried.versions).forks:
+def _follow_request_versions(kit: Kit, request_file: CallFile) -> None:
+    """Add a request file's versions to the kit's chain, or raise `KitRefused` for a fork.
+
+    This is needed even if the kit can be read, because a read-only replica may lag behind.
+    """
+    if kit.follow(request_file.versions).forks:
         text = "the kit is forked: the request's versions aren't those that this machine has seen"
         raise KitRefused(text, hint="Tell the owners.")
 
 
-def _call_of(record: KitRecord) -> Call | None:
-    """Return a record's call; None if its key is retired, because it may then be backdated."""
+def _parse_call(record: KitRecord) -> Call | None:
+    """Return a record's request; None if its key is retired, because it may then be backdated."""
     call = Call.from_json(record.body, record.by, record.at_ms)
     if record.name.split("/")[:-1] != [_CALLS, call.run]:
         raise ValueError("it is another kind of record")
     return None if record.is_retired else call
 
 
-def _not_a_call(path: Path, why: str) -> InputFileError:
+def _not_a_call_error(path: Path, why: str) -> InputFileError:
     return InputFileError(
         f"{path} is not a request from an operator of your kit: {why}",
         hint="Ask the operator for the file again.",

@@ -21,10 +21,10 @@ from drengine.kit.chain import with_words
 
 
 class MoveRefused(KitRefused):
-    """A kit would replace the one that this machine uses, and no one has typed its words.
+    """A kit would replace the kit that this machine uses, and no one has typed its words.
 
     Attributes:
-        known_address: where the kit is that can be used in its place; empty if there is none.
+        known_address: the address of the kit that can be used instead; empty if there is none.
     """
 
     def __init__(self, kit: Kit, rival: KnownKit) -> None:
@@ -37,29 +37,32 @@ class MoveRefused(KitRefused):
 
 
 def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
-    """Record that this machine uses a verified kit, unless it needs words that it lacks.
+    """Record that this machine uses a verified kit, after asking for its words where needed.
 
     A fingerprint anchors only a machine's first kit. Whoever edits `drengine.yaml` can also name
     another HSM, and the owner of a kit decides what runs here and where secrets are sent.
 
     Raises:
-        MoveRefused: it would replace another kit, and its words were neither given nor typed.
-        KitRefused: the same for a further kit. No other kit can be used in its place.
+        MoveRefused: the kit would replace another kit, and its words were neither given nor typed.
+        KitRefused: the same for an additional kit. No other kit can be used in its place.
     """
     is_confirmed = kit.anchor is Anchor.WORDS or with_words(kit.chain, options.words) is not None
-    rival, entry = rival_of(known, kit), own_entry(known, kit)
+    rival = rival_of(known, kit)
+    remembered = own_entry(known, kit)
     if rival and not is_confirmed:
-        if entry and entry.is_replaced and options.address:
+        if remembered and remembered.is_replaced and options.address:
             return  # an earlier kit still has its runs, and verifies their evidence
         why = f"{_describe_move(kit, rival)}. Only the new kit's words move this machine to it."
-        if not (is_confirmed := _ask_for_words(kit, options, why)):
+        is_confirmed = _ask_for_words(kit, options, why)
+        if not is_confirmed:
             raise MoveRefused(kit, rival)
     if is_further_kit(known, kit) and not is_confirmed:
         why = (
             f"{kit.address} is a new kit, for {kit.content.config.hsm_name}. This machine already"
             " uses another one, so the fingerprint isn't enough"
         )
-        if not (is_confirmed := _ask_for_words(kit, options, f"{why}.")):
+        is_confirmed = _ask_for_words(kit, options, f"{why}.")
+        if not is_confirmed:
             raise KitRefused(
                 why,
                 hint="If this machine serves that estate too, ask one of its owners for the twelve"
@@ -74,7 +77,7 @@ def admit_kit(kit: Kit, known: list[KnownKit], options: KitOptions) -> None:
 
 
 def _ask_for_words(kit: Kit, options: KitOptions, why: str) -> bool:
-    """Return whether a person has typed the kit's words; False if there is no one to ask."""
+    """Ask for the kit's words, and return whether they match; False if there is no one to ask."""
     if options.ask_words is None:
         return False
     kit.reporter.warning(f"⚠ {why}")
@@ -82,11 +85,11 @@ def _ask_for_words(kit: Kit, options: KitOptions, why: str) -> bool:
     return with_words(kit.chain, words) is not None
 
 
-def _move_identity(kit: Kit, left: KnownKit) -> None:
-    """Keep the person's key, which a new kit carries over, but forget the old address."""
+def _move_identity(kit: Kit, old_kit: KnownKit) -> None:
+    """Point the person's identity at the new kit. Their key stays: a new kit carries it over."""
     with suppress(DrError):
         identity = read_identity(kit.home)
-        if identity and identity.kit == left.address:
+        if identity and identity.kit == old_kit.address:
             save_identity(kit.home, replace(identity, kit=kit.address))
 
 

@@ -36,7 +36,7 @@ class Use(Enum):
     """The kit or, if that is down or refused, this machine's copy."""
 
     UNATTENDED = auto()
-    """As `READ`; with outdated words, an empty machine stops before the owners change."""
+    """As `READ`. With outdated words, a new machine follows no change of owners."""
 
 
 @contextmanager
@@ -49,7 +49,7 @@ def open_kit(
     *,
     is_for_display: bool = False,
 ) -> Iterator[Kit]:
-    """Open the kit that `find_kit` finds, and say so in the command's first line.
+    """Open the kit that `find_kit` finds, and name it in the command's first line.
 
     If `drengine.yaml` names a kit that would replace this machine's, the machine keeps its own.
     Commands that only show something call `read_kit`, which sets `is_for_display`.
@@ -60,25 +60,25 @@ def open_kit(
         KitRefused, KitUnavailable: the kit can't be used, and neither can a copy.
         LabMismatch: the kit is a lab's and this session isn't, or the reverse.
     """
-    named = require_kit(home, options, reporter)
-    open_named = partial(_open_named, is_for_display=is_for_display)
+    kit_options = require_kit(home, options, reporter)
+    open_named = partial(_open_named_kit, is_for_display=is_for_display)
     with ExitStack() as stack:
         try:
-            kit = stack.enter_context(open_named(home, named, sign_in, use, reporter))
+            kit = stack.enter_context(open_named(home, kit_options, sign_in, use, reporter))
         except MoveRefused as refusal:
-            if use is Use.CHANGE or named.address or not refusal.known_address:
+            if use is Use.CHANGE or kit_options.address or not refusal.known_address:
                 raise
             reporter.warning(
-                f"⚠ {named.config_path} is ignored. {refusal.message}.\n  {refusal.hint}"
+                f"⚠ {kit_options.config_path} is ignored. {refusal.message}.\n  {refusal.hint}"
             )
-            named = KitOptions().at(refusal.known_address, FoundBy.EARLIER_USE)
-            kit = stack.enter_context(open_named(home, named, sign_in, use, reporter))
+            kit_options = KitOptions().at(refusal.known_address, FoundBy.EARLIER_USE)
+            kit = stack.enter_context(open_named(home, kit_options, sign_in, use, reporter))
         reporter.name_kit_in_plans(kit.address)
         yield kit
 
 
 @contextmanager
-def _open_named(
+def _open_named_kit(
     home: Home,
     options: KitOptions,
     sign_in: SignIn,
@@ -87,11 +87,14 @@ def _open_named(
     *,
     is_for_display: bool,
 ) -> Iterator[Kit]:
+    """Open, verify and admit the kit that the options name."""
     file, endpoint, remembered = _locate(home, options)
-    address, known = primary_address(endpoint), known_kits(home)
-    anchor = _expected_anchor(remembered, options, file)
-    reporter.notice_once(address, _first_line(endpoint, options, file, anchor))
+    address = primary_address(endpoint)
+    known = known_kits(home)
+    expected_anchor = _expected_anchor(remembered, options, file)
+    reporter.notice_once(address, _format_first_line(endpoint, options, file, expected_anchor))
     warn_of_misreading(file, address, reporter)
+
     open_at = partial(
         remote_storage,
         home,
@@ -103,6 +106,7 @@ def _open_named(
     # A change needs the kit itself, and the daily job must report the outage.
     if use is Use.READ or is_for_display:
         storage = with_secondary(storage, endpoint, open_at, reporter)
+
     with closing(storage), ExitStack() as stack:
         kit = Kit(home, address, file, storage, reporter, remembered)
         try:
@@ -112,36 +116,40 @@ def _open_named(
                 raise
             kit.fall_back(error)
         require_same_world(kit)
-        kit.local.remember((), "")  # only its folders, until the kit is admitted
+        kit.local.remember((), "")  # creates only the folders: the kit isn't admitted yet
         stack.enter_context(prefetching(kit))
         admit_kit(kit, known, options)
-        if kit.anchor is not anchor:
+        if kit.anchor is not expected_anchor:
             reporter.notice(f"The kit was checked against {kit.anchor.value} instead.")
         report_anchor(kit)
         remember_chain(kit)
         if use is Use.CHANGE:
             with suppress(KitUnavailable):  # the command may only need to read
                 kit.put_versions_back()
-        ignored = sorted(kit.edits.keys() - kit.effective_edits.keys())
-        if file and ignored and use is not Use.CHANGE:
-            rule = ""
-            if any(name not in SIGNED_ONLY for name in ignored):
-                rule = " An edit can't name a secret, or change where one is sent."
-            reporter.warning(
-                f"⚠ Ignored in {file.path}, because no owner has signed the change:"
-                f" {', '.join(ignored)}.{rule} An owner signs it with: drengine init"
-            )
+        ignored_edits = sorted(kit.edits.keys() - kit.effective_edits.keys())
+        if file and ignored_edits and use is not Use.CHANGE:
+            reporter.warning(_describe_ignored_edits(file, ignored_edits))
         yield kit
+
+
+def _describe_ignored_edits(file: ConfigFile, settings: list[str]) -> str:
+    rule = ""
+    if any(name not in SIGNED_ONLY for name in settings):
+        rule = " An edit can't name a secret, or change where one is sent."
+    return (
+        f"⚠ Ignored in {file.path}, because no owner has signed the change:"
+        f" {', '.join(settings)}.{rule} An owner signs it with: drengine init"
+    )
 
 
 def describe_kit(home: Home, options: KitOptions) -> str:
     """Return the line that says which kit a command uses, without contacting the kit."""
     file, endpoint, remembered = _locate(home, options)
-    return _first_line(endpoint, options, file, _expected_anchor(remembered, options, file))
+    return _format_first_line(endpoint, options, file, _expected_anchor(remembered, options, file))
 
 
 def _locate(home: Home, options: KitOptions) -> tuple[ConfigFile | None, str, Chain]:
-    """Return the configuration file, the kit's address, and what this machine has seen of it."""
+    """Return the configuration file, the kit's address, and the remembered versions of the kit."""
     file = load_config(options.config_path) if options.config_path else None
     endpoint = file.address if file and not options.address else kit_address(options.address)
     words = options.words or (file.config.fingerprint if file else "")
@@ -149,13 +157,15 @@ def _locate(home: Home, options: KitOptions) -> tuple[ConfigFile | None, str, Ch
 
 
 def _expected_anchor(remembered: Chain, options: KitOptions, file: ConfigFile | None) -> Anchor:
-    """Return the anchor before the kit is read, which can take long or lead to a question."""
+    """Predict the anchor, because reading the kit can take long or lead to a question."""
     if remembered:
         return Anchor.SEEN
     return Anchor.FINGERPRINT if file and not options.words else Anchor.WORDS
 
 
-def _first_line(address: str, options: KitOptions, file: ConfigFile | None, anchor: Anchor) -> str:
+def _format_first_line(
+    address: str, options: KitOptions, file: ConfigFile | None, anchor: Anchor
+) -> str:
     with_file = f"{file.path} and " if file else ""
     found_by = f"{options.found_by.value}; " if options.address else ""
     check = f"checked against {anchor.value}"

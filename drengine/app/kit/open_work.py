@@ -28,10 +28,10 @@ IMPORT: Final = "drengine journal import {}"
 
 @dataclass(frozen=True, slots=True)
 class OpenWork:
-    """What operators have recorded in the kit.
+    """The outcomes of runs and the acceptances that operators have recorded in the kit.
 
     Attributes:
-        outcomes: the latest of each run, the newest first.
+        outcomes: the latest outcome of each run, the newest first.
         void: the ids and HSMs of finished recoveries that only a revoked key has recorded.
         accepted: each acceptance, by its key.
     """
@@ -42,14 +42,19 @@ class OpenWork:
 
     @classmethod
     def read(cls, kit: Kit) -> OpenWork:
-        """Read it from the kit or, in an outage, from this machine's copy."""
-        valid, void = dict[str, Outcome](), dict[str, Outcome]()
-        for is_void, one in kit.parsed(OUTCOMES, _outcome, with_revoked=True):
-            if one:
-                (void if is_void else valid).setdefault(one.run, one)
-        known = {one.recovery for one in valid.values()}
-        accepted = _acceptances(kit)
-        return cls([*valid.values()], [void[run] for run in void if run not in known], accepted)
+        """Read the records from the kit or, in an outage, from this machine's copy."""
+        valid: dict[str, Outcome] = {}
+        revoked: dict[str, Outcome] = {}
+        for is_revoked, outcome in kit.parsed(OUTCOMES, _parse_outcome, with_revoked=True):
+            if outcome is None:
+                continue
+            if is_revoked:
+                revoked.setdefault(outcome.run, outcome)
+            else:
+                valid.setdefault(outcome.run, outcome)
+        valid_recoveries = {outcome.recovery for outcome in valid.values()}
+        void = [outcome for run, outcome in revoked.items() if run not in valid_recoveries]
+        return cls(list(valid.values()), void, _read_acceptances(kit))
 
     def incidents(self, hsm: str) -> list[Outcome]:
         """Return an HSM's open recoveries, unless a later one has finished or they are accepted."""
@@ -69,29 +74,48 @@ class OpenWork:
         return run not in self.accepted and not is_overtaken
 
     def unprotected(self, hsm: str) -> list[Outcome]:
-        """Return the last word on each recovery that led to an HSM, if it isn't protected since."""
-        told = [one for one in (*self.outcomes, *self.void) if one.recovery]
-        told.sort(key=lambda one: (one.unprotected is not None, one.began_ms))
-        last, names = {one.recovery: one for one in told}, {hsm.lower()}
-        while sources := {one.hsms[0] for one in told if one.hsms[-1] in names} - names:
-            names |= sources
-        settled = {
-            run
-            for one in last.values()
-            if one.unprotected == () or protection_key(one.run) in self.accepted
-            for run in (one.recovery, *one.covers)
-        }
-        return [one for run, one in last.items() if one.hsms[-1] in names and run not in settled]
+        """Return the latest outcome of each recovery that led to an HSM and lacks protection.
+
+        A recovery is left out if its latest outcome, or that of a later follow-up run that covers
+        it, shows nothing missing or is accepted.
+        """
+        outcomes = [outcome for outcome in (*self.outcomes, *self.void) if outcome.recovery]
+        # An outcome that shows what is missing outranks a later one that doesn't show that.
+        outcomes.sort(key=lambda outcome: (outcome.unprotected is not None, outcome.began_ms))
+        latest_by_recovery = {outcome.recovery: outcome for outcome in outcomes}
+        lineage = _with_predecessors(hsm.lower(), outcomes)
+
+        settled_recoveries: set[str] = set()
+        for outcome in latest_by_recovery.values():
+            is_protected = outcome.unprotected == ()  # None means that it is unknown
+            if is_protected or protection_key(outcome.run) in self.accepted:
+                settled_recoveries.update((outcome.recovery, *outcome.covers))
+        return [
+            outcome
+            for recovery, outcome in latest_by_recovery.items()
+            if outcome.hsms[-1] in lineage and recovery not in settled_recoveries
+        ]
 
     def carry_to(self, kit: Kit, signer: Signer) -> None:
-        """Queue what another kit lacks of this, for `Kit.flush`."""
-        there = OpenWork.read(kit)
-        known = {one.run for one in there.outcomes}
-        for run, one in {one.run: one for one in (*reversed(self.outcomes), *self.void)}.items():
-            if run not in known:
-                kit.put_record(OUTCOMES, asdict(one), signer)
-        for key in self.accepted.keys() - there.accepted.keys():
+        """Queue the outcomes and acceptances that another kit lacks, for its `Kit.flush`."""
+        existing = OpenWork.read(kit)
+        existing_runs = {outcome.run for outcome in existing.outcomes}
+        by_run = {outcome.run: outcome for outcome in (*reversed(self.outcomes), *self.void)}
+        for run, outcome in by_run.items():
+            if run not in existing_runs:
+                kit.put_record(OUTCOMES, asdict(outcome), signer)
+        for key in self.accepted.keys() - existing.accepted.keys():
             put_acceptance(kit, key, self.accepted[key].finding, self.accepted[key].note, signer)
+
+
+def _with_predecessors(hsm: str, recoveries: Sequence[Outcome]) -> set[str]:
+    """Return an HSM's name, and the names of all HSMs from which recoveries have led to it."""
+    names = {hsm}
+    while True:
+        sources = {recovery.hsms[0] for recovery in recoveries if recovery.hsms[-1] in names}
+        if sources <= names:
+            return names
+        names |= sources
 
 
 def put_acceptance(kit: Kit, key: str, finding: str, note: str, signer: Signer) -> None:
@@ -99,17 +123,18 @@ def put_acceptance(kit: Kit, key: str, finding: str, note: str, signer: Signer) 
     kit.put_record(ACCEPTED, {"key": key, "finding": finding, "note": note}, signer)
 
 
-def _acceptances(kit: Kit) -> dict[str, Acceptance]:
-    """Return the acceptances of current operators: a former one could backdate any."""
-    accepted, outdated = dict[str, Acceptance](), dict[str, str]()
+def _read_acceptances(kit: Kit) -> dict[str, Acceptance]:
+    """Return the acceptances of current operators, by key. A former one could backdate any."""
+    accepted: dict[str, Acceptance] = {}
+    former_signers: dict[str, str] = {}
     operators = {person.name for person in kit.content.people.with_role(OPERATOR)}
     for key, record in kit.parsed(ACCEPTED, lambda record: (str(record.body["key"]), record)):
         if record.by in operators:
             finding, note = (str(record.body.get(name, "")) for name in ("finding", "note"))
             accepted[key] = Acceptance(finding, note, record.by, record.at_ms)
         else:
-            outdated[key] = record.by
-    for name in sorted({name for key, name in outdated.items() if key not in accepted}):
+            former_signers[key] = record.by
+    for name in sorted({name for key, name in former_signers.items() if key not in accepted}):
         kit.reporter.notice_once(
             f"{ACCEPTED} {name}",
             f"The findings that {name} accepted count again, because {name} is no longer an"
@@ -118,18 +143,22 @@ def _acceptances(kit: Kit) -> dict[str, Acceptance]:
     return accepted
 
 
-def _outcome(record: KitRecord) -> tuple[bool, Outcome | None]:
-    one = Outcome.read(record)
+def _parse_outcome(record: KitRecord) -> tuple[bool, Outcome | None]:
+    """Return whether a record's key is revoked, and as much of its outcome as can be used."""
+    outcome = Outcome.read(record)
     if not record.is_revoked:
-        return False, one
-    # A stolen key may add a doubt, but no text, command or date.
-    if not (one.is_recovery and one.hsms and re.fullmatch("r-[0-9a-f]{12}", one.run)):
-        return True, None
-    return True, Outcome(one.run, tuple(map(str, one.hsms)), recovery=one.run)
+        return False, outcome
+    # A stolen key may raise a doubt about a recovery, but may add no text, command or date.
+    if outcome.is_recovery and outcome.hsms and re.fullmatch("r-[0-9a-f]{12}", outcome.run):
+        return True, Outcome(outcome.run, tuple(map(str, outcome.hsms)), recovery=outcome.run)
+    return True, None
 
 
 def protection_key(run: str) -> str:
-    """Return what an acceptance is bound to. It doesn't cover what a later follow-up finds."""
+    """Return the key for accepting a run's missing protection.
+
+    The key names the run, so the acceptance doesn't cover what a later follow-up run finds.
+    """
     return f"{PROTECTION} {run}"
 
 
@@ -138,10 +167,14 @@ def lost_journal_id(run: str) -> str:
     return f"journal-{run}"
 
 
-def missing_since(one: Outcome) -> tuple[Todo, ...]:
-    """Return the findings for an outcome from `OpenWork.unprotected`."""
+def missing_since(outcome: Outcome) -> tuple[Todo, ...]:
+    """Return the findings for an outcome from `OpenWork.unprotected`.
+
+    If the outcome doesn't show what is missing, that itself is the finding.
+    """
     text = (
-        f"not known to be protected since the recovery {one.recovery}: the kit has no valid result"
+        f"not known to be protected since the recovery {outcome.recovery}: the kit has no valid"
+        " result"
     )
-    again = protect_command(RunId(one.recovery), RunClass.INCIDENT)
-    return one.unprotected or (Todo(PROTECTION, text, again),)
+    follow_up_command = protect_command(RunId(outcome.recovery), RunClass.INCIDENT)
+    return outcome.unprotected or (Todo(PROTECTION, text, follow_up_command),)

@@ -1,4 +1,4 @@
-"""Say which estate a command is about. This module is light, so every command can import it."""
+"""The options that name a command's kit. This module is light, so every command can import it."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class KitOptions:
         has_file: False if no file belongs to this kit, as before `init` has written it.
         ask_which: has a person choose one of several kits; None if there is no one to ask.
         uses_joined: without an address or a file, use the kit that this machine has joined.
-        correct_words: gets typed words and the digests of the versions. It asks again until they
-            match one, or the person gives up.
+        correct_words: takes typed words and the digests of the versions. It asks again until the
+            words match a version or the person stops, and returns the last words.
     """
 
     config: Path | None = None
@@ -66,5 +66,8 @@ class KitOptions:
         return Path(CONFIG_FILE) if Path(CONFIG_FILE).exists() else None
 
     def at(self, address: str, found_by: FoundBy) -> KitOptions:
-        """Return options for this address alone: a file may be broken, or another estate's."""
+        """Return options for this address alone.
+
+        They ignore `drengine.yaml`, which may be broken or belong to another estate.
+        """
         return replace(self, config=None, address=address, has_file=False, found_by=found_by)

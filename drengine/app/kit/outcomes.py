@@ -25,18 +25,19 @@ from drengine.model.verdict import Verdict
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What one run means for later checks.
+    """A summary of one run for later checks, which may never see the run's journal.
 
     Attributes:
-        hsms: its source and its target, in lower case.
-        open_ms: when it began, if it is an incident that hasn't ended.
-        practised_ms: when it ended, if it restored a backup successfully.
-        is_recovery: it is a finished incident that has put its target into service.
-        unprotected: what is missing since a recovery; None if the run doesn't show that.
-        inventory: SHA-256 of its closing inventory.
-        recovery: the finished recovery that it is or follows up.
-        began_ms: when it began, if it has a `recovery`.
-        covers: the earlier recoveries whose inventories it has compared, too.
+        hsms: the run's source and target, in lower case.
+        open_ms: when the run began, if it is an incident that hasn't ended.
+        practised_ms: when the run ended, if it restored a backup successfully.
+        is_recovery: the run is a finished incident that has put its target into service.
+        unprotected: the protection that is missing since a recovery; None if that is unknown.
+        copy: the HSM that the run has left behind, if any.
+        inventory: the SHA-256 of the run's closing inventory.
+        recovery: the finished recovery that the run is, or follows up.
+        began_ms: when the run began, if it has a `recovery`.
+        covers: the earlier recoveries whose inventories the run has also compared.
     """
 
     run: str
@@ -53,63 +54,79 @@ class Outcome:
 
     @property
     def ended_ms(self) -> int:
-        """When it ended, which its findings show; if it has none, when it began."""
+        """When the run ended, according to its findings; without findings, when it began."""
         return max((self.began_ms, *(todo.since_ms for todo in self.unprotected or ())))
 
     @classmethod
     def read(cls, record: KitRecord) -> Outcome:
         """Return the outcome in a record of the kit."""
-        doc, todo = record.body, record.body["unprotected"]
-        return replace(
-            cls(**doc),
-            hsms=tuple(doc["hsms"]),
-            covers=tuple(doc["covers"]),
-            unprotected=None if todo is None else tuple(Todo(**one) for one in todo),
-            copy=CopyLeft(**doc["copy"]) if doc["copy"] else None,
-        )
+        doc = record.body
+        unprotected = doc["unprotected"]
+        outcome = replace(cls(**doc), hsms=tuple(doc["hsms"]), covers=tuple(doc["covers"]))
+        if unprotected is not None:
+            unprotected = tuple(Todo(**finding) for finding in unprotected)
+        copy = CopyLeft(**doc["copy"]) if doc["copy"] else None
+        return replace(outcome, unprotected=unprotected, copy=copy)
 
 
 def outcome_of(store: JournalStore, state: RunState) -> Outcome:
-    """Return what a run means so far."""
-    inputs, is_incident = state.first_record["inputs"], state.run_class is RunClass.INCIDENT
+    """Summarize a run in its current state."""
+    inputs = state.first_record["inputs"]
+    is_incident = state.run_class is RunClass.INCIDENT
     hsms = tuple(
-        str(inputs[one]).lower() for one in ("source_hsm", "target_hsm") if inputs.get(one)
+        str(inputs[name]).lower() for name in ("source_hsm", "target_hsm") if inputs.get(name)
     )
-    found = Outcome(state.run, hsms, copy=copy_left(state))
+    outcome = Outcome(state.run, hsms, copy=copy_left(state))
     recovery = recovery_of(store, state)
-    if is_incident and "incident_at" in inputs and not recovery and not state.status.is_over:
-        return replace(found, open_ms=state.created_ms)
+
+    declares_loss = is_incident and "incident_at" in inputs
+    if declares_loss and not recovery and not state.status.is_over:
+        return replace(outcome, open_ms=state.created_ms)
     if state.status is not RunStatus.FINISHED or not inputs.get("target_hsm"):
-        return found
+        return outcome
+
     with suppress(DrError):  # damaged evidence proves no rehearsal, but must not hide a recovery
-        if _is_practice(facts := read_sources(store, state.run).facts()):
-            found = replace(found, practised_ms=facts.last.at_ms)
+        facts = read_sources(store, state.run).facts()
+        if _is_practice(facts):
+            outcome = replace(outcome, practised_ms=facts.last.at_ms)
     if not recovery:
-        return found
-    found = replace(found, inventory=closing_inventory(store, state.run))
-    first = (
-        as_first_record(next(store.read(recovery)))
-        if store.exists(recovery)
-        else state.first_record
+        return outcome
+
+    outcome = replace(outcome, inventory=closing_inventory(store, state.run))
+    if store.exists(recovery):
+        first_record = as_first_record(next(store.read(recovery)))
+    else:
+        first_record = state.first_record
+    if first_record["class"] != RunClass.INCIDENT:  # a drill's source may still be in production
+        return outcome
+
+    # The daily check knows itself whether it follows the recovery.
+    protection = protection_of(store, recovery, with_daily_check=False)
+    unprotected = None
+    if not protection.superseded_by:
+        unprotected = tuple(_missing_protection_findings(protection, finished_ms(store, state.run)))
+    covers = tuple(as_names(inputs.get("earlier_recoveries"))) if protection.found else ()
+    return replace(
+        outcome,
+        recovery=recovery,
+        began_ms=state.created_ms,
+        covers=covers,
+        is_recovery=recovery == state.run,
+        unprotected=unprotected,
     )
-    if first["class"] != RunClass.INCIDENT:  # a drill's source may still be in production
-        return found
-    now = protection_of(store, recovery, with_daily_check=False)  # the check knows that itself
-    missing = None if now.superseded_by else tuple(_unprotected(now, finished_ms(store, state.run)))
-    covers = tuple(as_names(inputs.get("earlier_recoveries"))) if now.found else ()
-    found = replace(found, recovery=recovery, began_ms=state.created_ms, covers=covers)
-    return replace(found, is_recovery=recovery == state.run, unprotected=missing)
 
 
-def _unprotected(protection: Protection, since_ms: int) -> Iterator[Todo]:
-    """Yield a finding for each thing that is missing since a recovery."""
-    for missing in () if protection.is_protected else protection.missing:
+def _missing_protection_findings(protection: Protection, since_ms: int) -> Iterator[Todo]:
+    """Yield a finding for each part of the protection that is missing since a recovery."""
+    if protection.is_protected:
+        return
+    for missing in protection.missing:
         text = f"not protected since the recovery {protection.recovery}: {missing.what}"
         commands = dict.fromkeys(filter(None, (missing.command, protection.command)))
         yield Todo(PROTECTION, text, "; then: ".join(commands), since_ms=since_ms)
 
 
 def _is_practice(facts: EvidenceFacts) -> bool:
-    """Whether a run restored an HSM from its backup; recovering a deleted one doesn't count."""
+    """Return whether a run restored an HSM from a backup. Undeleting an HSM doesn't count."""
     restores = any(step.action in RESTORES_BACKUP for run in facts.runs for step in run.steps)
     return restores and facts.verdict in (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)

@@ -1,4 +1,4 @@
-"""List a kit's people and who waits to join, and turn an owner's wishes into one change."""
+"""List a kit's people and their requests to join, and apply an owner's changes to them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,11 @@ _ADVISED_OWNERS: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One row of the list; `domain_shown` is when a custodian last showed the file, if ever."""
+    """One row in the list of people.
+
+    Attributes:
+        domain_shown: when a custodian last showed the security domain file; empty if never.
+    """
 
     name: str
     roles: tuple[str, ...] = ()
@@ -42,46 +46,55 @@ class Member:
 
 
 def members(kit: Kit) -> list[Member]:
-    """Return the approvers and custodians as one list, without those who were removed."""
-    people, domain, now_ms = kit.content.people, kit.content.domain, kit.home.clock().now_ms()
-    rows = {
-        comparable(one.name): Member(one.name, one.roles, people.contacts.get(one.name, ""))
-        for one in people.register.people
-        if not all(key.refuses(now_ms + 1) for key in one.keys)
+    """Return the approvers and custodians as one list, without the people who were removed."""
+    people = kit.content.people
+    domain = kit.content.domain
+    now_ms = kit.home.clock().now_ms()
+    rows: dict[str, Member] = {}
+    for person in people.register.people:
+        is_removed = all(key.refuses(now_ms + 1) for key in person.keys)
+        if not is_removed:
+            contact = people.contacts.get(person.name, "")
+            rows[comparable(person.name)] = Member(person.name, person.roles, contact)
+    domain_shown_at = {
+        custody.proof.x5t_256: utc_seconds(custody.proof.at_ms)
+        for custody in custody_proofs(kit)
+        if custody.domain == domain["sha256"]
     }
-    shown = {
-        one.proof.x5t_256: utc_seconds(one.proof.at_ms)
-        for one in custody_proofs(kit)
-        if one.domain == domain["sha256"]
-    }
-    for entry in changes.share_holders(people, domain):
-        row = rows.get(comparable(entry.name)) or Member(entry.name, contact=entry.contact)
-        rows[comparable(entry.name)] = replace(
-            row, custodian=True, domain_shown=shown.get(entry.x5t_256, "")
+    for holder in changes.share_holders(people, domain):
+        row = rows.get(comparable(holder.name)) or Member(holder.name, contact=holder.contact)
+        rows[comparable(holder.name)] = replace(
+            row, custodian=True, domain_shown=domain_shown_at.get(holder.x5t_256, "")
         )
     return [row for _, row in sorted(rows.items())]
 
 
 def waiting(kit: Kit) -> list[JoinRequest]:
-    """Return the recent requests that no owner has admitted, the oldest first."""
-    people, since_ms = kit.content.people, kit.home.clock().now_ms() - _REQUEST_DAYS * DAY_MS
-    found: list[JoinRequest] = []
-    for request in sorted(join_requests(kit), key=lambda one: one.at_ms):
-        known = people.register.owner_of(request.key.keyid)
+    """Return the recent requests to join that no owner has admitted, the oldest first."""
+    people = kit.content.people
+    since_ms = kit.home.clock().now_ms() - _REQUEST_DAYS * DAY_MS
+    pending: list[JoinRequest] = []
+    for request in sorted(join_requests(kit), key=lambda request: request.at_ms):
+        owner_and_key = people.register.owner_of(request.key.keyid)
         if changes.is_admitted(people, request):
-            # Joining again without the custodian's key doesn't withdraw a custodian's request.
-            found = [
-                one
-                for one in found
-                if one.name != request.name or (one.custody and not request.custody)
-            ]
-        elif request.at_ms >= since_ms and not (known and has_end(known[1])):
-            found.append(request)
-    return found
+            pending = [earlier for earlier in pending if not _withdraws(request, earlier)]
+        elif request.at_ms >= since_ms:
+            is_retired = owner_and_key is not None and has_end(owner_and_key[1])
+            if not is_retired:
+                pending.append(request)
+    return pending
+
+
+def _withdraws(admitted: JoinRequest, earlier: JoinRequest) -> bool:
+    """Return whether an admitted request to join makes an earlier request obsolete."""
+    if earlier.name != admitted.name:
+        return False
+    # Joining again without the custodian's key doesn't withdraw a custodian's request.
+    return bool(admitted.custody) or not earlier.custody
 
 
 def incident_started_with(kit: Kit, keyid: str) -> str:
-    """Return the newest incident that this key has started and no operator has signed, if any."""
+    """Return the newest incident that a key has started and no operator has signed, or ""."""
     for call in unverified_calls(kit):
         is_own = call.unverified is not None and call.unverified.keyid == keyid
         if is_own and call.run_class == RunClass.INCIDENT and not kit_runs(kit, call.run):
@@ -91,23 +104,25 @@ def incident_started_with(kit: Kit, keyid: str) -> str:
 
 def starters_without_role(kit: Kit) -> list[str]:
     """Return the admitted people who need the role operator to sign an incident of theirs."""
-    unsigned = {run for run, _, _ in unsigned_incidents(kit)}
+    unsigned_runs = {run for run, _, _ in unsigned_incidents(kit)}
+    if not unsigned_runs:
+        return []
     names = []
-    for call in confirmed_calls(kit) if unsigned else ():
-        if call.unverified is None or call.run not in unsigned:
+    for call in confirmed_calls(kit):
+        if call.unverified is None or call.run not in unsigned_runs:
             continue
-        if known := kit.content.people.register.owner_of(call.unverified.keyid):
-            person, key = known
+        if owner_and_key := kit.content.people.register.owner_of(call.unverified.keyid):
+            person, key = owner_and_key
             if OPERATOR not in person.roles and not has_end(key):
                 names.append(person.name)
     return list(dict.fromkeys(names))
 
 
 def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> JoinRequest:
-    """Return the request whose code a person has read aloud.
+    """Return the request to join whose code a person has read aloud.
 
     Raises:
-        GuardError: none has it.
+        GuardError: no request has the code.
     """
     by_digest = {request.digest: request for request in requests}
     comparison = compare_words(code, by_digest, accept_digits=True)
@@ -122,10 +137,10 @@ def with_code(requests: Iterable[JoinRequest], code: str, attempt: int = 1) -> J
 
 
 def require_known_name(people: People, requests: Iterable[JoinRequest], name: str) -> str:
-    """Return a name if it is that of a person, a custodian or someone who waits to be admitted.
+    """Return `name` if it belongs to a person, a custodian or someone who has asked to join.
 
     Raises:
-        InputError: it isn't.
+        InputError: nobody has the name.
     """
     others = [custodian.name for custodian in changes.custodians(people).values()]
     others += [request.name for request in requests]
@@ -136,7 +151,12 @@ def require_known_name(people: People, requests: Iterable[JoinRequest], name: st
 
 @dataclass(slots=True)
 class Wishes:
-    """What an owner wants to change. Roles are listed by a person's name."""
+    """The changes of people that an owner asks for.
+
+    Attributes:
+        roles, dropped: a person's name, with the roles to add or to remove.
+        is_compromised: the keys of the people in `remove` were stolen.
+    """
 
     now_ms: int
     admit: list[JoinRequest] = field(default_factory=list)
@@ -151,7 +171,8 @@ class Wishes:
 
     def apply(self, content: Content) -> Content:
         """Return the content with these changes."""
-        people, now_ms = content.people, self.now_ms
+        people = content.people
+        now_ms = self.now_ms
         for name in self.remove:
             people = changes.remove(people, name, now_ms, is_compromised=self.is_compromised)
         for request in self.admit:
@@ -166,32 +187,41 @@ class Wishes:
 
 
 def overtaken(kit: Kit) -> list[Proposal]:
-    """Return the proposals that can't be signed any more, because the newest version came first."""
-    found = proposals(kit, kit.chain[-2]) if len(kit.chain) > 1 else []
-    again = {one.by for one in proposals(kit)}
-    return [one for one in found if one.version.content != kit.content and one.by not in again]
+    """Return the proposals that can't be signed any more, because another version came first.
+
+    A proposal is left out if it became the newest version, or if its owner has made a new one.
+    """
+    previous_proposals = proposals(kit, kit.chain[-2]) if len(kit.chain) > 1 else []
+    current_proposers = {proposal.by for proposal in proposals(kit)}
+    return [
+        proposal
+        for proposal in previous_proposals
+        if proposal.version.content != kit.content and proposal.by not in current_proposers
+    ]
 
 
 def advice(content: Content) -> Iterator[str]:
-    """Yield what is unsafe about the number of owners and custodians, or isn't signed yet."""
-    owners = len(content.people.with_role(OWNER))
-    if owners < _ADVISED_OWNERS:
-        has = "one owner" if owners == 1 else "two owners, who must both sign"
-        yield f"the kit has {has}; appoint three, so that two can replace a lost one"
+    """Yield advice about too few owners, custodians or combiners, and about unsigned settings."""
+    owner_count = len(content.people.with_role(OWNER))
+    if owner_count < _ADVISED_OWNERS:
+        description = "one owner" if owner_count == 1 else "two owners, who must both sign"
+        yield f"the kit has {description}; appoint three, so that two can replace a lost one"
     holders = content.domain["custodians"]
-    joined = len(changes.share_holders(content.people, content.domain))
-    if joined < len(holders):
+    enrolled_count = len(changes.share_holders(content.people, content.domain))
+    if enrolled_count < len(holders):
         needed = content.domain["required"]
-        text = f"{joined} of {len(holders)} custodians are enrolled; a rebuild needs {needed}"
-        if joined < needed:
+        text = (
+            f"{enrolled_count} of {len(holders)} custodians are enrolled; a rebuild needs {needed}"
+        )
+        if enrolled_count < needed:
             text += ", so too few are enrolled"
-        elif joined == needed:
+        elif enrolled_count == needed:
             text += ", so there is no spare if one can't be reached"
         else:
             text += ", so there are enough"
         yield text
-    enrolled = {one.name for one in changes.custodians(content.people).values()}
-    if all(one.name in enrolled for one in content.people.register.people):
+    custodian_names = {custodian.name for custodian in changes.custodians(content.people).values()}
+    if all(person.name in custodian_names for person in content.people.register.people):
         yield "everyone is a custodian, so nobody could be the combiner; one more person must join"
     if content.known and not has_signed_settings(content.known):
         yield (

@@ -16,27 +16,29 @@ from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.unpack import domain_file
 from drengine.azure.blocking_calls import DaemonThreads
 
-_SECONDS_BEFORE: Final = 3.0
-_SECONDS_AFTER: Final = 5.0
+_PREFETCH_SECONDS_BEFORE: Final = 3.0
+_PREFETCH_SECONDS_AFTER: Final = 5.0
+"""How long a command waits for the copy before it starts, and after it has ended."""
 
 
 @contextmanager
 def prefetching(kit: Kit) -> Iterator[None]:
-    """Copy the files that this machine lacks. On a slow link, that continues beside the command.
+    """Copy the files that `recover` reads to this machine, so that it works while the kit is down.
 
-    It reports nothing and raises nothing: a command that needs a bad file names it.
+    On a slow link, the copy continues in the background while the command runs. It reports nothing
+    and raises nothing: a command that needs a bad file names it.
     """
     if kit.problem:
         yield
         return
     copying = DaemonThreads().submit(_read_for_recover, silent_view(kit))
-    wait([copying], _SECONDS_BEFORE)
+    wait([copying], _PREFETCH_SECONDS_BEFORE)
     yield
-    wait([copying], _SECONDS_AFTER)
+    wait([copying], _PREFETCH_SECONDS_AFTER)
 
 
 def _read_for_recover(kit: Kit) -> None:
-    """Read these files, because `Kit` keeps each one that it has verified."""
+    """Read the files that `recover` needs. `Kit` stores each verified file on this machine."""
     hsm = serving_hsm(kit)
     newest_inventory(kit, hsm)
     if kit.content.has_domain_file:

@@ -31,14 +31,14 @@ _PROPOSALS: Final = "proposals"
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A version that one owner has signed."""
+    """A version that one owner has signed, and that needs a second owner's signature."""
 
     by: str
     version: Version
 
     @property
     def id(self) -> str:
-        """Names exactly this content, so that the second owner signs what they have read."""
+        """An id for exactly this content, so that the second owner signs what they have read."""
         return self.version.digest[:24]
 
 
@@ -58,7 +58,8 @@ def create_kit(
     """
     first = _sign(home, None, content, signer)
     with closing(remote_storage(home, address, sign_in)) as storage:
-        name, data = version_name(first), file_bytes(first.envelope)
+        name = version_name(first)
+        data = file_bytes(first.envelope)
         if any(storage.names(VERSIONS)) or not storage.create(name, data):
             raise KitRefused(
                 f"there is already a kit at {address}; nothing in it was changed",
@@ -72,22 +73,26 @@ def create_kit(
 
 
 def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> Proposal | None:
-    """Apply a change to the newest version; return a proposal if a second owner must sign.
+    """Apply a change to the newest version, and sign it.
 
-    If another owner was faster, the change is applied again to their version. A change of people
-    or runbooks is added to the signer's open proposal.
+    Returns a proposal if a second owner must sign, and otherwise None. If another owner was faster,
+    the change is applied again to their version. A change of people or runbooks is added to the
+    signer's open proposal.
 
     Raises:
         GuardError: the signer isn't an owner, or the change isn't allowed.
     """
     while True:
-        planned = planned_by(kit, require_owner(kit.content, signer.keyid))
-        content = change(planned)
-        if not (needs_two(planned, content) or needs_two(kit.content, change(kit.content))):
-            planned, content = kit.content, change(kit.content)  # it needn't wait for the proposal
-        if content == planned == kit.content:
+        base = planned_by(kit, require_owner(kit.content, signer.keyid))
+        content = change(base)
+        needs_two_owners = needs_two(base, content) or needs_two(kit.content, change(kit.content))
+        if not needs_two_owners:  # the change needn't wait for the signer's open proposal
+            base = kit.content
+            content = change(kit.content)
+        if content == base == kit.content:
             return None
-        if planned != kit.content or signatures_needed(kit.content, content) > 1:
+        extends_proposal = base != kit.content
+        if extends_proposal or signatures_needed(kit.content, content) > 1:
             return propose(kit, content, signer)
         if _append(kit, _sign(kit.home, kit.version, content, signer)):
             return None
@@ -95,7 +100,10 @@ def publish(kit: Kit, change: Callable[[Content], Content], signer: Signer) -> P
 
 def planned_by(kit: Kit, owner: str) -> Content:
     """Return the content of an owner's open proposal, or else of the newest version."""
-    return next((one.version.content for one in proposals(kit) if one.by == owner), kit.content)
+    for proposal in proposals(kit):
+        if proposal.by == owner:
+            return proposal.version.content
+    return kit.content
 
 
 def propose(kit: Kit, content: Content, signer: Signer) -> Proposal:
@@ -111,28 +119,37 @@ def propose(kit: Kit, content: Content, signer: Signer) -> Proposal:
 def proposals(kit: Kit, base: Version | None = None) -> list[Proposal]:
     """Return each owner's newest proposal for the version after `base`, by default the newest."""
     base = base or kit.version
-    found = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
-    newest = {}
-    for name, version in sorted(found.items(), key=lambda item: item[1].at_ms):
-        if version.previous == base.digest and (by := version.signed_by(base.content.people)):
-            newest[by[0]] = Proposal(by[0], version)
+    stored = stored_versions(kit.storage, f"{_PROPOSALS}/{base.number + 1:06}", kit.skip)
+    newest_by_owner = {}
+    for name in sorted(stored, key=lambda name: stored[name].at_ms):
+        version = stored[name]
+        owners = version.signed_by(base.content.people) if version.previous == base.digest else ()
+        if owners:
+            newest_by_owner[owners[0]] = Proposal(owners[0], version)
         else:
             kit.skip(name, "no owner has proposed it")
-    return [one for one in newest.values() if one.version.content != base.content]
+    return [
+        proposal
+        for proposal in newest_by_owner.values()
+        if proposal.version.content != base.content
+    ]
 
 
 def half_signed_proposals(kit: Kit) -> list[Proposal]:
     """Return the half-signed version, if there is one, as a proposal of the owner who signed it."""
-    if (waiting := kit.half_signed) is None:
+    half_signed = kit.half_signed
+    if half_signed is None:
         return []
-    signers = waiting.version.signed_by(waiting.before[-1].content.people)
-    return [Proposal(signers[0], waiting.version)]
+    signers = half_signed.version.signed_by(half_signed.before[-1].content.people)
+    return [Proposal(signers[0], half_signed.version)]
 
 
 def base_of(kit: Kit, proposal: Proposal) -> Content:
     """Return the content that a proposal changes."""
     versions = (*kit.chain, *(kit.half_signed.before if kit.half_signed else ()))
-    return next(link.content for link in versions if link.digest == proposal.version.previous)
+    return next(
+        version.content for version in versions if version.digest == proposal.version.previous
+    )
 
 
 def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
@@ -143,12 +160,15 @@ def countersign(kit: Kit, proposal: Proposal, signer: Signer) -> None:
     """
     require_owner(kit.content, signer.keyid)
     if kit.half_signed and kit.half_signed.version.digest == proposal.version.digest:
-        _complete(kit, kit.half_signed, signer)
+        _complete_half_signed(kit, kit.half_signed, signer)
         return
     version = proposal.version.countersigned(signer)
     if why := why_not_after(kit.chain, version):
         raise GuardError(f"the proposal wasn't accepted: {why}", hint="Ask another owner to sign.")
-    if not _append(kit, version) and all(one.digest != version.digest for one in kit.chain):
+    if _append(kit, version):
+        return
+    is_signed_already = any(signed.digest == version.digest for signed in kit.chain)
+    if not is_signed_already:
         raise GuardError(
             "another owner has changed the kit meanwhile, so this proposal is outdated",
             hint=f"{proposal.by} must propose it again: drengine people",
@@ -159,19 +179,19 @@ def require_owner(content: Content, keyid: str) -> str:
     """Return the name of the owner who has a key.
 
     Raises:
-        GuardError: it isn't an owner's.
+        GuardError: the key isn't an owner's.
     """
     if name := content.people.signer_in_role(keyid, OWNER):
         return name
-    owners = content.people.with_role(OWNER)
+    owner_names = ", ".join(owner.name for owner in content.people.with_role(OWNER))
     raise GuardError(
         "only an owner can change the kit, and your key isn't an owner's; nothing was changed",
-        hint=f"Ask an owner: {', '.join(one.name for one in owners)}.\n{IF_OWNERS_HAVE_LEFT}",
+        hint=f"Ask an owner: {owner_names}.\n{IF_OWNERS_HAVE_LEFT}",
     )
 
 
 def update_file(kit: Kit) -> bool:
-    """Bring `drengine.yaml` up to the newest version, keeping its edits; return if it changed."""
+    """Update `drengine.yaml` to the newest version, with its edits; return whether it changed."""
     if kit.file is None:
         return False
     config = replace(kit.config, kit=kit.file.config.kit, **kit.edits)
@@ -181,6 +201,7 @@ def update_file(kit: Kit) -> bool:
 
 
 def _sign(home: Home, previous: Version | None, content: Content, signer: Signer) -> Version:
+    """Sign the version after `previous`. Refuse invalid content, and a signer who is no owner."""
     if why := content.people.problem():
         raise GuardError(f"{why}; nothing was changed", hint="'drengine people' lists the people.")
     require_owner(previous.content if previous else content, signer.keyid)
@@ -190,14 +211,14 @@ def _sign(home: Home, previous: Version | None, content: Content, signer: Signer
         raise InputError(f"the new version is invalid: {error}; nothing was changed") from None
 
 
-def _complete(kit: Kit, waiting: HalfSigned, signer: Signer) -> None:
+def _complete_half_signed(kit: Kit, half_signed: HalfSigned, signer: Signer) -> None:
     """Store a half-signed version with a second signature, and follow the versions behind it."""
-    version = waiting.version.countersigned(signer)
-    if why := why_not_after(waiting.before, version):
-        hint = f"Ask another owner of version {waiting.before[-1].number} to sign."
+    version = half_signed.version.countersigned(signer)
+    if why := why_not_after(half_signed.before, version):
+        hint = f"Ask another owner of version {half_signed.before[-1].number} to sign."
         raise GuardError(f"version {version.number} wasn't signed: {why}", hint=hint)
     kit.storage.create(signed_copy_name(version), file_bytes(version.envelope))
-    kit.follow({link.digest: link for link in (version, *waiting.versions[1:])})
+    kit.follow({later.digest: later for later in (version, *half_signed.versions[1:])})
     kit.follow_versions()
 
 
@@ -208,14 +229,14 @@ def require_newest(kit: Kit) -> None:
 
 
 def _append(kit: Kit, version: Version) -> bool:
-    """Write a version and read the chain again; return False if another one has its number."""
+    """Write a version and read the chain again; return False if another version has its number."""
     require_newest(kit)
     name = version_name(version)
     is_ours = kit.storage.create(name, file_bytes(version.envelope))
     kit.follow_versions()
     if kit.version.number < version.number:
-        if archived := kit.archived_versions():
-            raise archived
+        if archive_error := kit.archived_versions():
+            raise archive_error
         require_newest(kit)
         raise KitRefused(
             f"{name} exists in the kit, but isn't a valid version; it wasn't overwritten",

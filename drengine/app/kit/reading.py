@@ -27,7 +27,7 @@ class KitReading:
     """The result of `read_kit`.
 
     Attributes:
-        kit: None if there is none, or if neither it nor a copy can be opened.
+        kit: None if there is no kit, or if neither the kit nor a copy can be opened.
         error: why neither can be opened.
     """
 
@@ -36,7 +36,7 @@ class KitReading:
 
     @property
     def why_unknown(self) -> str:
-        """Why what was read so far may be incomplete or outdated; empty if it isn't."""
+        """Why the data read so far may be incomplete or outdated; empty if it is current."""
         problem = self.kit.problem if self.kit else self.error
         if problem:
             return f"{problem.message.rstrip('.')}. {problem.hint}".strip()
@@ -45,7 +45,10 @@ class KitReading:
         return ""
 
     def cannot_tell(self, question: str) -> list[str]:
-        """Return the sentence that a question is open, if it is. Call it after the last read."""
+        """Return a sentence that says why `question` can't be answered; empty if it can.
+
+        Call this after the last read, because the kit may fail during any read.
+        """
         return [f"Can't tell whether {question}: {self.why_unknown}"] if self.why_unknown else []
 
 
@@ -57,14 +60,19 @@ def read_kit(
     use: Use = Use.READ,
     sign_in: SignIn | None = None,
 ) -> Iterator[KitReading]:
-    """Open the kit that `find_kit` finds. A problem is part of the result, and isn't raised."""
+    """Open the kit for a command that only shows something, and must work while the kit hangs.
+
+    The kit is read for a limited time, or else its replica, and then this machine's own copy. Each
+    verified file is kept, so the next command continues where this one has stopped. An error is
+    part of the result, and isn't raised.
+    """
     with ExitStack() as stack:
         reading = KitReading()
         try:
             with restoring_stdout():
-                if named := find_kit(home, options, reporter):
+                if kit_options := find_kit(home, options, reporter):
                     opening = open_kit(
-                        home, named, sign_in or SignIn(), use, reporter, is_for_display=True
+                        home, kit_options, sign_in or SignIn(), use, reporter, is_for_display=True
                     )
                     reading = KitReading(stack.enter_context(opening))
         except DrError as error:

@@ -31,7 +31,7 @@ T = TypeVar("T")
 _SECONDS: Final = 20.0
 _BYTES_A_SECOND: Final = 1 << 20
 _SECONDS_TO_CONNECT: Final = 10.0
-"""For a display. It includes the sign-in; the replica, which is tried after that, gets half."""
+"""The limit for a command that only shows something, with sign-in. The replica gets half of it."""
 _UNAUTHORIZED: Final = 401
 _FORBIDDEN: Final = 403
 
@@ -67,6 +67,8 @@ def is_reading_replica(storage: Storage) -> bool:
 
 
 class _Wait(Protocol):
+    """Waits for a request of `size` bytes, and raises `KitUnavailable` if it takes too long."""
+
     def __call__(self, future: Future[T], size: int) -> T: ...
 
 
@@ -82,16 +84,21 @@ def _wait(future: Future[T], address: str, seconds: float, complaint: str) -> T:
         future.cancel()
         raise KitUnavailable(
             f"{address} {complaint}",
-            hint=f"Check the network connection to it.{_if_region_is_lost(address)}",
+            hint=f"Check the network connection to it.{_replica_hint(address)}",
         ) from None
 
 
 class _DisplayLimit:
-    """Counts only the time in which a request is open, so not that of a question to a person."""
+    """A time limit for all requests of a command together.
+
+    Only the time during which a request is open counts, so a question to a person doesn't.
+    """
 
     def __init__(self, address: str) -> None:
-        self._address, self._seconds_left = address, _SECONDS
-        self._counted_until, self._lock = 0.0, Lock()
+        self._address = address
+        self._seconds_left = _SECONDS
+        self._counted_until = 0.0
+        self._lock = Lock()
         self._has_responded = False
 
     def wait(self, future: Future[T], size: int) -> T:  # noqa: ARG002 - as `_Wait`
@@ -114,7 +121,8 @@ class _DisplayLimit:
         return response
 
 
-def _if_region_is_lost(address: str) -> str:
+def _replica_hint(address: str) -> str:
+    """Return the hint to read a container's replica; empty if the address can't have one."""
     if not is_container(address) or is_secondary(address):
         return ""
     return (
@@ -123,8 +131,9 @@ def _if_region_is_lost(address: str) -> str:
     )
 
 
-def _hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
+def _error_hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
     # Storage refuses a token of another tenant with 401, or with 403 AuthenticationFailed.
+    """Return what a person can do about a failed request to the kit's container."""
     is_token_refused = isinstance(error, NotAuthorized) and (
         error.status == _UNAUTHORIZED or error.service_code == "AuthenticationFailed"
     )
@@ -150,17 +159,25 @@ def _hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) -> str:
         )
     hint = error.hint or "Check the address, and that the container exists."
     is_down = isinstance(error, AzureError) and error.transient
-    return hint + _if_region_is_lost(url) if is_down else hint
+    if is_down:
+        hint += _replica_hint(url)
+    return hint
 
 
 class _WithSecondary:
-    """Writes always go to the primary. Once it has responded, the replica isn't read: it lags."""
+    """A `Storage` that reads a container's replica if the first listing finds the primary down.
+
+    Writes always go to the primary. Once the primary has responded, the replica isn't read,
+    because it lags behind.
+    """
 
     def __init__(
         self, primary: Storage, url: str, open_at: Callable[[str], Storage], reporter: Reporter
     ) -> None:
         self._primary = self._reader = primary
-        self._url, self._open_at, self._reporter = url, open_at, reporter
+        self._url = url
+        self._open_at = open_at
+        self._reporter = reporter
         self._secondary: Storage | None = None
         self._is_first_read = True
 
@@ -215,8 +232,11 @@ def _is_down(outage: KitUnavailable) -> bool:
 
 
 class _Share:
+    """A `Storage` in a folder. Each request runs in a thread, because a share can hang."""
+
     def __init__(self, root: Path, wait: _Wait) -> None:
-        self._folder, self._wait = Folder(root), wait
+        self._folder = Folder(root)
+        self._wait = wait
 
     def names(self, folder: str) -> Iterator[str]:
         return self._call(lambda: self._folder.names(folder), 0)
@@ -238,7 +258,10 @@ class _Share:
 
 
 class _Container:
-    """Has its own session and event loop, so that it works before, during and after a run."""
+    """A `Storage` in a blob container.
+
+    It has its own session and event loop, so that it works before, during and after a run.
+    """
 
     def __init__(
         self, home: Home, url: str, sign_in: SignIn, wait: _Wait, *, knows_hsm: bool
@@ -248,22 +271,25 @@ class _Container:
         from drengine.azure import kit_container  # noqa: PLC0415
 
         self._sign_in = partial(open_azure_session, home, sign_in)
-        self._client_of = kit_container.KitContainer
-        self._url, self._wait, self._knows_hsm = url, wait, knows_hsm
+        self._create_client = kit_container.KitContainer
+        self._url = url
+        self._wait = wait
+        self._knows_hsm = knows_hsm
         self._open: tuple[Session, KitContainer] | None = None
-        self._signing_in, self._closed = asyncio.Lock(), asyncio.Event()
+        self._signing_in = asyncio.Lock()
+        self._closed = asyncio.Event()
         self._loop: Future[asyncio.AbstractEventLoop] = Future()
         self._thread = Thread(target=lambda: run_in_loop(self._serve()), name="kit", daemon=True)
         self._thread.start()
 
     def names(self, folder: str) -> Iterator[str]:
-        def page(marker: str) -> tuple[list[str], str]:
+        def read_page(marker: str) -> tuple[list[str], str]:
             return self._call(lambda client: client.page(f"{folder}/", marker), 0)
 
-        names, marker = page("")
+        names, marker = read_page("")
         yield from names
         while marker:
-            names, marker = page(marker)
+            names, marker = read_page(marker)
             yield from names
 
     def read(self, name: str, max_bytes: int = MAX_ENVELOPE_BYTES) -> bytes | None:
@@ -288,18 +314,18 @@ class _Container:
             await self._open[0].close()
 
     def _call(self, work: Callable[[KitContainer], Awaitable[T]], size: int) -> T:
-        async def signed_in() -> T:
+        async def sign_in_and_work() -> T:
             async with self._signing_in:
                 if self._open is None:
                     session = await self._sign_in()
-                    self._open = session, self._client_of(session.pipeline(), self._url)
+                    self._open = session, self._create_client(session.pipeline(), self._url)
             return await work(self._open[1])
 
         if self._closed.is_set():
             raise KitUnavailable(f"the connection to {self._url} is closed")
         try:
-            future = asyncio.run_coroutine_threadsafe(signed_in(), self._loop.result())
+            future = asyncio.run_coroutine_threadsafe(sign_in_and_work(), self._loop.result())
             return self._wait(future, size)
         except (AzureError, GuardError) as error:
-            hint = _hint(self._url, error, knows_hsm=self._knows_hsm)
+            hint = _error_hint(self._url, error, knows_hsm=self._knows_hsm)
             raise KitUnavailable(error.message, hint=hint) from error

@@ -19,10 +19,13 @@ from drengine.kit.changes import losses
 
 
 def require_known_removals(kit: Kit, path: Path) -> None:
-    """Check that a carried request has every version in which someone lost a key or a role.
+    """Check that a request file has every version in which someone lost a key or a role.
+
+    This keeps an approver from answering a run whose operator doesn't know of a removal.
 
     Raises:
-        KitRefused: it lacks one. The hint names the file that brings the run up to date.
+        KitRefused: the request lacks such a version. The versions are then written to a lock file
+            for the operator, which the hint names.
     """
     removal = _missing_removal(kit.chain, unpack_call_file(path))
     if not removal:
@@ -42,6 +45,7 @@ def require_known_removals(kit: Kit, path: Path) -> None:
 
 
 def _missing_removal(chain: Chain, request: CallFile) -> str:
+    """Describe the first loss of a key or role after the request's versions; empty if none."""
     shared = (version.number for version in chain if version.digest in request.versions)
     newest_shared = max(shared, default=0)
     for before, after in pairwise(chain):
@@ -54,10 +58,10 @@ def _missing_removal(chain: Chain, request: CallFile) -> str:
 
 
 def follow_carried_versions(kit: Kit, path: Path) -> None:
-    """Continue the kit's chain with the versions in a carried lock file.
+    """Continue the kit's chain with the versions in a lock file from an offline transfer.
 
     Raises:
-        KitRefused: it has versions that don't continue this machine's.
+        KitRefused: the file's versions don't continue this machine's.
     """
     newest_before = kit.version.number
     verified = kit.follow(read_lock(path).versions)

@@ -37,27 +37,32 @@ _SUCCESSIONS: Final = "successions"
 
 
 def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:
-    """Queue what a run means for later checks, and its closing inventory, for `Kit.flush`.
+    """Queue a run's outcome and its closing inventory for `Kit.flush`.
 
-    Call it whenever a run starts, stops or ends: an unfinished one may be an open incident, or have
-    left a copy of the keys. It queues nothing twice, and nothing unless an operator signs.
+    Call this whenever a run starts, stops or ends: an unfinished run may be an open incident, or
+    have left a copy of the keys. Nothing is queued twice, or without an operator's key.
     """
     state = fold(store.read(run))
     operator = kit.content.people.signer_in_role(signer.keyid, OPERATOR)
     if not operator or state.run_class in (RunClass.ROUTINE, RunClass.TABLETOP):
         return
     outcome = outcome_of(store, state)
-    earlier = (one for one in kit.parsed(OUTCOMES, Outcome.read) if one.run == run)
-    before = next(earlier, Outcome(run, outcome.hsms))
+    recorded_outcomes = (
+        recorded for recorded in kit.parsed(OUTCOMES, Outcome.read) if recorded.run == run
+    )
+    before = next(recorded_outcomes, Outcome(run, outcome.hsms))
     if outcome.unprotected is None:  # a later loss doesn't change what was found
         outcome = replace(outcome, unprotected=before.unprotected)
     if outcome == before:
         return
-    if outcome.is_recovery and (journal := _approved_journal(kit, store, run, operator)):
-        kit.put_record(_SUCCESSIONS, {"journal": kit.put_object(journal)}, signer)
-    if (outcome.practised_ms or outcome.is_recovery) and not (
-        before.practised_ms or before.is_recovery
-    ):
+
+    if outcome.is_recovery:
+        journal = _find_approved_journal(kit, store, run, operator)
+        if journal:
+            kit.put_record(_SUCCESSIONS, {"journal": kit.put_object(journal)}, signer)
+    has_durations = outcome.practised_ms or outcome.is_recovery
+    had_durations = before.practised_ms or before.is_recovery
+    if has_durations and not had_durations:
         record_durations(kit, store, run, outcome.hsms, signer)
     if outcome.inventory:
         put_inventory(kit, outcome.hsms[-1], store.get_object(outcome.inventory), signer)
@@ -65,11 +70,14 @@ def record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> 
     note_daily_check(store, daily_check_follows(kit))
 
 
-def _approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: str) -> bytes:
-    """Return the journal that proves a succession. A region's failover may have it in a child."""
+def _find_approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: str) -> bytes:
+    """Return the journal that proves a succession; warn and return no bytes if none does.
+
+    In a region's failover, it may be the journal of a child run.
+    """
     errors = []
-    for one in store.runs(run):
-        journal = b"".join(store.lines(one.run))
+    for row in store.runs(run):
+        journal = b"".join(store.lines(row.run))
         try:
             verified_succession(kit, journal, operator)
         except ValueError as error:
@@ -86,21 +94,28 @@ def _approved_journal(kit: Kit, store: JournalStore, run: RunId, operator: str) 
 def daily_check_follows(kit: Kit) -> dict[RunId, bool]:
     """Return for each finished recovery in the kit whether the daily check follows it.
 
-    It doesn't if the kit has refused its succession, until an owner changes `hsm`.
+    The check doesn't follow a recovery whose succession the kit has refused, until an owner changes
+    `hsm`.
     """
     outcomes = [outcome for outcome in kit.parsed(OUTCOMES, Outcome.read) if outcome.is_recovery]
     if not outcomes:
         return {}
     followed = followed_successions(kit.chain, successions(kit))
-    steps = {(succession.source, succession.target) for succession in followed}
-    hsm = followed[-1].target if followed else kit.content.config.hsm_name.lower()
+    followed_moves = {(succession.source, succession.target) for succession in followed}
+    production_hsm = followed[-1].target if followed else kit.content.config.hsm_name.lower()
     configured_ms = changed_ms(kit.chain).get("hsm", kit.chain[0].at_ms)
-    return {
-        RunId(outcome.run): outcome.hsms[-1] == hsm
-        or (outcome.hsms[0], outcome.hsms[-1]) in steps
-        or outcome.began_ms < configured_ms
-        for outcome in outcomes
-    }
+
+    def is_followed(recovery: Outcome) -> bool:
+        source = recovery.hsms[0]
+        target = recovery.hsms[-1]
+        if target == production_hsm:
+            return True
+        if (source, target) in followed_moves:
+            return True
+        # An owner has set `hsm` since the recovery began.
+        return recovery.began_ms < configured_ms
+
+    return {RunId(outcome.run): is_followed(outcome) for outcome in outcomes}
 
 
 def serving_hsm(kit: Kit) -> str:
@@ -111,31 +126,42 @@ def serving_hsm(kit: Kit) -> str:
 def successions(kit: Kit) -> list[Succession]:
     """Return the approved recoveries that operators have signed."""
     # An approver has signed these too, so one stolen key doesn't void them.
-    found = kit.parsed(_SUCCESSIONS, partial(_succession, kit), with_revoked=True)
-    return [succession for succession in found if succession]
+    recorded = kit.parsed(_SUCCESSIONS, partial(_parse_succession, kit), with_revoked=True)
+    return [succession for succession in recorded if succession]
 
 
 def serving(kit: Kit, unsigned: Iterable[Succession] = ()) -> Serving:
-    """Return the HSM that serves now, and the inputs for its backups that recoveries changed."""
-    now = serving_after(kit.chain, (*successions(kit), *unsigned))
-    kept = {*kit.effective_edits, *(["storage_identity"] if kit.config.storage_sas else [])}
-    return replace(now, storage={k: v for k, v in now.storage.items() if k not in kept})
+    """Return the production HSM, and the inputs for its backups that recoveries have changed.
+
+    An input is left out if an edit of `drengine.yaml` sets it. So is the identity, if a SAS is
+    configured.
+    """
+    production = serving_after(kit.chain, (*successions(kit), *unsigned))
+    overridden = set(kit.effective_edits)
+    if kit.config.storage_sas:
+        overridden.add("storage_identity")
+    storage = {
+        name: setting for name, setting in production.storage.items() if name not in overridden
+    }
+    return replace(production, storage=storage)
 
 
-def _succession(kit: Kit, record: KitRecord) -> Succession | None:
+def _parse_succession(kit: Kit, record: KitRecord) -> Succession | None:
     journal = kit.get_object(record.body["journal"])
     return verified_succession(kit, journal, record.by) if journal else None
 
 
 def verified_succession(kit: Kit, journal: bytes, operator: str) -> Succession:
-    """Return what the approvals in a journal prove.
+    """Return the succession from one HSM to another that the approvals in a journal prove.
 
     Raises:
-        ValueError: says why they prove no succession.
+        ValueError: the approvals prove no succession; the message says why.
     """
     with untrusted():
         records = list(records_of(journal.splitlines(keepends=True)))
-        first = as_first_record(records[0])
-        if not needs_protection(actions_of(first), first["inputs"], first["class"]):
+        first_record = as_first_record(records[0])
+        if not needs_protection(
+            actions_of(first_record), first_record["inputs"], first_record["class"]
+        ):
             raise ValueError("its run isn't a recovery")
         return read_succession(records, kit.chain, operator)

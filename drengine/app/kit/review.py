@@ -25,7 +25,7 @@ def changes_to_sign(before: Content, after: Content) -> list[str]:
 
 
 def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
-    """Yield what to do if the versions after `before` have outdated the words on the cards."""
+    """Yield the advice to print new cards, if the versions after `before` outdate its words."""
     if why := why_outdated(since(chain, before)):
         yield (
             f"Earlier words no longer work on an empty machine: {why}. Commit drengine.yaml and"
@@ -34,15 +34,16 @@ def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:
 
 
 def _runbook_changes(name: str, signed: str | None, text: str) -> list[str]:
+    """Return a heading and a diff for a runbook. `signed` is None if the runbook is new."""
     if signed is not None:
         return [f"{name}, compared with the signed one:", *_diff(signed, text)]
-    whole = [f"{name} is new:", *_diff("", text)]
+    as_new = [f"{name} is new:", *_diff("", text)]
     # In an edited copy of a shipped runbook, a changed gate would be lost among hundreds of lines.
     with suppress(InputFileError):
         shipped = utf8_bytes(find_shipped(name.removesuffix(".yaml")).text).decode()
-        edited = [f"{name}, compared with the shipped one:", *_diff(shipped, text)]
-        return min(whole, edited, key=len)
-    return whole
+        as_edited = [f"{name}, compared with the shipped one:", *_diff(shipped, text)]
+        return min(as_new, as_edited, key=len)
+    return as_new
 
 
 def _diff(old: str, new: str) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Know the roles that an estate needs, and find the gates that no one could approve."""
+"""List the roles that an estate needs, and find the gates that no one could approve."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from drengine.trust.register import without_passkeys
 
 
 def gates_of(kit: Kit | None) -> list[Gate]:
-    """Return the gates of the company's runbooks, and of the other shipped ones."""
+    """Return the gates of every shipped runbook, or of the company's runbook that replaces it."""
     runbooks = Runbooks(kit)
     if kit:  # an approver's machine may lack a plugin
         for name, error in runbooks.errors().items():
@@ -32,40 +32,38 @@ def gates_of(kit: Kit | None) -> list[Gate]:
 
 
 def known_roles(gates: Iterable[Gate]) -> list[str]:
-    """Return the kit's own roles, and those that gates ask for."""
-    return [
-        OWNER,
-        OPERATOR,
-        *sorted({one for gate in gates for one in gate.roles} - {OWNER, OPERATOR}),
-    ]
+    """Return the kit's own roles, followed by the roles that the gates require."""
+    gate_roles = {role for gate in gates for role in gate.roles}
+    return [OWNER, OPERATOR, *sorted(gate_roles - {OWNER, OPERATOR})]
 
 
 def typed_roles(typed: Iterable[str], known: Sequence[str]) -> tuple[str, ...]:
-    """Return the roles in lists with commas or blanks, in any letter case.
+    """Parse lists of roles that are separated by commas or spaces, in any letter case.
 
     Raises:
-        InputError: one is unknown.
+        InputError: a role isn't in `known`.
     """
     by_lower = {role.lower(): role for role in known}
     words = " ".join(typed).replace(",", " ").lower().split()
     for word in words:
         if word not in by_lower:
-            close = did_you_mean(word, known).partition(" (")[0]
+            suggestion = did_you_mean(word, known).partition(" (")[0]
             hint = f"The roles are: {', '.join(known)}."
             if word == "custodian":
-                close, hint = "", "A custodian needs no role, and joins with --custodian-key FILE."
-            raise InputError(f"there is no role {shown(word)}{close}", hint=hint)
+                suggestion = ""
+                hint = "A custodian needs no role, and joins with --custodian-key FILE."
+            raise InputError(f"there is no role {shown(word)}{suggestion}", hint=hint)
     return tuple(dict.fromkeys(by_lower[word] for word in words))
 
 
 def roles_with_counts(gates: Sequence[Gate]) -> Iterator[str]:
-    """Yield each role for a list, with the number of people if a gate needs several."""
+    """Yield each role for display, with the number of people if a gate needs several."""
     for role in known_roles(gates):
-        most = max((gate.approvals for gate in gates if role in gate.roles), default=1)
-        yield f"{role} (needs {most} people)" if most > 1 else role
+        most_approvals = max((gate.approvals for gate in gates if role in gate.roles), default=1)
+        yield f"{role} (needs {most_approvals} people)" if most_approvals > 1 else role
 
 
-class Unfilled(NamedTuple):
+class UnfilledRole(NamedTuple):
     """A role that too few people have.
 
     Attributes:
@@ -77,36 +75,37 @@ class Unfilled(NamedTuple):
     blocks: bool
 
 
-def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[Unfilled]:
+def unfilled_roles(kit: Kit, gates: Iterable[Gate]) -> Iterator[UnfilledRole]:
     """Yield each role that too few people have for a gate, whichever operator starts the run.
 
     No one approves a run that they started, and any operator may be the one who is on call.
     """
-    able = _able_people(kit)
+    approvers = _possible_approvers(kit)
     easiest_first = sorted(gates, key=lambda gate: (gate.roles, gate.approvals))
 
-    def lacking(starter: str) -> list[Gate]:
-        others = who_may_approve(able, at_ms=END_OF_TIME_MS, starters=[starter])
+    def blocked_gates(starter: str) -> list[Gate]:
+        others = who_may_approve(approvers, at_ms=END_OF_TIME_MS, starters=[starter])
         return [gate for gate in easiest_first if who_lacks(gate, others)]
 
     operators = [person.name for person in kit.content.people.with_role(OPERATOR)]
     if not operators:
-        yield Unfilled(OPERATOR, f"nobody has the role {OPERATOR}", blocks=False)
-    best_placed = min(operators, key=lambda name: len(lacking(name)), default="")
-    reported = lacking(best_placed)
-    for gate in _first_of_each_role(reported):
-        text = _too_few(gate, "nobody")
-        if not who_lacks(gate, able):
+        yield UnfilledRole(OPERATOR, f"nobody has the role {OPERATOR}", blocks=False)
+    best_placed = min(operators, key=lambda name: len(blocked_gates(name)), default="")
+    always_lacking = blocked_gates(best_placed)
+    for gate in _first_of_each_role(always_lacking):
+        text = _describe_shortage(gate, "nobody")
+        if not who_lacks(gate, approvers):
             text += f", not counting {best_placed}, who starts the runs"
         is_easiest = gate in _first_of_each_role(easiest_first)
-        yield Unfilled(next(iter(gate.roles), ""), text, blocks=is_easiest)
+        yield UnfilledRole(next(iter(gate.roles), ""), text, blocks=is_easiest)
     for operator in operators:
-        for gate in _first_of_each_role(gate for gate in lacking(operator) if gate not in reported):
-            text = f"if {operator} starts a run, {_too_few(gate, 'nobody else')}"
-            yield Unfilled(next(iter(gate.roles), ""), text, blocks=False)
+        also_lacking = [gate for gate in blocked_gates(operator) if gate not in always_lacking]
+        for gate in _first_of_each_role(also_lacking):
+            text = f"if {operator} starts a run, {_describe_shortage(gate, 'nobody else')}"
+            yield UnfilledRole(next(iter(gate.roles), ""), text, blocks=False)
 
 
-def _able_people(kit: Kit) -> list[Approver]:
+def _possible_approvers(kit: Kit) -> list[Approver]:
     """Return the real people who have a key with which they could approve now."""
     register = kit.content.people.register
     people = register.people if register.addresses else map(without_passkeys, register.people)
@@ -117,7 +116,7 @@ def _first_of_each_role(gates: Iterable[Gate]) -> list[Gate]:
     return [next(group) for _, group in groupby(gates, key=lambda gate: gate.roles)]
 
 
-def _too_few(gate: Gate, nobody: str) -> str:
+def _describe_shortage(gate: Gate, nobody: str) -> str:
     role = " or ".join(gate.roles) or "of an approver"
     if gate.approvals == 1:
         return f"{nobody} has the role {role}"

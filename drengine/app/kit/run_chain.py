@@ -16,21 +16,22 @@ _REPAIR = "Update drengine.lock from git, or have an owner run 'drengine people'
 
 
 def extend_chain(kit: Kit, versions: Iterable[Version]) -> bool:
-    """Add the unverified versions that fit the kit's chain; return whether it has a newer one."""
+    """Verify versions and add those that fit the kit's chain; return whether it has grown."""
     newest_before = kit.version.number
     kit.follow({version.digest: version for version in versions})
     return kit.version.number > newest_before
 
 
 def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:
-    """Give the kit the versions that only a run has, and the run those that only the kit has.
+    """Bring a kit and one of its runs to the same version, which is the newer of the two.
 
     Raises:
         KitRefused: the kit stays older than the run, or is on another branch.
     """
-    if not (own_versions := versions_of(store, run)):
+    run_versions = versions_of(store, run)
+    if not run_versions:
         return
-    extend_chain(kit, own_versions)
+    extend_chain(kit, run_versions)
     add_newer_versions(store, run, kit.chain)
     newest = versions_of(store, run)[-1]
     if newest.digest == kit.version.digest:

@@ -14,7 +14,7 @@ _PREFIX: Final = "kit-"
 
 
 class KitLink(NamedTuple):
-    """A run's kit. Both values are empty if it couldn't be opened when the run started."""
+    """A run's kit. Both values are empty if the kit couldn't be opened when the run started."""
 
     address: str = ""
     kit_id: str = ""
@@ -36,30 +36,33 @@ def link_to_kit(store: JournalStore, run: RunId, link: KitLink) -> None:
 
 def domain_input(plan: Any) -> str:
     """Return the digest of the security domain file in a plan's JSON; empty if it has none."""
-    given = plan["root"]["inputs"].get("sd_file")
-    return str(given.get("sha256")) if isinstance(given, dict) else ""
+    sd_file = plan["root"]["inputs"].get("sd_file")
+    return str(sd_file.get("sha256")) if isinstance(sd_file, dict) else ""
 
 
 def note_sender(home_folder: Path, run: RunId, *, has_key: bool) -> None:
-    """Store whether the process that drives a run can sign calls; screens must not promise them."""
-    mark = _keyless_mark(home_folder, run)
+    """Record whether the process that drives a run has a key to sign its requests.
+
+    Without a key, screens must not promise that people get a request. A write error is ignored.
+    """
+    marker_file = _no_key_marker_file(home_folder, run)
     with suppress(OSError):
         if has_key:
-            mark.unlink(missing_ok=True)
+            marker_file.unlink(missing_ok=True)
         else:
-            mark.parent.mkdir(mode=0o700, exist_ok=True)
-            mark.touch()
+            marker_file.parent.mkdir(mode=0o700, exist_ok=True)
+            marker_file.touch()
 
 
 def sends_calls(home_folder: Path, run: RunId) -> bool:
-    """Return False if the last process that drove a run had no key to sign its calls."""
-    return not _keyless_mark(home_folder, run).exists()
+    """Return False if the last process that drove a run had no key to sign its requests."""
+    return not _no_key_marker_file(home_folder, run).exists()
 
 
-def _keyless_mark(home_folder: Path, run: RunId) -> Path:
+def _no_key_marker_file(home_folder: Path, run: RunId) -> Path:
     return exchange_folder(home_folder, run).with_suffix(".no-key")
 
 
 def exchange_folder(home_folder: Path, run: RunId) -> Path:
-    """Return the folder that has a run's `CALL_FILE`, and in which it looks for carried replies."""
+    """Return a run's folder for offline transfer, with its `CALL_FILE` and people's responses."""
     return home_folder / "exchange" / run

@@ -13,8 +13,9 @@ from drengine.journal.store import JournalStore
 def with_kit(store: JournalStore, view: RunView) -> RunView:
     """Return the view, with its exchange folder if the run asks people through a kit."""
     with suppress(*UNREADABLE):
-        if not sends_calls(store.home, view.root_run):
+        if not sends_calls(store.home, view.root_run) or not view.approvers:
             return view
-        if view.approvers and (link := kit_link(store, view.root_run)) and link.address:
+        link = kit_link(store, view.root_run)
+        if link and link.address:
             view.exchange_folder = str(exchange_folder(store.home, view.root_run))
     return view

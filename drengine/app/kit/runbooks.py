@@ -42,28 +42,28 @@ class InUse:
     @property
     def own(self) -> dict[str, Document]:
         """The company's files among the runbook and its children."""
-        every = (*self.document.children.items(), (self.name, self.document))
-        return {name: one for name, one in every if not one.is_shipped}
+        documents = (*self.document.children.items(), (self.name, self.document))
+        return {name: document for name, document in documents if not document.is_shipped}
 
     @property
     def source(self) -> str | Document:
-        """What a `PlanRequest` takes."""
+        """The runbook as `PlanRequest` takes it: the company's document, or the shipped name."""
         return self.document if self.own else self.name
 
     @property
     def own_inputs(self) -> list[InputSpec]:
         """The inputs that the company has added."""
         specs = self.runbook.inputs.values()
-        return [one for one in specs if not self.original.name_of(one.means or one.name)]
+        return [spec for spec in specs if not self.original.name_of(spec.means or spec.name)]
 
     @property
     def defaults(self) -> dict[str, Json]:
-        """The extension's defaults, and those of children to which the runbook passes an input."""
+        """The extension's defaults, and a child's default for each input that is passed to it."""
         passed = {
-            name: value
+            name: default
             for step in self.runbook.steps
             if step.runbook
-            for name, value in self.children[step.runbook].defaults.items()
+            for name, default in self.children[step.runbook].defaults.items()
             if step.with_.get(name) == f"${{inputs.{name}}}"
         }
         return {**passed, **self.runbook.defaults}
@@ -76,7 +76,7 @@ class InUse:
 
 @dataclass(frozen=True)
 class Runbooks:
-    """Prefers a file that the user gave, then the owners' signed runbook, then the shipped one."""
+    """Finds runbooks: a file that the user gave, else the signed runbook, else the shipped one."""
 
     kit: Kit | None = None
     given: Mapping[str, Document] = field(default_factory=dict)
@@ -85,85 +85,102 @@ class Runbooks:
     @cached_property
     def signed(self) -> Mapping[str, str]:
         """Shipped name -> the file that the signed `drengine.yaml` names for it."""
-        named = self.kit.config.runbooks if self.kit else {}
+        configured = self.kit.config.runbooks if self.kit else {}
         # A newer release may have signed a name that this one doesn't know.
-        return {name: file for name, file in named.items() if name in shipped()}
+        return {name: file for name, file in configured.items() if name in shipped()}
 
     def find(self, name: str) -> InUse:
-        """Return what is used for a shipped runbook.
+        """Return the runbook that is used for a shipped runbook, with its children.
 
         Raises:
-            DrError: it or a child doesn't load, for example because a plugin isn't installed.
+            DrError: the runbook or a child doesn't load, for example because a plugin is missing.
         """
-        root, load = self.given.get(name) or self._signed(name), self.library.load
-        parents, children, left_out = [root], dict[str, Document](), []
-        for parent in parents:
+        load = self.library.load
+        root = self.given.get(name) or self._find_signed_or_shipped(name)
+        children: dict[str, Document] = {}
+        left_out = []
+        parents = [root]
+        for parent in parents:  # each child that is found is appended
             for step in load(parent).steps:
-                if not (child := step.runbook) or child in children:
+                child_name = step.runbook
+                if not child_name or child_name in children:
                     continue
-                beside = Path((root if parent.is_shipped else parent).file).parent
-                found = find_document(child, beside)
-                found = self._signed(child) if found.is_shipped else found
-                if child == name:
-                    found = find_shipped(name)
-                elif child in self.signed and (why := _why_unfit(load(parent), step, load(found))):
-                    found = find_shipped(child)
-                    left_out.append(
-                        f"{name} runs the shipped {child}, not {self.signed[child]}: {why}"
-                    )
-                children[child] = found
-                parents.append(found)
-        loaded = {child: load(one) for child, one in children.items()}
+                folder = Path((root if parent.is_shipped else parent).file).parent
+                child = find_document(child_name, folder)
+                if child.is_shipped:
+                    child = self._find_signed_or_shipped(child_name)
+                if child_name == name:  # the runbook runs the shipped one that it replaces
+                    child = find_shipped(name)
+                elif child_name in self.signed:
+                    why = _why_unfit(load(parent), step, load(child))
+                    if why:
+                        child = find_shipped(child_name)
+                        signed_file = self.signed[child_name]
+                        left_out.append(
+                            f"{name} runs the shipped {child_name}, not {signed_file}: {why}"
+                        )
+                children[child_name] = child
+                parents.append(child)
+        loaded = {child_name: load(child) for child_name, child in children.items()}
         with_children(load(root), loaded.__getitem__)  # refuses merged roles
-        root, original = replace(root, children=children), self.library.shipped(name)
+        root = replace(root, children=children)
+        original = self.library.shipped(name)
         return InUse(name, root, load(root), original, loaded, tuple(left_out))
 
     def errors(self) -> dict[str, DrError]:
-        """Return why each of the company's runbooks that doesn't load fails, by shipped name."""
-        found = {}
+        """Return the error of each company runbook that doesn't load, by its shipped name."""
+        errors = {}
         for name in (*self.signed, *self.given):
             try:
                 self.find(name)
             except DrError as error:
-                found[name] = error
-        return found
+                errors[name] = error
+        return errors
 
     def usable(self, name: str) -> InUse:
-        """Return what `find` does, or else the shipped runbook. Never use this to plan a run."""
+        """Like `find`, but fall back to the shipped runbook on an error. Never plan with this."""
         try:
             return self.find(name)
         except DrError:
             return Runbooks(library=self.library).find(name)
 
     def choose(self, name: str, reporter: Reporter) -> InUse:
-        """Return what `find` does, and say which of the company's files that includes."""
+        """Like `find`, and report which of the company's files are used."""
         try:
-            found = self.find(name)
+            in_use = self.find(name)
         except DrError as error:
             error.message = f"your own runbook for {name} doesn't load: {error.message}"
             if name not in self.given:
                 error.hint = f"{error.hint}\n{USE_SHIPPED}".strip()
             raise
-        for each, document in found.own.items():
+        for own_name, document in in_use.own.items():
             tree = parse_yaml(document.text, document.file)
             warn_of_ambiguities(tree.ambiguous.values(), reporter)
-            if self.kit and each in self.signed and document.file == self._signed(each).file:
-                runbook_for(self.kit, each)  # warns if the local file differs
-                reporter.notice(f"Using the signed copy of {self.signed[each]} in place of {each}")
-            elif each in shipped():
-                reporter.notice(f"Using {document.file} in place of {self.signed.get(each, each)}")
-        for warning in found.left_out:
+            is_signed = own_name in self.signed
+            if (
+                self.kit
+                and is_signed
+                and document.file == self._find_signed_or_shipped(own_name).file
+            ):
+                runbook_for(self.kit, own_name)  # warns if the local file differs
+                signed_file = self.signed[own_name]
+                reporter.notice(f"Using the signed copy of {signed_file} in place of {own_name}")
+            elif own_name in shipped():
+                replaced = self.signed.get(own_name, own_name)
+                reporter.notice(f"Using {document.file} in place of {replaced}")
+        for warning in in_use.left_out:
             reporter.warning(f"⚠ {warning}")
-        return found
+        return in_use
 
-    def _signed(self, name: str) -> Document:
+    def _find_signed_or_shipped(self, name: str) -> Document:
         if self.kit and name in self.signed:
             return find_document(str(signed_runbooks(self.kit) / f"{name}.yaml"))
         return find_shipped(name)
 
 
 def _why_unfit(parent: Runbook, step: Step, child: Runbook) -> str:
-    runs_original = any(one.runbook == step.runbook for one in child.steps)
+    """Return why a signed runbook can't run as the child of a step; empty if it can."""
+    runs_original = any(child_step.runbook == step.runbook for child_step in child.steps)
     if runs_original or step.runbook not in (child.name, child.origin):
         return f"it lacks 'extends: {step.runbook}'"
     return next(unfit_inputs(parent, step, child), "")

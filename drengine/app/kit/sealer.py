@@ -12,9 +12,13 @@ from drengine.errors import DrError
 
 
 def warn_unless_sealer(home: Home, me: Identity, reporter: Reporter) -> None:
-    """Check this machine's copy of the kit, because sealing must work without a network."""
+    """Warn if a person's key may not seal evidence in the kit that they joined last.
+
+    Only this machine's copy of the kit is read, because sealing must work without a network.
+    """
     with suppress(DrError):  # a damaged copy must not hide that the bundle was written
-        if not (chain := remembered_chain(home, me.kit, "")):
+        chain = remembered_chain(home, me.kit, "")
+        if not chain:
             return
         newest = chain[-1]
         if all(key.keyid != me.key.keyid for key in newest.content.people.sealers):

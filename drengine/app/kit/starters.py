@@ -17,16 +17,18 @@ DRIVER: Final = "driver:"
 def add_own_starters(
     home: Home, kit: Kit | None, store: JournalStore, run: RunId
 ) -> tuple[str, ...]:
-    """Store the names of this home's person as starters of a run, and return them.
+    """Record this machine's user as a starter of a run, so that they can't approve it.
 
-    A person can edit the name in their home, so the kit's name for their key counts too, and first.
+    A person can edit the name in their state directory, so the kit's name for their key counts too,
+    and comes first. Returns the recorded names; none if nobody has joined on this machine.
     """
-    if (me := read_identity(home)) is None:
+    me = read_identity(home)
+    if me is None:
         return ()
     names = [me.name]
     for version in kit.chain if kit else ():
-        if owned := version.content.people.register.owner_of(me.key.keyid):
-            person, _ = owned
+        if owner_and_key := version.content.people.register.owner_of(me.key.keyid):
+            person, _ = owner_and_key
             names.insert(0, person.name)
     starters = tuple(f"{DRIVER}{name}" for name in dict.fromkeys(names))
     add_starters(store, run, starters)

@@ -1,4 +1,4 @@
-"""Where a kit's files are: a folder or a blob container. Files are only ever added."""
+"""Address and store a kit's files, in a folder or a blob container. Files are only ever added."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ _WINDOWS_PATH: Final = re.compile(r"\\|^[A-Za-z]:|/[A-Za-z]:(?:/|$)")
 
 
 class Storage(Protocol):
-    """Files by name. Any thread may call a method; each raises `KitUnavailable` in an outage."""
+    """A store of named files.
+
+    Any thread may call a method. Each method raises `KitUnavailable` in an outage.
+    """
 
     def names(self, folder: str) -> Iterator[str]:
         """Yield the names of all files below a folder, in ascending order."""
@@ -60,10 +63,10 @@ class Storage(Protocol):
 
 
 def is_same_content(name: str, first: bytes, second: bytes) -> bool:
-    """Return whether two forms of a kit's file say the same.
+    """Return whether two forms of a kit's file have the same content.
 
-    Mail programs, editors and git change a message's line ends, encoding and indentation, which no
-    signature covers. Other files are named by their digest, so every byte of those counts.
+    Mail programs, editors and git change a JSON message's line ends, encoding and indentation,
+    which no signature covers. Other files are named by their digest, so every byte of those counts.
     """
     if first == second:
         return True
@@ -76,13 +79,13 @@ def is_same_content(name: str, first: bytes, second: bytes) -> bool:
 
 
 def has_content(storage: Storage, name: str, data: bytes) -> bool:
-    """Return whether a stored file says the same as `data`."""
+    """Return whether a stored file has the same content as `data`, by `is_same_content`."""
     stored = storage.read(name, max(len(data), MAX_ENVELOPE_BYTES))
     return stored is not None and is_same_content(name, stored, data)
 
 
 def describe_archived(names: Collection[str]) -> str:
-    """Return how many files are archived. Folders that weren't listed may have more."""
+    """Return a message that counts the archived files. Unlisted folders may have more."""
     verb = "is" if len(names) == 1 else "are"
     return f"at least {counted(len(names), 'file')} of the kit {verb} archived, and can't be read"
 
@@ -98,33 +101,37 @@ def is_container(address: str) -> bool:
 
 
 def kit_address(typed: str) -> str:
-    """Return the address that a person means, as `resolve_address` does.
+    """Resolve a typed address with `resolve_address`, and refuse a likely mistake.
 
     Raises:
-        InputError: it is malformed, or would be a local folder only by mistake. A kit that is
-            already in such a folder can still be named.
+        InputError: the address is malformed, or would be a local folder only by mistake. A kit that
+            is already in such a folder can still be named.
     """
-    address, mistake = resolve_address(typed), find_address_mistake(typed)
+    address = resolve_address(typed)
+    mistake = find_address_mistake(typed)
     if mistake and not os.path.isdir(Path(address, "versions")):  # noqa: PTH112 - never raises
         raise mistake
     return address
 
 
 def find_address_mistake(typed: str) -> InputError | None:
-    """Return why an address that has the form of a folder is probably not meant as one."""
+    """Return an error if an address reads as a local folder, but probably means something else."""
     text = unquoted(typed)
     if is_container(text):
         return None
     if blob := _BLOB_WITHOUT_SCHEME.match(text):
         hint = f"Write https://{blob['address']}"
         return InputError("the address of a blob container must start with https://", hint=hint)
-    other = _OTHER_SERVICE.match(text)
-    if other and other["service"].lower() == "dfs":
-        hint = f"Write https://{other['account']}.blob.{other['rest']}"
+    other_service = _OTHER_SERVICE.match(text)
+    if other_service and other_service["service"].lower() == "dfs":
+        hint = f"Write https://{other_service['account']}.blob.{other_service['rest']}"
         return InputError("a kit's container needs its blob address, with https://", hint=hint)
     if IS_WINDOWS and text.startswith("//"):
         return None  # Windows opens a share by its network name
-    if other or (text.startswith("//") and not os.path.isdir(Path(text).parent)):  # noqa: PTH112 - never raises
+    is_network_name = other_service is not None or (
+        text.startswith("//") and not os.path.isdir(Path(text).parent)  # noqa: PTH112 - never raises
+    )
+    if is_network_name:
         return InputError(f"{one_line(text)} is the network name of a share", hint=_MOUNT)
     if not IS_WINDOWS and _WINDOWS_PATH.search(text):
         message = f"{one_line(text)} is a Windows path, which this system can't open"
@@ -142,8 +149,10 @@ def resolve_address(typed: str, base: Path = Path()) -> str:
     if not is_container(text):
         return os.path.abspath(base / os.path.expanduser(text))  # noqa: PTH100, PTH111 - never raise
     with suppress(ValueError):
-        if not looks_secret(text) and _CONTAINER.fullmatch(url := web_address(text)):
-            return url
+        if not looks_secret(text):
+            url = web_address(text)
+            if _CONTAINER.fullmatch(url):
+                return url
     raise InputError(
         "the kit's address is neither a folder nor the URL of a blob container",
         hint="Write https://ACCOUNT.blob.core.windows.net/CONTAINER, without a path or a SAS.",
@@ -161,19 +170,19 @@ class Folder:
 
         def refuse(error: OSError) -> None:
             if not isinstance(error, (FileNotFoundError, NotADirectoryError)):
-                raise self._unavailable(error.strerror)
+                raise self._unavailable_error(error.strerror)
 
-        self._mode()
+        self._root_mode()  # raises if the root is missing
         if not stays_below(folder):
             return iter(())
-        found = []
+        names = []
         for parent, _, files in os.walk(self.root / folder, onerror=refuse):
             prefix = f"{Path(parent).relative_to(self.root).as_posix()}/".removeprefix("./")
-            own = (
-                one for one in files if not (one.startswith(UNFINISHED) or LITTER.fullmatch(one))
-            )
-            found += [f"{prefix}{name}" for name in own]
-        return iter(sorted(found))
+            for file in files:
+                if file.startswith(UNFINISHED) or LITTER.fullmatch(file):
+                    continue
+                names.append(f"{prefix}{file}")
+        return iter(sorted(names))
 
     def read(self, name: str, max_bytes: int = MAX_ENVELOPE_BYTES) -> bytes | None:
         """Return a file's content; None if it is missing, unreadable or too large."""
@@ -185,13 +194,15 @@ class Folder:
     def create(self, name: str, data: bytes) -> bool:
         """Create a file unless it exists; return whether it now has this content."""
         if not stays_below(name):
-            raise self._unavailable(f"{name!r} can't be the name of a file in it")
+            raise self._unavailable_error(f"{name!r} can't be the name of a file in it")
         # Several users write to a share, so the root's permissions count, not each user's umask.
-        path, mode = self.root / name, self._mode()
+        mode = self._root_mode()
+        path = self.root / name
         try:
             for parent in reversed(Path(name).parents[:-1]):
-                if (folder := self.root / parent).is_symlink():
-                    raise self._unavailable(f"{parent} is a symbolic link")
+                folder = self.root / parent
+                if folder.is_symlink():
+                    raise self._unavailable_error(f"{parent} is a symbolic link")
                 with suppress(FileExistsError):
                     folder.mkdir()
                     with suppress(OSError):  # some shares have no modes
@@ -201,7 +212,7 @@ class Folder:
                 return True
         except (OSError, InputFileError) as error:
             if not os.path.lexists(path):
-                raise self._unavailable(str(error)) from None
+                raise self._unavailable_error(str(error)) from None
         return has_content(self, name, data)
 
     def archived(self) -> frozenset[str]:
@@ -211,13 +222,13 @@ class Folder:
     def close(self) -> None:
         """Do nothing: a folder has no connection."""
 
-    def _mode(self) -> int:
+    def _root_mode(self) -> int:
         try:
             return self.root.stat().st_mode & 0o7777
         except OSError as error:
-            raise self._unavailable(error.strerror) from None
+            raise self._unavailable_error(error.strerror) from None
 
-    def _unavailable(self, why: str | None) -> KitUnavailable:
+    def _unavailable_error(self, why: str | None) -> KitUnavailable:
         return KitUnavailable(
             f"the folder {self.root} can't be used: {why}",
             hint="Check that the share is mounted, and that you may read and write there.",

@@ -1,4 +1,4 @@
-"""Find out whether a kit would be lost: with the HSM, its region or this machine, or by its age."""
+"""Find out whether a kit would be lost with the HSM, its region or this machine, or expire."""
 
 from __future__ import annotations
 
@@ -43,11 +43,14 @@ _SHARED: Final = re.compile(r"nfs4?|cifs|smb3|ceph|lustre|afs|fuse\.(sshfs|glust
 async def why_lost_with_hsm(
     cloud: Cloud, kit_address: str, hsm: HsmResource, container_url: str, *, for_setup: bool = False
 ) -> list[Finding]:
-    """Return a warning for each reason, and a `Severity.INFO` for what could not be checked.
+    """Return a warning for each reason why a kit's container would be lost with the HSM.
 
-    Lifecycle rules that would remove the kit's files are among them, under the rule `LIFECYCLE`.
-    A folder has none: see `why_lost_with_machine`, which an owner may have overruled in `init`.
-    `for_setup` adds what people need to hear only once: how to read the kit without its region.
+    What could not be checked is a finding with `Severity.INFO`. Lifecycle rules that would remove
+    the kit's files are reported under the rule `LIFECYCLE`. A folder gets no finding here: see
+    `why_lost_with_machine`, which an owner may have overruled in `init`.
+
+    Parameters:
+        for_setup: also explain how to read the kit without its region, which is needed only once.
     """
     if not is_container(kit_address):
         return []
@@ -58,19 +61,24 @@ async def why_lost_with_hsm(
     account, _ = await try_read(cloud.subscription.storage_account(name))
     if account is None:
         text = f"the kit's storage account {name} can't be read, so its region, encryption key"
-        return [_note(f"{text} and lifecycle rules were not checked", "Get the Reader role on it.")]
-    found = list(_account_findings(name, account, hsm))
-    if for_setup and not found and survival_of(account, hsm.location) is Survival.READ_ONLY:
+        return [
+            _info_finding(
+                f"{text} and lifecycle rules were not checked", "Get the Reader role on it."
+            )
+        ]
+    findings = list(_account_findings(name, account, hsm))
+    if for_setup and not findings and survival_of(account, hsm.location) is Survival.READ_ONLY:
         text = "If the HSM's region is lost, the kit is read-only"
-        found.append(_note(text, f"Then use --kit {secondary_url(kit_address)}"))
-    found += secondary_access_notes(RULE, account, hsm.location)
-    return [*found, *await _lifecycle_findings(cloud, kit_address, account)]
+        findings.append(_info_finding(text, f"Then use --kit {secondary_url(kit_address)}"))
+    findings += secondary_access_notes(RULE, account, hsm.location)
+    return [*findings, *await _lifecycle_findings(cloud, kit_address, account)]
 
 
 async def _lifecycle_findings(
     cloud: Cloud, kit_address: str, account: StorageAccount
 ) -> list[Finding]:
-    name, container = account_of(kit_address), kit_address.rpartition("/")[2]
+    name = account_of(kit_address)
+    container = kit_address.rpartition("/")[2]
     rules, why_unread = await try_read(cloud.subscription.lifecycle_rules(account.id))
     if rules is None:
         text = f"it is not known whether a lifecycle rule removes the kit's files ({why_unread})"
@@ -78,12 +86,15 @@ async def _lifecycle_findings(
             "Reading the rules needs Microsoft.Storage/storageAccounts/managementPolicies/read on"
             f" {name}, which the Reader role has."
         )
-        return [_note(text, advice, LIFECYCLE)]
-    return [_describe_rule(rule, name, container) for rule in rules if _covers(rule, container)]
+        return [_info_finding(text, advice, LIFECYCLE)]
+    return [
+        _describe_rule(rule, name, container) for rule in rules if _affects_kit(rule, container)
+    ]
 
 
-def _covers(rule: LifecycleRule, container: str) -> bool:
+def _affects_kit(rule: LifecycleRule, container: str) -> bool:
     # Azure has no wildcards in a prefix, and no file of a kit has an asterisk in its name.
+    """Return whether a lifecycle rule applies to files of the kit that are still needed."""
     return any(
         not folder.startswith(_DISPOSABLE) and "*" not in folder
         for folder in rule.folders_in(container)
@@ -99,7 +110,7 @@ def _describe_rule(rule: LifecycleRule, account: str, container: str) -> Finding
     )
     if rule.needs_tags:
         advice = "The kit's blobs are written without tags. Make sure that nothing adds any."
-        return _note(f"{text}, if they have certain index tags", advice, LIFECYCLE)
+        return _info_finding(f"{text}, if they have certain index tags", advice, LIFECYCLE)
     advice = (
         "Disable the rule, or limit it to other containers with prefix filters such as 'logs/'"
         " (Azure portal: the account's Lifecycle management). A rule can't exclude a container."
@@ -118,7 +129,10 @@ def _account_findings(name: str, account: StorageAccount, hsm: HsmResource) -> I
 
 
 def why_lost_with_machine(folder: Path, mounts: Path = Path("/proc/self/mounts")) -> list[Finding]:
-    """Return the same for a folder, which need not exist yet."""
+    """Return a warning if a folder is on this machine's own disk, or a note if that is unknown.
+
+    The folder need not exist yet.
+    """
     kind = _file_system(Path(os.path.realpath(folder)), mounts)
     if _LOCAL.fullmatch(kind):
         advice = "Use a blob container or a share. If it is synced elsewhere, add --synced-folder."
@@ -126,17 +140,18 @@ def why_lost_with_machine(folder: Path, mounts: Path = Path("/proc/self/mounts")
     if _SHARED.fullmatch(kind):
         return []
     text = f"it is not known whether {folder} is on another machine"
-    return [_note(text, "Make sure that it survives the loss of this one.")]
+    return [_info_finding(text, "Make sure that it survives the loss of this one.")]
 
 
 def _file_system(folder: Path, mounts: Path) -> str:
+    """Return the type of the file system that has a folder; empty if it is unknown."""
     try:
         rows = [line.split() for line in os.fsdecode(mounts.read_bytes()).splitlines()]
     except OSError:  # not Linux
         return ""
     kinds = {Path(row[1].replace(r"\040", " ")): row[2] for row in rows}
-    return next((kinds[one] for one in (folder, *folder.parents) if one in kinds), "")
+    return next((kinds[path] for path in (folder, *folder.parents) if path in kinds), "")
 
 
-def _note(text: str, advice: str, rule: str = RULE) -> Finding:
+def _info_finding(text: str, advice: str, rule: str = RULE) -> Finding:
     return replace(warn(rule, text, advice), severity=Severity.INFO)

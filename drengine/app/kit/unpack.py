@@ -31,7 +31,8 @@ def trust_folder(kit: Kit) -> Path:
 def join_requests(kit: Kit) -> Iterator[JoinRequest]:
     """Yield every request to join. Anyone who can write to the kit can add one."""
     for name in kit.names(REQUESTS):
-        if (data := kit.unverified(name)) is None:
+        data = kit.unverified(name)
+        if data is None:
             continue
         try:
             request = read_request(data)
@@ -44,17 +45,24 @@ def join_requests(kit: Kit) -> Iterator[JoinRequest]:
 
 
 def custody_proofs(kit: Kit) -> list[Custody]:
-    """Return what the admitted custodians have proved and shown, the oldest first."""
-    people, now_ms = kit.content.people, kit.home.clock().now_ms()
-    found = (one.custody for one in join_requests(kit) if one.custody and is_admitted(people, one))
-    past = (one for one in found if not is_ahead(one.proof.at_ms, now_ms))
-    return sorted(past, key=lambda one: one.proof.at_ms)
+    """Return the admitted custodians' proofs, the oldest first, without those dated ahead."""
+    people = kit.content.people
+    now_ms = kit.home.clock().now_ms()
+    proofs = []
+    for request in join_requests(kit):
+        if not request.custody or not is_admitted(people, request):
+            continue
+        if not is_ahead(request.custody.proof.at_ms, now_ms):
+            proofs.append(request.custody)
+    return sorted(proofs, key=lambda custody: custody.proof.at_ms)
 
 
 def register_folder(kit: Kit) -> Path | None:
     """Return the custodians' register with their latest proofs; None if no one is enrolled."""
     files = {name: text.encode() for name, text in kit.content.people.custodians.items()}
-    files |= {file_name_of(one.proof): one.proof.to_bytes() for one in custody_proofs(kit)}
+    files |= {
+        file_name_of(custody.proof): custody.proof.to_bytes() for custody in custody_proofs(kit)
+    }
     return kit.local.unpacked("register", files) if files else None
 
 
@@ -75,7 +83,8 @@ def signed_runbooks(kit: Kit) -> Path:
 
 def runbook_for(kit: Kit, name: str) -> str:
     """Return the path of the company's signed runbook in place of a shipped one, or else `name`."""
-    if (written := kit.content.config.runbooks.get(name)) is None:
+    written = kit.content.config.runbooks.get(name)
+    if written is None:
         return name
     if has_unsigned_changes(kit, name):
         kit.reporter.warning(
@@ -86,7 +95,7 @@ def runbook_for(kit: Kit, name: str) -> str:
 
 
 def has_unsigned_changes(kit: Kit, name: str) -> bool:
-    """Whether the local file of the company's runbook differs from the signed copy."""
+    """Return whether the local file of the company's runbook differs from the signed copy."""
     with suppress(InputFileError):  # a machine needs no checkout
         local = read_text(local_path(kit, kit.content.config.runbooks[name]), "the runbook")
         return local.splitlines() != kit.content.runbooks[f"{name}.yaml"].splitlines()
@@ -96,8 +105,8 @@ def has_unsigned_changes(kit: Kit, name: str) -> bool:
 def notify_addresses(source: Kit | ConfigFile) -> list[dict[str, Any]]:
     """Return the configured addresses, with the paths of their secrets resolved."""
     return [
-        {name: absolute_reference(source, value) for name, value in one.items()}
-        for one in source.config.notify
+        {name: absolute_reference(source, setting) for name, setting in address.items()}
+        for address in source.config.notify
     ]
 
 
@@ -109,7 +118,7 @@ def notify_file(kit: Kit) -> Path | None:
 
 
 def local_path(source: Kit | ConfigFile, written: str) -> Path:
-    """Return a path of the configuration. A relative one counts from `drengine.yaml`."""
+    """Resolve a path from the configuration. A relative path starts at `drengine.yaml`."""
     file = source if isinstance(source, ConfigFile) else source.file
     base = file.path.parent if file else Path()
     return (base / os.path.expanduser(written)).absolute()  # noqa: PTH111 - never raises

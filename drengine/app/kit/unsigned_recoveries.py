@@ -22,9 +22,9 @@ from drengine.model.ids import RunId
 
 
 def own_successions(kit: Kit) -> dict[RunId, Succession]:
-    """Return this home's finished recoveries with a kit that has no signature for them.
+    """Return the successions of this machine's finished recoveries that the kit doesn't have.
 
-    One is left out if a signed recovery has replaced the same HSM since.
+    A recovery is left out if a signed recovery has replaced the same HSM since.
     """
     if not kit.home.has_runs():
         return {}
@@ -33,53 +33,57 @@ def own_successions(kit: Kit) -> dict[RunId, Succession]:
         for recovery in finished_recoveries(store):
             # An unreadable earlier run must not block an incident.
             with suppress(DrError, LookupError, ValueError):
-                if succession := _succession_of(kit, store, recovery):
+                if succession := _find_succession(kit, store, recovery):
                     finished[recovery.run] = succession
     signed = successions(kit) if finished else []
     return {
-        run: own
-        for run, own in finished.items()
-        if not any(other.source == own.source and other.at_ms >= own.at_ms for other in signed)
+        run: succession
+        for run, succession in finished.items()
+        if not any(
+            other.source == succession.source and other.at_ms >= succession.at_ms
+            for other in signed
+        )
     }
 
 
-def _succession_of(kit: Kit, store: JournalStore, recovery: KnownRun) -> Succession | None:
+def _find_succession(kit: Kit, store: JournalStore, recovery: KnownRun) -> Succession | None:
+    """Return the succession of a finished recovery; None if it doesn't belong to this kit."""
     if recovery.is_lab != kit.content.is_lab:
         return None
     # An imported run may have no link. The approvals of the kit's people show where it belongs.
-    for part in store.runs(recovery.run):
+    for row in store.runs(recovery.run):
         with suppress(ValueError):
-            return verified_succession(kit, b"".join(store.lines(part.run)), operator="")
+            return verified_succession(kit, b"".join(store.lines(row.run)), operator="")
     link = kit_link(store, recovery.run)
     is_linked = link is not None and link.kit_id == kit.id
     return stated_succession(recovery.inputs, recovery.created_ms) if is_linked else None
 
 
 def serving_here(kit: Kit) -> Serving:
-    """Return the HSM that serves now, according to the kit and to the runs in this home."""
+    """Return the production HSM, according to the kit and to the runs on this machine."""
     return serving(kit, own_successions(kit).values())
 
 
 def unsigned_successors(kit: Kit) -> dict[str, str]:
-    """Return the HSMs that only unsigned recoveries lead to, each with the run; in lower case."""
+    """Return the HSMs that only unsigned recoveries lead to, as lower-case name -> run."""
     hsm = serving(kit).hsm.lower()
     steps = _unsigned_steps(kit)
-    runs = {target: run for run, _, target in steps}
-    if not runs:
+    run_by_target = {target: run for run, _, target in steps}
+    if not run_by_target:
         return {}
     # An operator may have signed a later recovery, which the kit can't connect to its own HSM.
     signed = [("", later.source, later.target) for later in successions(kit) if later.source != hsm]
-    names = _reachable(hsm, [*steps, *signed])
-    return {name: runs.get(name) or steps[-1][0] for name in names}
+    names = _reachable_hsms(hsm, [*steps, *signed])
+    return {name: run_by_target.get(name) or steps[-1][0] for name in names}
 
 
 def newer_hsms(kit: Kit, hsm: str) -> set[str]:
     """Return the lower-case names of the HSMs that may have replaced one in unsigned recoveries."""
-    return _reachable(hsm.lower(), _unsigned_steps(kit))
+    return _reachable_hsms(hsm.lower(), _unsigned_steps(kit))
 
 
 def recoveries_elsewhere(kit: Kit) -> Iterator[Call]:
-    """Yield the call of each unsigned incident that this home doesn't have, except follow-ups."""
+    """Yield the request of each unsigned incident of another machine, except follow-up runs."""
     calls = [call for call in unsigned_calls(kit) if call.stage != Stage.FOLLOWING_UP]
     if calls and kit.home.has_runs():
         with kit.home.open(only_reads=True) as store:
@@ -92,14 +96,16 @@ def _unsigned_steps(kit: Kit) -> list[tuple[str, str, str]]:
     steps = [(str(run), own.source, own.target) for run, own in own_successions(kit).items()]
     for call in recoveries_elsewhere(kit):
         caller = call.unverified
-        # The last call of a run may be missing, so one that seems to be open counts, too.
+        # The last request of a run may be missing, so a run that seems to be open counts, too.
         if caller and caller.target and call.stage != Stage.ENDED:
             steps.append((call.run, caller.source, caller.target))
     return steps
 
 
-def _reachable(hsm: str, steps: Iterable[tuple[str, str, str]]) -> set[str]:
-    pairs, names = {(source, target) for _, source, target in steps}, {hsm}
-    while more := {target for source, target in pairs if source in names} - names:
-        names |= more
+def _reachable_hsms(hsm: str, steps: Iterable[tuple[str, str, str]]) -> set[str]:
+    """Return the HSMs to which the recoveries lead from `hsm`, directly or one after another."""
+    moves = {(source, target) for _, source, target in steps}
+    names = {hsm}
+    while successors := {target for source, target in moves if source in names} - names:
+        names |= successors
     return names - {hsm}

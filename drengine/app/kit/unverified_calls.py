@@ -29,38 +29,43 @@ _UNSIGNED_MS: Final = 30 * DAY_MS
 
 
 def unverified_calls(kit: Kit, run: str = "") -> list[Call]:
-    """Return each key's current call for a root run, or for all runs; the newest first."""
+    """Return each unverified key's current request for a root run, or all runs; newest first.
+
+    Anyone who can write to the kit can add such requests. So only a limited number is read, and a
+    bad one is ignored without counting as a damaged file of the kit.
+    """
     folder = f"{UNVERIFIED_CALLS}/{run}" if run else UNVERIFIED_CALLS
-    listed = _by_caller(islice(kit.names(folder), _MAX_NAMES))
-    # A file's name counts down, so this order has the callers with the newest calls first.
-    newest = sorted(listed, key=lambda caller: listed[caller][0].rpartition("/")[2])
-    # This machine keeps only confirmed and carried calls, and no flood may hide those.
-    kept = _by_caller(kit.local.files.names(folder))
-    callers = dict.fromkeys((*kept, *newest[:_MAX_CALLERS]))
-    calls = (_first_valid(kit, listed.get(caller) or kept[caller]) for caller in callers)
+    listed = _group_by_caller(islice(kit.names(folder), _MAX_NAMES))
+    # File names count down with time, so the callers with the newest requests come first.
+    newest_first = sorted(listed, key=lambda caller: listed[caller][0].rpartition("/")[2])
+    # This machine stores only confirmed and transferred requests, which a flood must not hide.
+    local = _group_by_caller(kit.local.files.names(folder))
+    callers = dict.fromkeys((*local, *newest_first[:_MAX_CALLERS]))
+    calls = (_first_valid_call(kit, listed.get(caller) or local[caller]) for caller in callers)
     return sorted(filter(None, calls), key=lambda call: -call.at_ms)
 
 
-def _by_caller(names: Iterable[str]) -> dict[str, list[str]]:
+def _group_by_caller(names: Iterable[str]) -> dict[str, list[str]]:
+    """Group sorted file names by their folder. Each folder is one key's requests for one run."""
     groups = groupby(names, lambda name: name.rpartition("/")[0])
     return {caller: list(files) for caller, files in groups}
 
 
 def newest_call_by(kit: Kit, run: str, keyid: str) -> Call | None:
-    """Return the current call that one unverified key has signed for a root run."""
-    return _first_valid(kit, kit.names(caller_folder(run, keyid)))
+    """Return the current request that an unverified key has signed for a root run, if any."""
+    return _first_valid_call(kit, kit.names(caller_folder(run, keyid)))
 
 
 def confirmed_calls(kit: Kit, run: str = "") -> list[Call]:
-    """Return those of `unverified_calls` whose key two admitted people have approved a gate for."""
+    """Return the unverified requests from keys for which two admitted people approved a gate."""
     return [call for call in unverified_calls(kit, run) if not call.needs_code]
 
 
 def keep_carried_call(kit: Kit, data: bytes) -> Call:
-    """Read a carried call, and keep it in this machine's copy of the kit.
+    """Read an unverified request from an offline transfer, and store it on this machine.
 
     Raises:
-        ValueError: says why it doesn't count.
+        ValueError: the request doesn't count; the message says why.
     """
     name, call = read_unverified_call(data, kit.id, kit.content.people, kit.home.clock().now_ms())
     kit.local.keep(name, data)
@@ -68,7 +73,7 @@ def keep_carried_call(kit: Kit, data: bytes) -> Call:
 
 
 def unsigned_calls(kit: Kit) -> list[Call]:
-    """Return the newest confirmed call of each incident whose journal no operator has signed."""
+    """Return the newest confirmed request of each incident whose journal no operator has signed."""
     newest: dict[str, Call] = {}
     for call in confirmed_calls(kit):
         if call.run_class == RunClass.INCIDENT:
@@ -77,7 +82,7 @@ def unsigned_calls(kit: Kit) -> list[Call]:
 
 
 def _is_signed(kit: Kit, call: Call) -> bool:
-    # After a take-over, the kit still has the earlier copy that the first operator signed.
+    # If another machine continued the run, the kit still has the first operator's earlier copy.
     heads = (newest_head(kit, listed) for listed in kit_runs(kit, call.run))
     return any(head.is_over or head.at_ms >= call.at_ms for head in heads)
 
@@ -88,36 +93,42 @@ def _recent_unsigned_calls(kit: Kit) -> list[Call]:
 
 
 def reported_calls(kit: Kit) -> list[Call]:
-    """Return those of `unsigned_calls` that are recent, and that no operator has accepted."""
+    """Return the requests of the recent unsigned incidents that no operator has accepted."""
     recent = _recent_unsigned_calls(kit)
     accepted = OpenWork.read(kit).accepted if recent else {}
     return [call for call in recent if acceptance_key(call) not in accepted]
 
 
 def acceptance_key(call: Call) -> str:
-    """Return what an acceptance is bound to. That of an open run doesn't cover its success."""
+    """Return the key for accepting an unsigned incident.
+
+    The key changes when the run recovers the HSM, so an earlier acceptance doesn't cover that.
+    """
     return f"{Stage.RECOVERED} {call.run}" if call.stage == Stage.RECOVERED else call.run
 
 
 def describe_unsigned(call: Call) -> str:
-    """Return who has driven the run of a confirmed call, and what has become of it."""
+    """Describe who has driven the run of a confirmed request, and how the run has ended."""
     caller = call.unverified
-    name, approvers = (caller.name, caller.confirmed_by) if caller else (call.operator, ())
+    name = caller.name if caller else call.operator
+    approvers = caller.confirmed_by if caller else ()
     text = (
         f"{name} has driven the incident {call.run} without an operator's key,"
         f" approved by {' and '.join(approvers)}"
     )
     if call.stage == Stage.RECOVERED and caller and caller.target:
         return f"{text}. It has put {caller.target} into service"
-    return f"{text}. It has ended without a recovery" if call.stage == Stage.ENDED else text
+    if call.stage == Stage.ENDED:
+        return f"{text}. It has ended without a recovery"
+    return text
 
 
 def unsigned_findings(kit: Kit) -> list[Acceptable]:
     """Return a finding for each recent incident that no operator has signed, accepted or not."""
-    return [_finding(call) for call in _recent_unsigned_calls(kit)]
+    return [_unsigned_finding(call) for call in _recent_unsigned_calls(kit)]
 
 
-def _finding(call: Call) -> Acceptable:
+def _unsigned_finding(call: Call) -> Acceptable:
     text = f"{describe_unsigned(call)}. No operator has signed its journal"
     if call.stage != Stage.ENDED:
         text += ", so the daily check can't follow it to a new HSM"
@@ -136,16 +147,17 @@ def _finding(call: Call) -> Acceptable:
 
 def unsigned_incidents(kit: Kit) -> Iterator[tuple[str, str, str]]:
     """Yield the id, a description and the remedy of each incident that no operator has signed."""
-    for finding in map(_finding, reported_calls(kit)):
+    for finding in map(_unsigned_finding, reported_calls(kit)):
         yield finding.id, finding.message, finding.remedy(command(ACCEPT, finding.id))
 
 
 def open_recovery_times(kit: Kit, hsm: str) -> list[int]:
     """Return when each open recovery of an HSM began, with or without an operator's key.
 
-    For an unverified person that is when two people confirmed them, which they can't move.
+    For an unverified person, this is when two people confirmed them, a time they can't change.
     """
-    work, name = OpenWork.read(kit), hsm.lower()
+    work = OpenWork.read(kit)
+    name = hsm.lower()
     times_ms = [incident.open_ms for incident in work.incidents(hsm)]
     for call in unsigned_calls(kit):
         caller = call.unverified
@@ -157,8 +169,10 @@ def open_recovery_times(kit: Kit, hsm: str) -> list[int]:
     return times_ms
 
 
-def _first_valid(kit: Kit, names: Iterable[str]) -> Call | None:
-    people, now_ms = kit.content.people, kit.home.clock().now_ms()
+def _first_valid_call(kit: Kit, names: Iterable[str]) -> Call | None:
+    """Return the first valid request among one key's files; store it here if it is confirmed."""
+    people = kit.content.people
+    now_ms = kit.home.clock().now_ms()
     for name in islice(names, _MAX_FILES_OF_CALLER):
         with suppress(ValueError):
             data = kit.unverified(name) or b""
