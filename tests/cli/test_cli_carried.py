@@ -10,8 +10,7 @@ import pytest
 
 from drengine.app.decisions.offline import read_signed
 from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.messages import queue_call
-from drengine.app.kit.removals import follow_carried_versions
+from drengine.app.kit.messages import follow_carried_versions, queue_call
 from drengine.cli.kit.person import Person
 from drengine.errors import KitRefused, UsageError
 from drengine.kit.call import Call, CeremonyCall, GateCall

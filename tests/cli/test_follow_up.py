@@ -14,7 +14,7 @@ from support.kits import Site, signer
 
 from drengine.app.home import Home
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.outcomes import Outcome
+from drengine.app.kit.results import Outcome
 from drengine.app.plans.follow_up import refuse_if_superseded, with_inputs_of_recovery
 from drengine.app.plans.from_kit import with_kit
 from drengine.app.plans.make_plan import PlanRequest, load_runbook

@@ -31,13 +31,13 @@ from support.card import commands_on, text_of_page
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.app.home import Home
-from drengine.app.kit.durations import measured
 from drengine.app.kit.history import History
 from drengine.app.kit.inventories import inventory_files
 from drengine.app.kit.journals import kit_runs, newest_head
 from drengine.app.kit.messages import Reply, new_replies, open_calls
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
+from drengine.app.kit.results import measured
 from drengine.app.kit.runbooks import Runbooks
 from drengine.app.kit.unpack import custody_proofs
 from drengine.app.notify import outbox

@@ -19,8 +19,8 @@ from drengine.app.incident.tasks import all_tasks
 from drengine.app.kit.closures import queue_missing_closures
 from drengine.app.kit.config_file import ConfigFile, load_config
 from drengine.app.kit.history import History
+from drengine.app.kit.identity import job_signer
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.job_key import job_signer
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import KitOptions
@@ -28,7 +28,7 @@ from drengine.app.kit.people import advice
 from drengine.app.kit.results import serving
 from drengine.app.kit.storage import is_container
 from drengine.app.kit.unpack import absolute_reference
-from drengine.app.kit.unverified_calls import open_recovery_times
+from drengine.app.kit.unsigned_recoveries import open_recovery_times
 from drengine.app.notify.heartbeat import send_heartbeat
 from drengine.app.recovery_plan.approval import SIGN
 from drengine.app.recovery_plan.document import RecoveryPlan, read_plan

@@ -11,12 +11,11 @@ from drengine.app.incident.index import KitCopies, read_copies
 from drengine.app.kit.find import candidate_kits
 from drengine.app.kit.history import CHECK_EVERY_MS, History
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import Use
+from drengine.app.kit.open import KitReading, Use, read_kit
 from drengine.app.kit.open_work import IMPORT, OpenWork
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.reading import KitReading, read_kit
 from drengine.app.kit.results import serving_hsm
-from drengine.app.kit.unverified_calls import unsigned_incidents
+from drengine.app.kit.unsigned_recoveries import unsigned_incidents
 from drengine.app.notify.outbox import send_due
 from drengine.app.reporter import SILENT
 from drengine.app.schedule.notify import queue_overdue

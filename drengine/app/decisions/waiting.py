@@ -25,10 +25,10 @@ from drengine.app.kit.messages import (
     newest_call,
     open_calls,
     read_call_file,
+    require_known_removals,
     send_reply,
 )
-from drengine.app.kit.removals import require_known_removals
-from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
+from drengine.app.kit.unsigned_recoveries import newest_call_by, unverified_calls
 from drengine.errors import GuardError, InputFileError, KitUnavailable
 from drengine.files import write_new
 from drengine.kit.call import Call

@@ -22,12 +22,10 @@ from drengine.app.kit.history import (
 )
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.known import known_kits
-from drengine.app.kit.open import Use, open_kit
+from drengine.app.kit.open import KitReading, Use, open_kit, read_kit
 from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.outcomes import Outcome, outcome_of
-from drengine.app.kit.reading import KitReading, read_kit
-from drengine.app.kit.results import serving_hsm, successions
+from drengine.app.kit.results import Outcome, outcome_of, serving_hsm, successions
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.app.status.recoveries import (

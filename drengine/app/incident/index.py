@@ -18,8 +18,7 @@ from drengine.app.kit.closures import copy_closures
 from drengine.app.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id
-from drengine.app.kit.outcomes import Outcome
-from drengine.app.kit.results import daily_check_follows
+from drengine.app.kit.results import Outcome, daily_check_follows
 from drengine.app.status.checklist import Task
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.recoveries import (

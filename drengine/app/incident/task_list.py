@@ -12,7 +12,7 @@ from drengine.app.incident.index import Index, open_index
 from drengine.app.incident.tasks import all_tasks
 from drengine.app.kit.closures import queue_missing_closures
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.reading import read_kit
+from drengine.app.kit.open import read_kit
 from drengine.app.kit.run_link import KitLink, kit_link
 from drengine.app.reporter import Reporter
 from drengine.app.runs.options import KitAccess

@@ -16,7 +16,7 @@ from drengine.app.kit.identity import read_identity
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open_work import OpenWork
-from drengine.app.kit.run_chain import extend_chain
+from drengine.app.kit.run_approvers import extend_chain
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.run_versions import versions_of

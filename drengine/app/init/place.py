@@ -9,10 +9,9 @@ from pathlib import Path
 
 from drengine.app.connect import SignedIn
 from drengine.app.init.find import read
-from drengine.app.init.permissions import WRITER, blob_role_command
 from drengine.app.init.request import Setup
-from drengine.app.kit.identity import read_identity
-from drengine.app.kit.job_key import job_key_file
+from drengine.app.init.roles import WRITER, blob_role_command
+from drengine.app.kit.identity import job_key_file, read_identity
 from drengine.app.kit.local_copy import VERSIONS, stored_versions
 from drengine.app.kit.remote import remote_storage
 from drengine.app.kit.storage import is_container

@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from drengine.app.init import find, given, place
+from drengine.app.init import find, place
+from drengine.app.init.draft import find_domain, notify_addresses, typed, with_options
 from drengine.app.init.request import Question, Setup
 from drengine.app.kit.identity import read_identity, valid_name
 from drengine.app.kit.storage import is_container, kit_address
@@ -74,7 +75,7 @@ def _accept_key(setup: Setup, text: str) -> None:
 
 
 def _accept_notify(setup: Setup, text: str) -> None:
-    given.notify_addresses(setup.request, text.strip())
+    notify_addresses(setup.request, text.strip())
     setup.request.notify = text or None
 
 
@@ -116,9 +117,7 @@ class Interview:
         user.answer(list(self._open_questions()))
 
         sas = "" if self.identity else "mint:user-delegation"
-        config = given.with_options(
-            Config(storage_identity=self.identity, storage_sas=sas), request
-        )
+        config = with_options(Config(storage_identity=self.identity, storage_sas=sas), request)
         if config.storage_sas:
             self.setup.warn(
                 "The HSM has no managed identity, so backups use a SAS. Whoever takes one needs"
@@ -151,7 +150,7 @@ class Interview:
                 why = "the search for backups is incomplete"
             text = f"The backup container's URL ({why})"
             yield Question("--container-url URL", text, self._accept_container)
-        if not request.sd_file and (self.hsm or not given.find_domain(request.path.parent, "")):
+        if not request.sd_file and (self.hsm or not find_domain(request.path.parent, "")):
             yield Question("--sd-file FILE", _DOMAIN_QUESTION, self._accept_domain)
         if not request.kit.address:
             yield Question("--kit ADDRESS", _KIT_QUESTION, self._accept_kit)
@@ -179,7 +178,7 @@ class Interview:
             self._search_backups(hsm)
         if request.sd_file:
             return
-        path = given.find_domain(request.path.parent, hsm.name)
+        path = find_domain(request.path.parent, hsm.name)
         if path:
             request.sd_file = path
             setup.warn(
@@ -196,7 +195,7 @@ class Interview:
             self.setup.reporter.warning(f"⚠ Not searched for backups: {named(search.unread)}")
 
     def _accept_container(self, text: str) -> None:
-        url = given.typed("--container-url", InputType.URL, text)
+        url = typed("--container-url", InputType.URL, text)
         place.require_backup_container(self.setup, url)
         self.setup.request.container_url = url
         self.identity = find.find_backups(self.setup, self.hsm).identity if self.hsm else ""

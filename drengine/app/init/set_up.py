@@ -1,4 +1,7 @@
-"""Create a kit, sign what has changed since, or start a new kit from an old one."""
+"""Create a kit, sign what has changed since, or start a new kit from an old one.
+
+`set_up` has the main path. Whatever an owner signs, `finish` then writes the local files.
+"""
 
 from __future__ import annotations
 
@@ -7,33 +10,70 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any, Final
 
+from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.app.estate_tenant import follow_hsm
-from drengine.app.init import draft as drafts
-from drengine.app.init import find, given, place
-from drengine.app.init.finish import finish, write_config
+from drengine.app.init import find, place, roles
+from drengine.app.init.draft import (
+    Draft,
+    from_files,
+    require_same_hsm,
+    with_azure,
+    with_folders,
+    with_inventory,
+    with_options,
+)
 from drengine.app.init.questions import Interview, check_options, name_question
 from drengine.app.init.request import Outcome, Setup
-from drengine.app.kit.config_file import configured_hsm, load_config, require_unambiguous
+from drengine.app.init.roles import Access
+from drengine.app.kit.config_file import (
+    configured_hsm,
+    load_config,
+    require_unambiguous,
+    save_config,
+)
 from drengine.app.kit.history import History
-from drengine.app.kit.identity import Identity, read_identity, save_identity, valid_name
-from drengine.app.kit.inventories import inventory_files
-from drengine.app.kit.job_key import create_job_key, with_job_key
+from drengine.app.kit.identity import (
+    Identity,
+    create_job_key,
+    job_key_file,
+    read_identity,
+    save_identity,
+    valid_name,
+    with_job_key,
+)
+from drengine.app.kit.inventories import inventory_files, newest_inventory, put_inventory
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy
-from drengine.app.kit.publish import create_kit, planned_by, publish, require_newest, require_owner
+from drengine.app.kit.people import advice
+from drengine.app.kit.publish import (
+    create_kit,
+    planned_by,
+    publish,
+    require_newest,
+    require_owner,
+    update_file,
+)
 from drengine.app.kit.results import serving_hsm
-from drengine.app.kit.review import changes_to_sign
+from drengine.app.kit.review import changes_to_sign, new_cards_advice
+from drengine.app.kit.roles import gates_of, known_roles
 from drengine.app.kit.storage import is_container, kit_address
 from drengine.errors import InputError, InputFileError, KitRefused, KitUnavailable, UsageError
+from drengine.files import read_file, replace_file, write_new
 from drengine.kit.chain import needs_two
 from drengine.kit.config import Config
 from drengine.kit.people import JoinRequest, admit, change_roles
 from drengine.kit.version import OPERATOR, OWNER, Content, People, has_end, signing_keys
+from drengine.model.cloud import HsmResource
 from drengine.model.inventory import Inventory
+from drengine.runbook.suggest import did_you_mean, shown
 from drengine.shell import command
 from drengine.trust.signatures import Signer
+
+_ROLES_FOLDER: Final = "drengine-roles"
 
 
 def set_up(setup: Setup) -> Outcome:
@@ -49,7 +89,7 @@ def set_up(setup: Setup) -> Outcome:
     require_unambiguous(request.kit.config_path)
     setup = _in_tenant_of(setup, configured_hsm(request.kit.config_path, request.hsm))
     check_options(setup)
-    given.with_options(Config(), request)  # raises for a mistyped option
+    with_options(Config(), request)  # raises for a mistyped option
 
     # Continue with an existing kit, if there is one.
     if request.new_kit:
@@ -68,8 +108,8 @@ def set_up(setup: Setup) -> Outcome:
 
     # Draft the first version from the local files and an inventory.
     content = Content(config, People(), is_lab=setup.home.lab is not None)
-    draft = drafts.from_files(setup, content, None)
-    draft = drafts.with_inventory(setup, draft, interview.hsm)
+    draft = from_files(setup, content, None)
+    draft = with_inventory(setup, draft, interview.hsm)
 
     # Refuse a location at which the kit would be lost with the HSM or this machine.
     address = kit_address(request.kit.address)
@@ -203,7 +243,7 @@ def _update_kit(setup: Setup) -> None:
     request = setup.request
     options = replace(request.kit, has_file=request.path.exists())
     with open_kit(home, options, setup.sign_in, Use.CHANGE, setup.reporter) as kit:
-        drafts.require_same_hsm(setup, kit)
+        require_same_hsm(setup, kit)
         require_newest(kit)  # otherwise it would write an older version into the checkout
         setup = _in_tenant_of(setup, kit.config.hsm)
         me = _own_identity(setup) if request.key else read_identity(home)
@@ -213,12 +253,12 @@ def _update_kit(setup: Setup) -> None:
             write_config(setup, kit)  # first, because nothing below may block a recovery
             kit.file = load_config(request.path)
 
-        draft = drafts.from_files(setup, kit.content, kit)
+        draft = from_files(setup, kit.content, kit)
         if me and request.contact:
             draft = replace(draft, content=_with_contact(draft.content, me.name, request.contact))
         if me and owner_name:
             save_identity(home, replace(me, name=owner_name, kit=kit.address))
-            draft = drafts.with_azure(setup, draft, kit)
+            draft = with_azure(setup, draft, kit)
             _sign_changes(setup, kit, draft, me)
             finish(setup, kit, draft, me)
         else:
@@ -240,7 +280,7 @@ def _with_contact(content: Content, name: str, contact: str) -> Content:
     return replace(content, config=config)
 
 
-def _sign_changes(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> None:
+def _sign_changes(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
     """Show the draft's changes and, once confirmed, sign them or propose them to a second owner."""
     before = kit.content
     after = draft.content
@@ -263,7 +303,7 @@ def _sign_changes(setup: Setup, kit: Kit, draft: drafts.Draft, me: Identity) -> 
         """Apply only the differences: another owner may have signed meanwhile."""
         people = after.people  # as they were shown
         if content.people != before.people:
-            people = drafts.with_folders(setup, content.people, kit)
+            people = with_folders(setup, content.people, kit)
         config = replace(content.config, **changed_settings)
         return replace(content, config=config, people=people, **changed_fields)
 
@@ -312,8 +352,8 @@ def _start_new_kit(setup: Setup) -> None:
                 f" whoever has moved adds this to their commands: {option}"
             )
         setup.user.answer(list(name_question(setup)))
-        draft = drafts.from_files(setup, old_kit.content, old_kit)
-        draft = drafts.with_azure(setup, draft, old_kit)
+        draft = from_files(setup, old_kit.content, old_kit)
+        draft = with_azure(setup, draft, old_kit)
         if not draft.inventory:
             draft = _with_stored_inventory(draft, old_kit, production_hsm)
 
@@ -339,7 +379,7 @@ def _start_new_kit(setup: Setup) -> None:
         finish(setup, new_kit, draft, me)
 
 
-def _with_stored_inventory(draft: drafts.Draft, kit: Kit, production_hsm: str) -> drafts.Draft:
+def _with_stored_inventory(draft: Draft, kit: Kit, production_hsm: str) -> Draft:
     """Return the draft with the kit's newest inventory, for when no new one could be taken.
 
     The inventory also gives the production HSM's resource id, unless `drengine.yaml` has an edit
@@ -354,3 +394,94 @@ def _with_stored_inventory(draft: drafts.Draft, kit: Kit, production_hsm: str) -
     if config.hsm_name.lower() == production_hsm.lower() and "hsm" not in kit.edits:
         draft = replace(draft, content=replace(draft.content, config=config))
     return draft
+
+
+def write_config(setup: Setup, kit: Kit) -> None:
+    """Write `drengine.yaml` and its lock, and describe the kit in `setup.outcome`."""
+    outcome = setup.outcome
+    path = setup.request.path
+    if kit.file is None:
+        is_written = save_config(path, kit.config)
+    elif outcome.result == "signed":  # an option may have overridden an edit
+        config = replace(kit.content.config, kit=kit.file.config.kit, fingerprint=kit.version.words)
+        save_config(path, config)
+        is_written = True
+    else:
+        is_written = update_file(kit)
+    if is_written:
+        outcome.written.append(str(path))
+    if write_lock(lock_path(path), kit.chain):
+        outcome.written.append(str(lock_path(path)))
+
+    if outcome.result == "signed":
+        outcome.warnings += new_cards_advice(kit.chain, kit.chain[-2])
+    outcome.kit = kit.address
+    outcome.version = kit.version.number
+    outcome.words = kit.version.words
+    outcome.config = kit.content.config.signed_part()
+    outcome.advice = list(advice(kit.content))
+
+
+def finish(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
+    """Write everything that follows from a signed version, and check the person's permissions.
+
+    Each part is written again if it is missing, so this also completes an interrupted `init`.
+    """
+    _upload_files(setup, kit, draft, me)
+    write_config(setup, kit)
+    key_files = (job_key_file(kit.home, key) for key in kit.content.people.job_keys[-1:])
+    setup.outcome.job_key = next((str(path) for path in key_files if path.exists()), "")
+    if setup.request.trust:
+        _warn_of_unused_roles(setup, kit, draft.content.people)
+    if draft.hsm:
+        _write_and_check_roles(setup, kit, draft, draft.hsm)
+
+
+def _upload_files(setup: Setup, kit: Kit, draft: Draft, me: Identity) -> None:
+    """Upload the security domain file and the first inventory, and whatever else is queued."""
+    hsm = draft.content.config.hsm_name
+    if draft.domain_file:
+        kit.put_object(draft.domain_file)
+    if draft.inventory and not any(inventory_files(kit, hsm)):
+        if kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
+            put_inventory(kit, hsm, inventory_bytes(draft.inventory), setup.user.signer(me))
+        else:
+            setup.warn(f"The kit has no inventory of {hsm} yet. Run: drengine check")
+    if not kit.flush():
+        setup.warn("Some files have not reached the kit. Repeat this command.")
+
+
+def _warn_of_unused_roles(setup: Setup, kit: Kit, people: People) -> None:
+    used_roles = known_roles(gates_of(kit))
+    for person in people.register.people:
+        for role in sorted(set(person.roles) - set(used_roles)):
+            suggestion = did_you_mean(role, used_roles).partition(" (")[0]
+            setup.warn(f"No gate uses the role {shown(role)} of {person.name}{suggestion}")
+
+
+def _write_and_check_roles(setup: Setup, kit: Kit, draft: Draft, hsm: HsmResource) -> None:
+    """Write the custom Azure roles, and add the missing permissions to `setup.outcome`."""
+    config = draft.content.config
+    inventory = draft.inventory or newest_inventory(kit, config.hsm_name)
+    _write_role(setup, "daily-job.json", roles.job_role(kit, inventory))
+    # Without a new inventory, the operator's role would lack the consumers' permissions.
+    needs = roles.operator_needs(kit, draft.inventory) if draft.inventory else {}
+    role = roles.operator_role(kit.content.config, needs)
+    role_file = _write_role(setup, "operator.json", role) if needs else Path()
+    check = Access(setup, config, hsm, needs, role["Name"], role_file)
+    setup.outcome.missing = find.read(setup, "checking permissions", check.missing)
+
+
+def _write_role(setup: Setup, name: str, role: dict[str, Any]) -> Path:
+    """Write a role definition unless its file is up to date, and return the file's path."""
+    path = setup.request.path.parent / _ROLES_FOLDER / name
+    what = "a role definition"
+    data = f"{json.dumps(role, indent=2)}\n".encode()
+    if not path.exists():
+        write_new(path, data, what, mode=0o644, make_folder=True)
+    elif read_file(path, what).split() != data.split():
+        replace_file(path, data, what, mode=0o644)
+    else:
+        return path
+    setup.outcome.written.append(str(path))
+    return path

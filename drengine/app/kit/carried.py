@@ -17,10 +17,9 @@ from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
 from drengine.app.kit.config_file import ConfigFile, load_config
 from drengine.app.kit.find import candidate_kits, require_kit
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.known import KnownKit, known_kits, last_joined_address
+from drengine.app.kit.known import KnownKit, admit_kit, known_kits, last_joined_address
 from drengine.app.kit.local_copy import VERSIONS, remembered_chain
 from drengine.app.kit.messages import open_calls, unpack_call_file
-from drengine.app.kit.move import admit_kit
 from drengine.app.kit.open import Use, open_kit, require_same_world
 from drengine.app.kit.options import FoundBy, KitOptions
 from drengine.app.kit.storage import Folder

@@ -23,9 +23,8 @@ from drengine.app.kit.open_work import (
     protection_key,
     put_acceptance,
 )
-from drengine.app.kit.outcomes import Outcome
-from drengine.app.kit.results import daily_check_follows
-from drengine.app.kit.unverified_calls import unsigned_findings
+from drengine.app.kit.results import Outcome, daily_check_follows
+from drengine.app.kit.unsigned_recoveries import unsigned_findings
 from drengine.app.status.protection import not_followed
 from drengine.errors import InputError
 from drengine.evidence.report.readiness import (
@@ -379,7 +378,7 @@ def _is_risk(todo: Todo) -> bool:
 
 
 def _to_plain_json(todo: Todo) -> dict[str, Any]:
-    """Return a finding as JSON, with only the fields that every release can read."""
+    """Return a finding as JSON, without the fields that an `Acceptable` adds."""
     return asdict(Todo(todo.rule, todo.message, todo.advice, todo.stops, todo.since_ms))
 
 
@@ -451,9 +450,8 @@ def choose_findings(names: Sequence[str], histories: Sequence[History]) -> list[
                 hint=f"Give one of these ids:{_format_choices(matching)}",
             )
         hint = "No finding can be accepted now. Any that the check shows must be repaired."
-        if choices := _format_choices(
-            [todo for todo in acceptable if todo.key not in accepted_keys]
-        ):
+        unaccepted = [todo for todo in acceptable if todo.key not in accepted_keys]
+        if choices := _format_choices(unaccepted):
             hint = f"Only these can be accepted; any other finding must be repaired:{choices}"
         text = f"--accept {name} matches no finding that can be accepted; nothing was recorded"
         raise InputError(text, hint=hint)

@@ -1,7 +1,7 @@
 """An opened kit: its verified versions, and its records and objects.
 
-Reading and writing records never fails because the kit is down. They then use this machine's copy,
-and `Kit.problem` says why.
+Reading and writing records never fails because the kit is down. This machine's copy is then used,
+and `Kit.problem` says why. `remembered_kits` and `offline_view` read only that copy.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from drengine.app.kit.local_copy import (
 )
 from drengine.app.kit.lock import Lock
 from drengine.app.kit.storage import REHYDRATE, Storage, describe_archived, is_same_content
-from drengine.app.reporter import Reporter
+from drengine.app.reporter import SILENT, Reporter
 from drengine.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
 from drengine.kit.chain import (
     ASK_AN_OWNER,
@@ -488,3 +488,30 @@ class Kit:
             f"⚠ The kit isn't used: {problem.message.rstrip('.')}.\n"
             f"  Continuing with the local copy of version {self.version.number}. {problem.hint}"
         )
+
+
+def remembered_kits(home: Home) -> Iterator[Kit]:
+    """Yield this machine's copy of each kit, without contacting anything.
+
+    The records of a copy are verified like those in the kit itself.
+    """
+    for folder in sorted((home.folder / "kits").glob("*/files")):
+        copy = LocalCopy(home, folder.parent.name)
+        if chain := copy.chain():
+            yield Kit(home, "", None, copy.files, SILENT, chain, _offline_error())
+
+
+def silent_view(kit: Kit) -> Kit:
+    """Return a second reader of an open kit, which reports nothing and has its own `problem`."""
+    return Kit(kit.home, kit.address, kit.file, kit.storage, SILENT, kit.chain, kit.problem)
+
+
+def offline_view(kit: Kit) -> Kit:
+    """Return a silent reader of this machine's copy of an open kit."""
+    view = silent_view(kit)
+    view.problem = _offline_error()
+    return view
+
+
+def _offline_error() -> KitUnavailable:
+    return KitUnavailable("only this machine's copy is read")

@@ -1,20 +1,24 @@
-"""Carry the messages of an open run through the kit: the operator's calls, and people's replies.
+"""Exchange an open run's requests and responses, through the kit or by offline transfer.
 
-A call is verified here. A reply is not: anyone who can write to the kit can add one, so its reader
-checks it exactly like a file that was carried by hand.
+A request (`Call`) is verified here. A response is not: anyone who can write to the kit can add one,
+so its reader checks it exactly like a file from an offline transfer.
+
+The kit's versions travel with these files, so that both sides learn of a removed key or role.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from enum import StrEnum
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from drengine.app.kit.journals import kit_runs
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.remembered import offline_view
-from drengine.app.kit.unverified_calls import confirmed_calls, keep_carried_call
+from drengine.app.kit.kit import Kit, offline_view
+from drengine.app.kit.lock import read_lock, write_lock
+from drengine.app.kit.unsigned_recoveries import confirmed_calls, keep_carried_call
 from drengine.errors import InputFileError, KitRefused, KitUnavailable
 from drengine.files import read_file
 from drengine.kit.call import (
@@ -25,6 +29,8 @@ from drengine.kit.call import (
     pack_call,
     unpack_call,
 )
+from drengine.kit.chain import Chain
+from drengine.kit.changes import losses
 from drengine.kit.records import KitRecord, record_name, verify_record
 from drengine.kit.signed import untrusted
 from drengine.model.canonical import sha256_hex
@@ -185,3 +191,56 @@ def _not_a_call_error(path: Path, why: str) -> InputFileError:
         f"{path} is not a request from an operator of your kit: {why}",
         hint="Ask the operator for the file again.",
     )
+
+
+def require_known_removals(kit: Kit, path: Path) -> None:
+    """Check that a request file has every version in which someone lost a key or a role.
+
+    This keeps an approver from answering a run whose operator doesn't know of a removal.
+
+    Raises:
+        KitRefused: the request lacks such a version. The versions are then written to a lock file
+            for the operator, which the hint names.
+    """
+    removal = _missing_removal(kit.chain, unpack_call_file(path))
+    if not removal:
+        return
+    file = path.with_name(f"kit-version-{kit.version.number}.lock")
+    try:
+        write_lock(file, kit.chain)
+    except InputFileError:  # the request may be in a read-only folder
+        file = Path(file.name)
+        write_lock(file, kit.chain)
+    raise KitRefused(
+        f"the operator's copy of the kit is outdated: it doesn't know that {removal}; nothing was"
+        " signed",
+        hint=f"Give the operator this file: {file.absolute()}\nThey save it next to request.json."
+        " The run then writes a new request.json, which you can answer.",
+    )
+
+
+def _missing_removal(chain: Chain, request: CallFile) -> str:
+    """Describe the first loss of a key or role after the request's versions; empty if none."""
+    shared = (version.number for version in chain if version.digest in request.versions)
+    newest_shared = max(shared, default=0)
+    for before, after in pairwise(chain):
+        if after.number <= newest_shared:
+            continue
+        people = replace(before.content.people, job_keys=())  # the job takes no part in a run
+        if loss := next(losses(people, after.content.people), ""):
+            return f"{loss} in version {after.number}"
+    return ""
+
+
+def follow_carried_versions(kit: Kit, path: Path) -> None:
+    """Continue the kit's chain with the versions in a lock file from an offline transfer.
+
+    Raises:
+        KitRefused: the file's versions don't continue this machine's.
+    """
+    newest_before = kit.version.number
+    verified = kit.follow(read_lock(path).versions)
+    if verified.forks:
+        raise KitRefused("its versions are a fork of those that this machine has seen")
+    if verified.unused and kit.version.number == newest_before:
+        raise KitRefused("its versions don't continue those that this machine has seen")

@@ -1,29 +1,43 @@
-"""Open a kit: verify its versions against what this machine remembers, or a person confirms."""
+"""Open a kit: verify its versions, admit it on this machine, and copy what a recovery needs.
+
+`open_kit` raises an error if neither the kit nor a copy can be used. `read_kit` is for commands
+that only show something: it has a time limit, and returns the error.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import wait
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
+from typing import Final
 
 from drengine.app.home import Home
 from drengine.app.kit.anchor import remember_chain, report_anchor, verify_kit
 from drengine.app.kit.config_file import ConfigFile, load_config, warn_of_misreading
-from drengine.app.kit.find import require_kit
-from drengine.app.kit.kit import Anchor, Kit
-from drengine.app.kit.known import known_kits
+from drengine.app.kit.find import find_kit, require_kit
+from drengine.app.kit.inventories import newest_inventory
+from drengine.app.kit.kit import Anchor, Kit, silent_view
+from drengine.app.kit.known import MoveRefused, admit_kit, known_kits
 from drengine.app.kit.local_copy import remembered_chain
-from drengine.app.kit.move import MoveRefused, admit_kit
+from drengine.app.kit.open_work import OpenWork
 from drengine.app.kit.options import CONFIG_FILE, FoundBy, KitOptions
-from drengine.app.kit.prefetch import prefetching
-from drengine.app.kit.remote import remote_storage, with_secondary
+from drengine.app.kit.remote import is_reading_replica, remote_storage, with_secondary
+from drengine.app.kit.results import measured, serving_hsm
 from drengine.app.kit.storage import kit_address, primary_address
+from drengine.app.kit.unpack import domain_file
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
-from drengine.errors import KitRefused, KitUnavailable, LabMismatch
+from drengine.azure.blocking_calls import DaemonThreads, restoring_stdout
+from drengine.errors import DrError, KitRefused, KitUnavailable, LabMismatch
 from drengine.kit.chain import Chain
 from drengine.kit.config import SIGNED_ONLY
+
+_PREFETCH_SECONDS_BEFORE: Final = 3.0
+_PREFETCH_SECONDS_AFTER: Final = 5.0
+"""How long a command waits for the copy before it starts, and after it has ended."""
 
 
 class Use(Enum):
@@ -75,6 +89,64 @@ def open_kit(
             kit = stack.enter_context(open_named(home, kit_options, sign_in, use, reporter))
         reporter.name_kit_in_plans(kit.address)
         yield kit
+
+
+@dataclass(frozen=True, slots=True)
+class KitReading:
+    """The result of `read_kit`.
+
+    Attributes:
+        kit: None if there is no kit, or if neither the kit nor a copy can be opened.
+        error: why neither can be opened.
+    """
+
+    kit: Kit | None = None
+    error: DrError | None = None
+
+    @property
+    def why_unknown(self) -> str:
+        """Why the data read so far may be incomplete or outdated; empty if it is current."""
+        problem = self.kit.problem if self.kit else self.error
+        if problem:
+            return f"{problem.message.rstrip('.')}. {problem.hint}".strip()
+        if self.kit and is_reading_replica(self.kit.storage):
+            return "the kit is down, and its replica may lack the latest changes."
+        return ""
+
+    def cannot_tell(self, question: str) -> list[str]:
+        """Return a sentence that says why `question` can't be answered; empty if it can.
+
+        Call this after the last read, because the kit may fail during any read.
+        """
+        return [f"Can't tell whether {question}: {self.why_unknown}"] if self.why_unknown else []
+
+
+@contextmanager
+def read_kit(
+    home: Home,
+    options: KitOptions,
+    reporter: Reporter = SILENT,
+    use: Use = Use.READ,
+    sign_in: SignIn | None = None,
+) -> Iterator[KitReading]:
+    """Open the kit for a command that only shows something, and must work while the kit hangs.
+
+    The kit is read for a limited time, or else its replica, and then this machine's own copy. Each
+    verified file is kept, so the next command continues where this one has stopped. An error is
+    part of the result, and isn't raised.
+    """
+    with ExitStack() as stack:
+        reading = KitReading()
+        try:
+            with restoring_stdout():
+                if kit_options := find_kit(home, options, reporter):
+                    opening = open_kit(
+                        home, kit_options, sign_in or SignIn(), use, reporter, is_for_display=True
+                    )
+                    reading = KitReading(stack.enter_context(opening))
+        except DrError as error:
+            reading = KitReading(error=error)
+        yield reading
 
 
 @contextmanager
@@ -189,3 +261,29 @@ def require_same_world(kit: Kit) -> None:
     if not kit.content.is_lab and kit.home.lab is not None:
         hint = f"Work with the lab in a folder without this {CONFIG_FILE}."
         raise LabMismatch("this kit belongs to a real estate, but this is a lab", hint=hint)
+
+
+@contextmanager
+def prefetching(kit: Kit) -> Iterator[None]:
+    """Copy the files that `recover` reads to this machine, so that it works while the kit is down.
+
+    On a slow link, the copy continues in the background while the command runs. It reports nothing
+    and raises nothing: a command that needs a bad file names it.
+    """
+    if kit.problem:
+        yield
+        return
+    copying = DaemonThreads().submit(_read_for_recover, silent_view(kit))
+    wait([copying], _PREFETCH_SECONDS_BEFORE)
+    yield
+    wait([copying], _PREFETCH_SECONDS_AFTER)
+
+
+def _read_for_recover(kit: Kit) -> None:
+    """Read the files that `recover` needs. `Kit` stores each verified file on this machine."""
+    hsm = serving_hsm(kit)
+    newest_inventory(kit, hsm)
+    if kit.content.has_domain_file:
+        domain_file(kit)
+    OpenWork.read(kit)
+    measured(kit, hsm)

@@ -1,15 +1,21 @@
-"""Find what the kit's runs have left open: incidents, and recoveries without protection."""
+"""Find what the kit's runs have left open, and what operators have accepted as it is.
+
+Open work is an incident that hasn't ended, or a recovery whose HSM isn't protected yet. An
+acceptance closes a finding, or removes a resource that is gone from the next inventory.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Final
 
+from drengine.actions.inventory.take_inventory import inventory_bytes
+from drengine.app.kit.inventories import newest_inventory
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.outcomes import Outcome
-from drengine.app.kit.results import OUTCOMES
+from drengine.app.kit.results import OUTCOMES, Outcome
 from drengine.app.status.recoveries import overtakes
 from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.kit.records import KitRecord
@@ -17,6 +23,8 @@ from drengine.kit.version import OPERATOR
 from drengine.model.findings import Acceptance
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId
+from drengine.model.inventory import Inventory
+from drengine.model.keep_known import without_gone
 from drengine.model.runbook import RunClass
 from drengine.shell import command
 from drengine.trust.signatures import Signer
@@ -178,3 +186,20 @@ def missing_since(outcome: Outcome) -> tuple[Todo, ...]:
     )
     follow_up_command = protect_command(RunId(outcome.recovery), RunClass.INCIDENT)
     return outcome.unprotected or (Todo(PROTECTION, text, follow_up_command),)
+
+
+def previous_inventory(kit: Kit, hsm: str) -> Inventory:
+    """Return the inventory from which the next one keeps values; empty if the kit has none.
+
+    This is the newest inventory, without the resources that operators have accepted as gone.
+    """
+    return without_gone(newest_inventory(kit, hsm), OpenWork.read(kit).accepted)
+
+
+def previous_inventory_file(kit: Kit, hsm: str) -> Path | None:
+    """Return a local file with `previous_inventory`; None if the kit has none."""
+    inventory = previous_inventory(kit, hsm)
+    if not inventory:
+        return None
+    files = {"inventory.json": inventory_bytes(inventory)}
+    return kit.local.unpacked("inventory", files) / "inventory.json"

@@ -8,12 +8,16 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from drengine.app.kit.job_key import with_job_key
+from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.journals import kit_runs
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.publish import Proposal, proposals
 from drengine.app.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
-from drengine.app.kit.unverified_calls import confirmed_calls, unsigned_incidents, unverified_calls
+from drengine.app.kit.unsigned_recoveries import (
+    confirmed_calls,
+    unsigned_incidents,
+    unverified_calls,
+)
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.spoken import compare_words
 from drengine.errors import GuardError, InputFileError

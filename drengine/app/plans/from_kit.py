@@ -11,10 +11,9 @@ from typing import Any, Final
 from drengine.app.home import Home
 from drengine.app.kit.find import candidate_kits, find_kit
 from drengine.app.kit.inventories import inventory_files
-from drengine.app.kit.kept_resources import previous_inventory_file
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
-from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork
+from drengine.app.kit.open_work import ACCEPT, IMPORT, OpenWork, previous_inventory_file
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.runbooks import Runbooks

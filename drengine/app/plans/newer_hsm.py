@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from drengine.app.kit.kit import Kit
-from drengine.app.kit.unsigned_recoveries import newer_hsms, own_successions, recoveries_elsewhere
-from drengine.app.kit.unverified_calls import describe_unsigned, reported_calls
+from drengine.app.kit.unsigned_recoveries import (
+    describe_unsigned,
+    newer_hsms,
+    own_successions,
+    recoveries_elsewhere,
+    reported_calls,
+)
 from drengine.kit.call import Stage
 from drengine.shell import command
 

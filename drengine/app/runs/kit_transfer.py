@@ -13,9 +13,8 @@ from drengine.app.kit.identity import read_identity
 from drengine.app.kit.journals import CopyHead, KitCopy, kit_runs, read_copy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import newest_call
-from drengine.app.kit.run_chain import extend_chain, match_versions
+from drengine.app.kit.run_approvers import add_own_starters, extend_chain, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit
-from drengine.app.kit.starters import add_own_starters
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.calls import announce, call_of
 from drengine.app.runs.create import sign_in_for, stored_plan

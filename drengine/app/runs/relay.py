@@ -17,8 +17,13 @@ from typing import Final
 from drengine.app.decisions.deliver import is_ceremony_result
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import is_lock
-from drengine.app.kit.messages import Reply, is_call_damaged, new_replies, newest_call
-from drengine.app.kit.removals import follow_carried_versions
+from drengine.app.kit.messages import (
+    Reply,
+    follow_carried_versions,
+    is_call_damaged,
+    new_replies,
+    newest_call,
+)
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder
 from drengine.app.kit.storage import Folder
 from drengine.app.reporter import SILENT

@@ -16,7 +16,7 @@ from drengine.app.kit.join import request_name
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.messages import call_file
 from drengine.app.kit.people import waiting
-from drengine.app.kit.unverified_calls import newest_call_by, unverified_calls
+from drengine.app.kit.unsigned_recoveries import newest_call_by, unverified_calls
 from drengine.app.runs.calls import write_call_file
 from drengine.app.runs.options import KitAccess
 from drengine.app.status.recoveries import recovery_of

@@ -19,9 +19,8 @@ from drengine.app.kit.journals import KitCopy
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.open import Use, open_kit
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.run_chain import match_versions
+from drengine.app.kit.run_approvers import DRIVER, add_own_starters, match_versions
 from drengine.app.kit.run_link import KitLink, kit_link, link_to_kit, note_sender
-from drengine.app.kit.starters import DRIVER, add_own_starters
 from drengine.app.kit.unpack import notify_file, trust_folder
 from drengine.app.notify.addresses import read_addresses, store_addresses, with_secrets
 from drengine.app.reporter import Reporter

@@ -9,8 +9,8 @@ from typing import Final, NoReturn
 from drengine.actions.inventory.read_endpoints import read_endpoints
 from drengine.actions.key_use.key_users import find_users
 from drengine.app.connect import signed_in
-from drengine.app.kit.kept_resources import previous_inventory
 from drengine.app.kit.kit import Kit
+from drengine.app.kit.open_work import previous_inventory
 from drengine.app.kit.storage import is_container
 from drengine.app.plans.from_kit import config_for
 from drengine.app.sign_in import SignIn

@@ -18,9 +18,8 @@ from typing import Any, Final
 from drengine import __version__
 from drengine.app.home import DATABASE
 from drengine.app.init.roles import job_role
-from drengine.app.kit.identity import own_folder
+from drengine.app.kit.identity import job_key_file, job_signer, own_folder
 from drengine.app.kit.inventories import newest_inventory
-from drengine.app.kit.job_key import job_key_file, job_signer
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.results import serving_hsm
 from drengine.app.kit.storage import is_container

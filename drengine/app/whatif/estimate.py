@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from drengine.app.kit.durations import Measured
+from drengine.app.kit.results import Measured
 from drengine.app.kit.runbooks import InUse
 from drengine.app.plans.choose_inventory import choose_inventory
 from drengine.app.plans.make_plan import Planned

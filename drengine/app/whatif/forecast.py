@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 
 from drengine.app.connect import SignedIn
 from drengine.app.home import Home
-from drengine.app.kit.durations import Measured, measured
+from drengine.app.kit.results import Measured, measured
 from drengine.app.plans.from_kit import is_of_estate, kit_for_hsm
 from drengine.app.plans.make_plan import Planned, PlanRequest, make_plan
 from drengine.app.plans.newer_hsm import unsigned_recovery_warnings

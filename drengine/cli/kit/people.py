@@ -19,8 +19,7 @@ import click
 from drengine.app.home import Home
 from drengine.app.kit import people, publish
 from drengine.app.kit.config_file import require_unambiguous
-from drengine.app.kit.identity import read_identity
-from drengine.app.kit.job_key import create_job_key, job_key_file
+from drengine.app.kit.identity import create_job_key, job_key_file, read_identity
 from drengine.app.kit.join import submit
 from drengine.app.kit.kit import Kit
 from drengine.app.kit.lock import lock_path, write_lock

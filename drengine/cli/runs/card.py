@@ -9,8 +9,8 @@ import click
 
 from drengine.app.home import Home
 from drengine.app.kit.find import require_kit
+from drengine.app.kit.open import read_kit
 from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.reading import read_kit
 from drengine.app.kit.results import serving_hsm
 from drengine.app.recovery_plan.document import RecoveryPlan, read_plan
 from drengine.app.recovery_plan.publish import write_card

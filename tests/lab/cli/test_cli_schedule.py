@@ -15,9 +15,8 @@ from support.kits import Site, first_content
 
 from drengine.app.home import Home
 from drengine.app.init.roles import job_role
-from drengine.app.kit.identity import identity_with_key, save_identity
+from drengine.app.kit.identity import create_job_key, identity_with_key, save_identity
 from drengine.app.kit.inventories import newest_inventory
-from drengine.app.kit.job_key import create_job_key
 from drengine.app.recover.users import with_recorded_roles
 from drengine.app.schedule.estate import READING_ROLES, REFRESH_ROLES
 from drengine.ceremony.documents.domain import describe_domain

@@ -19,11 +19,10 @@ from drengine.app.evidence.readiness import ReadinessRequest, accept_findings, a
 from drengine.app.home import Home
 from drengine.app.kit.history import History, accept
 from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.kept_resources import previous_inventory
 from drengine.app.kit.open import Use
+from drengine.app.kit.open_work import previous_inventory
 from drengine.app.kit.options import KitOptions
-from drengine.app.kit.outcomes import Outcome
-from drengine.app.kit.results import OUTCOMES, serving
+from drengine.app.kit.results import OUTCOMES, Outcome, serving
 from drengine.app.recover.earlier_runs import runs_elsewhere
 from drengine.app.recover.ways import REBUILD, UNDELETE
 from drengine.app.recovery_plan.document import read_plan

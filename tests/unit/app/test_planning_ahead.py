@@ -8,8 +8,8 @@ import pytest
 from support import kits
 
 from drengine.app.check import daily as ahead
-from drengine.app.kit.durations import Durations, measured
 from drengine.app.kit.history import History
+from drengine.app.kit.results import Durations, measured
 from drengine.app.recovery_plan.approval import Approval, last_approval, put_approval
 from drengine.app.sign_in import SignIn
 from drengine.app.whatif import daily

@@ -8,7 +8,7 @@ import pytest
 
 from drengine.app.kit.history import History
 from drengine.app.kit.open_work import OpenWork
-from drengine.app.kit.outcomes import Outcome
+from drengine.app.kit.results import Outcome
 from drengine.evidence.report.readiness import Check, Todo
 from drengine.evidence.report.readiness_losses import Followed
 from drengine.evidence.report.render import render_readiness

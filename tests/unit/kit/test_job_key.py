@@ -12,8 +12,7 @@ from support.kits import CONFIG, Site, public_key, signer, with_person
 from drengine.app.init.roles import job_role
 from drengine.app.kit.inventories import inventory_files, put_inventory
 from drengine.app.kit.open_work import ACCEPTED, OpenWork
-from drengine.app.kit.outcomes import Outcome
-from drengine.app.kit.results import OUTCOMES
+from drengine.app.kit.results import OUTCOMES, Outcome
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.library import find_shipped, shipped
 from drengine.app.plans.from_kit import kit_inputs

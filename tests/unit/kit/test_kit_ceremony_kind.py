@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support import kits
 
-from drengine.app.init.given import with_options
+from drengine.app.init.draft import with_options
 from drengine.app.init.request import InitRequest
 from drengine.app.kit.config_file import load_config
 from drengine.app.kit.options import KitOptions

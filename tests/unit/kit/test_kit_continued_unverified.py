@@ -20,7 +20,7 @@ from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.run_link import KitLink, link_to_kit
 from drengine.app.kit.unpack import trust_folder
-from drengine.app.kit.unverified_calls import unsigned_incidents
+from drengine.app.kit.unsigned_recoveries import unsigned_incidents
 from drengine.app.reporter import SILENT
 from drengine.app.runs import kit_transfer
 from drengine.app.runs.calls import call_of

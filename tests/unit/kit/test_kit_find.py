@@ -9,7 +9,7 @@ import pytest
 from support.kits import CONFIG, Site, first_content, public_key, signer
 
 from drengine.app.check import daily
-from drengine.app.kit import prefetch
+from drengine.app.kit import open as opening
 from drengine.app.kit.find import find_kit
 from drengine.app.kit.identity import Identity, read_identity, save_identity
 from drengine.app.kit.inventories import inventory_files, put_inventory
@@ -250,7 +250,7 @@ def test_a_failed_copy_neither_fails_the_command_nor_shows(home, monkeypatch):
         kit.fall_back(KitRefused("it broke"))
         raise OSError
 
-    monkeypatch.setattr(prefetch, "newest_inventory", fail)
+    monkeypatch.setattr(opening, "newest_inventory", fail)
     screen = Screen()
     assert opened(home, reporter=screen).problem is None
     assert len(screen.lines) == 1

@@ -8,7 +8,7 @@ import pytest
 from support.kits import CONFIG, Site, public_key, signer, with_person
 
 from drengine.app.check.findings import kit_findings
-from drengine.app.kit.job_key import with_job_key
+from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.kit import Anchor
 from drengine.app.kit.lock import lock_path, write_lock
 from drengine.app.kit.open import Use, open_kit

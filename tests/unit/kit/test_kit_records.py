@@ -8,7 +8,7 @@ import pytest
 from support.kits import Site, public_key, signer, with_person
 
 from drengine.app.kit import remote
-from drengine.app.kit.job_key import with_job_key
+from drengine.app.kit.identity import with_job_key
 from drengine.app.kit.open import Use
 from drengine.app.kit.storage import Folder
 from drengine.errors import KitUnavailable

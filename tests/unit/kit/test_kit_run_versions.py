@@ -16,7 +16,7 @@ from drengine.app.approvers import current_approvers, with_approvers
 from drengine.app.kit.journals import KitCopy, kit_runs, newest_head
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.publish import countersign, half_signed_proposals
-from drengine.app.kit.run_chain import match_versions
+from drengine.app.kit.run_approvers import match_versions
 from drengine.app.kit.unpack import trust_folder
 from drengine.app.run_versions import add_newer_versions, versions_of
 from drengine.app.runs.kit_transfer import import_from_kit

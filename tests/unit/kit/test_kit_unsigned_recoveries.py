@@ -16,7 +16,7 @@ from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.options import KitOptions
 from drengine.app.kit.results import serving, serving_hsm
 from drengine.app.kit.run_link import KitLink, link_to_kit
-from drengine.app.kit.unverified_calls import open_recovery_times, unsigned_incidents
+from drengine.app.kit.unsigned_recoveries import open_recovery_times, unsigned_incidents
 from drengine.app.plans.from_kit import config_for, is_of_estate, kit_for_planning
 from drengine.app.plans.marks import recovery_marks
 from drengine.app.plans.newer_hsm import unsigned_recovery_warnings

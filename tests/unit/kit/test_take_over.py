@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support.kits import first_content, public_key, with_person
 
-from drengine.app.init.take_over import with_trust
+from drengine.app.init.draft import with_trust
 from drengine.kit.people import change_roles, remove
 from drengine.trust.enroll import Entry, enrol, list_address
 

@@ -1,11 +1,18 @@
-"""Bring a kit and one of its runs to the same version, which is the newer of the two."""
+"""Keep a run's approvers current: follow the kit's versions, and exclude who started the run.
+
+Count the person at this machine as having started a run, so that they can't approve it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
+from drengine.app.home import Home
+from drengine.app.kit.identity import read_identity
 from drengine.app.kit.kit import Kit
 from drengine.app.run_versions import add_newer_versions, versions_of
+from drengine.engine.run_documents import add_starters
 from drengine.errors import KitRefused
 from drengine.journal.store import JournalStore
 from drengine.kit.chain import SIGN_IT
@@ -13,6 +20,8 @@ from drengine.kit.version import Version
 from drengine.model.ids import RunId
 
 _REPAIR = "Update drengine.lock from git, or have an owner run 'drengine people'; then resume."
+
+DRIVER: Final = "driver:"
 
 
 def extend_chain(kit: Kit, versions: Iterable[Version]) -> bool:
@@ -54,3 +63,24 @@ def match_versions(kit: Kit, store: JournalStore, run: RunId) -> None:
         f"the kit lacks version {newest.number}, which the run uses, so it is older or forked",
         hint=_REPAIR,
     )
+
+
+def add_own_starters(
+    home: Home, kit: Kit | None, store: JournalStore, run: RunId
+) -> tuple[str, ...]:
+    """Record this machine's user as a starter of a run, so that they can't approve it.
+
+    A person can edit the name in their state directory, so the kit's name for their key counts too,
+    and comes first. Returns the recorded names; none if nobody has joined on this machine.
+    """
+    me = read_identity(home)
+    if me is None:
+        return ()
+    names = [me.name]
+    for version in kit.chain if kit else ():
+        if owner_and_key := version.content.people.register.owner_of(me.key.keyid):
+            person, _ = owner_and_key
+            names.insert(0, person.name)
+    starters = tuple(f"{DRIVER}{name}" for name in dict.fromkeys(names))
+    add_starters(store, run, starters)
+    return starters
