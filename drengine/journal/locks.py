@@ -1,7 +1,7 @@
 """Lock a run for one process, and end the process that holds it.
 
 The lock belongs to the operating system, so it is gone when its process ends, however that
-happens. It does not reach other hosts; `engine/send` reads a tag on the target HSM for that.
+happens. It does not reach other hosts; `engine/hosts` reads a tag on the target HSM for that.
 """
 
 from __future__ import annotations
