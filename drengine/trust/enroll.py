@@ -293,18 +293,20 @@ def _add_approver_key(folder: Path, doc: dict[str, Any], entry: Entry) -> None:
                     key_id(entry.kind, entry.public),
                 ),
             )
-    key["file"] = _unused_file_name(person["keys"], entry, "approvers")
+    # Everyone's keys: the second file of "anna" would otherwise replace the first of "anna-2".
+    all_keys = [listed for member in doc["people"] for listed in member["keys"]]
+    key["file"] = _unused_file_name(all_keys, entry, "approvers")
     person["keys"].append(key)
     _write_file(folder / str(key["file"]), entry.public)
 
 
 def _unused_file_name(keys: list[dict[str, Any]], entry: Entry, subfolder: str) -> str:
     """Return the first of the file names NAME, NAME-2, NAME-3, ... that none of `keys` has."""
-    taken = {str(key["file"]) for key in keys}
+    taken = {str(key["file"]).lower() for key in keys}  # Windows and macOS ignore letter case
     suffix = _SUFFIX[entry.kind]
     file = f"{subfolder}/{entry.name}.{suffix}"
     number = 1
-    while file in taken:
+    while file.lower() in taken:
         number += 1
         file = f"{subfolder}/{entry.name}-{number}.{suffix}"
     return file

@@ -356,6 +356,16 @@ def test_one_key_under_two_names_is_refused_and_leaves_no_list(tmp_path):
     assert not (tmp_path / "trust" / "trust.json").exists()
 
 
+@pytest.mark.parametrize("names", [("ada", "ada-2", "ada"), ("ada", "ada", "ada-2")])
+def test_a_second_key_never_shares_a_file_with_another_person(tmp_path, names):
+    entries = [entry(name) for name in names]
+    for added in entries:
+        enrol(tmp_path / "trust", added)
+    people = read_trust(tmp_path / "trust").register.people
+    listed = [(person.name, key.public) for person in people for key in person.keys]
+    assert sorted(listed) == sorted((added.name, added.public) for added in entries)
+
+
 def test_an_entry_that_is_refused_leaves_the_list_as_it_was(tmp_path):
     one = entry("ada", roles=("officer",))
     enrol(tmp_path / "trust", one)
