@@ -24,6 +24,7 @@ from drengine.actions.inventory.compare_endpoints import (
 )
 from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dns, read_endpoints
 from drengine.actions.inventory.refusals import find_target_locks
+from drengine.actions.key_use.instances import is_among
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, InputError
@@ -332,11 +333,11 @@ async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
 
 def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
     """Return the regions of the written-off HSM and instances, unless another instance is there."""
-    names = {name.lower() for name in as_names(ctx.values.get("written_off_instances"))}
+    names = as_names(ctx.values.get("written_off_instances"))
     written_off: list[InstanceEntry | HsmEntry] = []
     working_regions = set()
     for instance in inventory.get("instances") or ():
-        if instance["name"].lower() in names:
+        if is_among(instance["id"], names):
             written_off.append(instance)
         else:
             working_regions.add(region_key(str(instance.get("location"))))

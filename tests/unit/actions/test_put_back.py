@@ -107,6 +107,7 @@ def planned(azure: Azure, *recorded: Endpoint, hsm: str = "target", **inputs: An
     source = {"name": "source", "id": f"{HSMS}/source", "location": "westeurope", "network": DENY}
     inventory = {"hsm": source, "endpoints": [one.to_json() for one in recorded]}
     inventory["kept"] = inputs.pop("kept", {})
+    inventory["instances"] = inputs.pop("instances", [])
     given = {"target_hsm": hsm, "operator_addresses": None, **inputs}
     steps = [SimpleNamespace(action=PUT_BACK.spec.name)]
     ctx = context(azure, inventory=inventory, inputs=given, steps=steps)
@@ -233,6 +234,18 @@ def test_the_manual_task_for_missing_endpoints_has_the_complete_commands():
     (left,) = asyncio.run(REGISTRY.actions["people.work"].verify(ctx)).outputs[WORK_LEFT]
     assert SUBNET in left
     assert "SUBNET_ID" not in left
+
+
+@pytest.mark.parametrize("name", ["MI-1", "/subscriptions/s/managedInstances/mi-1"])
+def test_an_instance_that_is_written_off_by_name_or_id_makes_its_region_lost(name):
+    instance = {
+        "id": "/subscriptions/s/managedInstances/mi-1",
+        "name": "mi-1",
+        "location": "westeurope",
+    }
+    azure = Azure()
+    put_back(planned(azure, BY_GROUP, instances=[instance], written_off_instances=[name]))
+    assert azure.sent == []
 
 
 def test_an_endpoint_in_a_lost_region_is_left_out_and_the_others_are_created():
